@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use basalt_base::SqlError;
 use basalt_runtime::{
-    DiskError, DiskOk, Effect, Effects, Event, Executor, Inspect, Lane, Mono, Now, PeerAddr, Rng,
+    DiskError, Effect, Effects, Event, Executor, Inspect, Lane, Mono, Now, PeerAddr, Rng,
     StopReason, TurnWork,
 };
 use basalt_session::audit::AuditLog;
@@ -454,8 +454,6 @@ impl State {
     ) {
         let disk = self.disk.clone();
         let Some(wal) = self.replication.persistence.wal_mut() else { return };
-        let done = Ok(DiskOk::Done);
-        let result = if basalt_runtime::canary!(IgnoreSyncError) { &done } else { result };
         match wal.disk_done(op, result, &disk) {
             WalEvent::Failed(error) => self.stop(StopReason::DiskFailed(error)),
             WalEvent::DiskFull(error) => self.retry_on_full_disk(shared, error),

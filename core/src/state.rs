@@ -140,10 +140,7 @@ impl State {
         routine_handler: RoutineHandler,
     ) -> State {
         let memory = config.limits.statements_memory;
-        let statement_rng = match rng.fork("statements") {
-            _ if basalt_runtime::canary!(SameRandomNumbers) => Rng::from_u64(0),
-            statement_rng => statement_rng,
-        };
+        let statement_rng = rng.fork("statements");
         let resources = StatementResources::new(statement_rng, memory);
         let disk = DiskHandle::new(spawner.clone());
         let temporary = SpillSpace::new(&disk, config.limits.temporary);

@@ -154,7 +154,7 @@ fn unseal<T: Wire>(name: &str, object: &[u8]) -> SqlResult<T> {
         let subject = format_args!("format version {version} of backup object \"{name}\"");
         return Err(SqlError::unsupported(subject));
     }
-    if *sum != checksum(name, body) && !basalt_runtime::canary!(BackupIgnoresChecksum) {
+    if *sum != checksum(name, body) {
         return Err(damaged(name, "has a wrong checksum"));
     }
     let sized = lz4_flex::block::uncompressed_size(body).ok();

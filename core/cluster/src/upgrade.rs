@@ -35,9 +35,7 @@ impl RingState {
         if format <= self.format() {
             return Ok(Applied::NoChange(String::new()));
         }
-        let is_counted =
-            |i: &&Instance| i.is_online() || !basalt_runtime::canary!(FinalizeIgnoresOffline);
-        let outdated = self.members_before(format).filter(is_counted);
+        let outdated = self.members_before(format);
         let names: Vec<&str> = outdated.map(|instance| instance.name.as_str()).collect();
         if !names.is_empty() {
             let mut list = names[..names.len().min(NAMED_INSTANCES_MAX)].join(", ");

@@ -251,7 +251,7 @@ impl<'p> BulkDml<'p> {
         context.slice.charge_rows(numbers.len().max(1));
         // A hidden key is random, so no stored row has it.
         let may_exist = matches!(self.kind, BulkKind::Insert) && hidden_key(table).is_none();
-        if !may_exist || numbers.is_empty() || basalt_runtime::canary!(BulkInsertBlindly) {
+        if !may_exist || numbers.is_empty() {
             return Ok(());
         }
         let keys: Vec<_> = writes[start..].iter().map(|new| (new.bucket, &new.key[..])).collect();

@@ -117,9 +117,6 @@ impl<'p> ExclusionExec<'p> {
                 &mut encoded,
             )?;
         }
-        if basalt_runtime::canary!(ExclusionLocksOwnRow) {
-            encoded = self.stored.locate(row)?.1;
-        }
         let hash = partition_hash(&[Datum::Bytea(encoded.into())]);
         let is_colocated =
             table.distribution_columns().iter().all(|at| equal.iter().any(|of| of.column == *at));

@@ -144,7 +144,6 @@ impl EntryChanges {
             if old.zip(new).is_some_and(|(old, new)| hidden.is_unchanged(old, new)) {
                 continue;
             }
-            let old = old.filter(|_| !basalt_runtime::canary!(KeepGlobalIndexEntry));
             if let Some((location, entry)) = old.map_or(Ok(None), |row| hidden.encode(row))? {
                 context.memory.reserve(2 * location.1.len() + entry.len())?;
                 let change = EntryChange { before: Some(entry), after: None };

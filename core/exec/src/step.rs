@@ -126,9 +126,7 @@ fn lock(
     row: &[Datum],
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
-    if row[usize::from(table.primary_key[0])].is_null()
-        || basalt_runtime::canary!(TriggerTargetsUnlocked)
-    {
+    if row[usize::from(table.primary_key[0])].is_null() {
         return Ok(());
     }
     if let Some(routing) = routing {

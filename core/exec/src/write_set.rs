@@ -282,7 +282,7 @@ impl<'a> WriteSet<'a> {
             Arbiter::Index(at) => self.locate_in_index(at, row, context)?,
         };
         let Some(location) = found else { return Ok(false) };
-        if !self.is_changed(&location) && !basalt_runtime::canary!(SkipParentLock) {
+        if !self.is_changed(&location) {
             self.require_lock((self.table.id, location.0, location.1));
         }
         Ok(true)
@@ -456,7 +456,7 @@ impl<'a> WriteSet<'a> {
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
         let index = &self.table.indexes[at];
-        if !index.unique || basalt_runtime::canary!(SkipUniqueCheck) {
+        if !index.unique {
             return Ok(None);
         }
         let Some(key) = unique_prefix(self.table, index, row)? else { return Ok(None) };

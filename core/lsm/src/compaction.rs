@@ -205,7 +205,6 @@ impl Tree {
     fn is_bottom(&self, runs: &[Rc<Run>], below: usize) -> bool {
         let (first, last) = key_range(runs);
         self.levels[below..].iter().all(|level| level.overlapping(first, last).is_empty())
-            || basalt_runtime::canary!(DropTombstoneEarly)
     }
 
     pub(crate) fn with_runs(&self, runs: Vec<Rc<Run>>) -> Tree {
@@ -265,12 +264,9 @@ pub struct Merge {
 
 impl Merge {
     pub fn new(space: &FileSpace, compaction: &Compaction) -> Merge {
-        let mut inputs = compaction.inputs.clone();
+        let inputs = compaction.inputs.clone();
         let mut writer = RunWriter::new(space, &inputs);
         writer.is_compaction = true;
-        if basalt_runtime::canary!(ReviveDroppedBucket) {
-            inputs.dropped = Rc::default();
-        }
         let options = ScanOptions::all(Access::Compaction, space.options().read_ahead_blocks);
         let moved = inputs.files().next().filter(|_| compaction.is_move).cloned();
         let (space, cursor) = (space.clone(), Cursor::new(&inputs, options));

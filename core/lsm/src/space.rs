@@ -263,7 +263,7 @@ impl FileSpace {
     /// Makes the names of all complete files durable. Call it before storing a manifest that refers
     /// to them.
     pub async fn sync_directory(&self) -> Result<(), DiskError> {
-        if self.has_files() && !basalt_runtime::canary!(SkipColdDirSync) {
+        if self.has_files() {
             self.run(DiskOp::SyncDir { dir: COLD_DIR.into() }).await?;
         }
         Ok(())
@@ -347,9 +347,6 @@ impl OutputFile {
 
     /// Makes the contents durable and closes the file.
     pub async fn finish(self) -> Result<(), DiskError> {
-        if basalt_runtime::canary!(SkipColdFileSync) {
-            return Ok(());
-        }
         self.space.run(DiskOp::Sync { file: self.file }).await.map(drop)
     }
 }

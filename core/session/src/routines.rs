@@ -117,9 +117,7 @@ impl DeferredTriggers {
             self.entries[at].has_fired = false;
         }
         let kept = self.entries.partition_point(|entry| entry.statement <= done);
-        if kept < self.entries.len() && !basalt_runtime::canary!(KeepDeferredTriggers) {
-            self.entries.truncate(kept);
-        }
+        self.entries.truncate(kept);
     }
 }
 

@@ -220,9 +220,7 @@ impl<E: Engine> Session<E> {
         self.run_temp_table_actions().await;
         match committed {
             Ok(_) => {
-                if !basalt_runtime::canary!(KeepLocalSetting) {
-                    self.settings.borrow_mut().end_transaction();
-                }
+                self.settings.borrow_mut().end_transaction();
                 self.cursors().commit();
             }
             Err(_) => {
@@ -329,7 +327,7 @@ impl<E: Engine> Session<E> {
         let is_compound = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound());
         // The end of the block undoes a local setting.
         let needs_block = is_compound || prepared.access.sets_locally;
-        if needs_block || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
+        if needs_block || !is_last {
             self.begin_implicit();
         }
         Ok(())
@@ -583,11 +581,7 @@ impl<E: Engine> Session<E> {
         let block = self.block.as_mut().filter(|block| block.state != BlockState::Implicit);
         let Some(block) = block else { return Err(only_in_block(command)) };
         let has_name = |savepoint: &Savepoint| savepoint.name == name;
-        let found = if basalt_runtime::canary!(UseOldestSavepoint) {
-            block.savepoints.iter().position(has_name)
-        } else {
-            block.savepoints.iter().rposition(has_name)
-        };
+        let found = block.savepoints.iter().rposition(has_name);
         let Some(at) = found else {
             let message = format!("savepoint \"{name}\" does not exist");
             return Err(SqlError::new(SqlState::InvalidSavepointSpecification, message));

@@ -118,9 +118,7 @@ impl BucketCopy {
                 continue;
             }
             copy.version = version;
-            if copy.scan != ScanProgress::NotStarted
-                && !basalt_runtime::canary!(SkipCopyOfRewrittenTable)
-            {
+            if copy.scan != ScanProgress::NotStarted {
                 basalt_runtime::sometimes!("buckets: a changed table is copied again");
                 (copy.scan, copy.must_clear) = (ScanProgress::NotStarted, true);
             }
@@ -194,8 +192,7 @@ impl BucketCopy {
             };
             self.changes.pop(is_ready);
             batch.examined += 1;
-            let is_omitted = row.is_none() && basalt_runtime::canary!(CatchUpOmitsDeletes);
-            if self.tables.contains_key(&table) && !is_omitted {
+            if self.tables.contains_key(&table) {
                 basalt_runtime::sometimes!("buckets: a row is sent after a concurrent write");
                 batch.push(table, bucket, key.as_slice(), row);
             }

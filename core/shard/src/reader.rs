@@ -253,8 +253,7 @@ impl<'a> StoreReader<'a> {
     /// different version of the table, or if it does not serve the bucket.
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardReplica> {
         let shard = self.shard(table)?;
-        let is_local = shard.ledger.has_owned_since(bucket, self.bucket_changes)
-            || basalt_runtime::canary!(ServeForeignBucket);
+        let is_local = shard.ledger.has_owned_since(bucket, self.bucket_changes);
         if is_local { Ok(shard) } else { Err(SqlError::bucket_not_owned()) }
     }
 
@@ -274,7 +273,6 @@ impl<'a> StoreReader<'a> {
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
             Some(_) if self.is_own_definition(table) => Ok(shard),
-            Some(_) if basalt_runtime::canary!(RunOldPlan) => Ok(shard),
             // A table in the catalog may also not have been created on this replica yet.
             _ => Err(SqlError::table_changed().with_table(&table.schema, &table.name)),
         }
@@ -413,11 +411,7 @@ impl Reader for StoreReader<'_> {
                     }
                     Some(TxnOverlay { writes, .. }) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
-                            let own =
-                                writes.get(table, hit.bucket, hit.primary_key, Timestamp::MAX);
-                            own.is_some_and(|own| {
-                                own.row.is_some() || !basalt_runtime::canary!(FindDeletedByIndex)
-                            })
+                            writes.get(table, hit.bucket, hit.primary_key, Timestamp::MAX).is_some()
                         };
                         let hits = hits.map(|hit| {
                             let seen = if is_replaced(&hit) { HIDDEN } else { hit.seen };
@@ -458,9 +452,7 @@ impl Reader for StoreReader<'_> {
     }
 
     fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        if let Some(locking) = self.overlay.and_then(|own| own.locking)
-            && !basalt_runtime::canary!(LockNothing)
-        {
+        if let Some(locking) = self.overlay.and_then(|own| own.locking) {
             locking.rows.borrow_mut().push((table.id, bucket, Key::new(key)));
         }
     }

@@ -497,12 +497,8 @@ impl ShardReplica {
         let (commit, stamp, others) = match outcome {
             PreparedOutcome::Abort => (None, Timestamp(0), Vec::new()),
             PreparedOutcome::Decide { clock, others } => {
-                let is_ignored = basalt_runtime::canary!(StampIgnoresVotes);
-                let stamp = tick_after(if is_ignored { Timestamp(0) } else { clock });
+                let stamp = tick_after(clock);
                 (Some(stamp), stamp, others)
-            }
-            PreparedOutcome::Commit(stamp) if basalt_runtime::canary!(ClockIgnoresStamp) => {
-                (Some(tick_after(Timestamp(0))), stamp, Vec::new())
             }
             PreparedOutcome::Commit(stamp) => (Some(tick_after(stamp)), stamp, Vec::new()),
         };
@@ -578,11 +574,7 @@ impl ShardReplica {
             let has_read = |table: &TableId| reads.clone().any(|(reads, _)| reads.has_read(*table));
             prepared.intents.iter().any(has_read) || prepared.writes.iter().any(touches)
         };
-        let found = others.find(|(_, prepared)| touches(prepared)).map(|(id, _)| id);
-        found.filter(|_| {
-            !(basalt_runtime::canary!(ReadPastPrepared)
-                || self.is_following() && basalt_runtime::canary!(FollowerIgnoresPrepared))
-        })
+        others.find(|(_, prepared)| touches(prepared)).map(|(id, _)| id)
     }
 
     /// Proposes the encoded `entry` to Raft and returns its log index. The entry is marked as

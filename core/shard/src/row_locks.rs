@@ -486,9 +486,6 @@ impl RowLocks {
     fn release_row(&mut self, LockRequest { key, mode }: &LockRequest, transaction: TransactionId) {
         self.work.add(WorkKind::Lock, 1);
         let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
-        if !lock.waiting.is_empty() && basalt_runtime::canary!(KeepRowLock) {
-            return;
-        }
         lock.release(Grant { id: transaction, mode: *mode });
         for waiter in std::mem::take(&mut lock.waiting) {
             let id = waiter.locker.id;

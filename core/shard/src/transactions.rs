@@ -321,7 +321,7 @@ impl OpenTransaction {
                 "transaction: a delayed statement started an incomplete copy"
             );
         }
-        is_complete || basalt_runtime::canary!(CommitHalf)
+        is_complete
     }
 
     /// Returns whether the transaction has not yet completed a statement, recorded a read or pinned
@@ -334,10 +334,7 @@ impl OpenTransaction {
     /// Validates the read set against the writes and bucket migrations since the snapshot.
     fn validity(&mut self, shard: &ShardReplica) -> ReadValidity {
         let holds = |reads: &ReadSet| {
-            let has_moved = || {
-                shard.ledger.changed_since(self.bucket_changes, reads.buckets())
-                    && !basalt_runtime::canary!(IgnoreBucketMoves)
-            };
+            let has_moved = || shard.ledger.changed_since(self.bucket_changes, reads.buckets());
             // The change may have committed already, and its writes are in other storage.
             let is_replaced = |table| reads.has_read(table) && !self.draft.contains(table);
             reads.is_empty()
@@ -797,7 +794,7 @@ impl Transactions {
         let mut validity = ReadValidity::Valid;
         if open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none() {
             validity = open.validity(shard);
-            if validity == ReadValidity::Valid || basalt_runtime::canary!(RefreshBlindly) {
+            if validity == ReadValidity::Valid {
                 open.advance_snapshot(shard);
             }
         }
@@ -943,9 +940,7 @@ impl Transactions {
         deferred_checks: Vec<DeferredFkCheck>,
     ) -> SqlResult<()> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        if !open.is_read_committed
-            && (writes.is_some() || !basalt_runtime::canary!(ForgetFailedReads))
-        {
+        if !open.is_read_committed {
             open.reads.absorb(reads);
         }
         if open.deferred_checks.len() + deferred_checks.len() > DEFERRED_CHECKS_MAX {

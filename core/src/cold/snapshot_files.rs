@@ -50,9 +50,7 @@ pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Resul
 impl State {
     /// Keeps `files` on the disk until the snapshot at `index` is removed.
     pub fn retain_snapshot_files(&mut self, index: LogIndex, files: super::state::Files) {
-        if !basalt_runtime::canary!(RemoveRetainedFile) {
-            self.cold.snapshot_files.insert(index, files);
-        }
+        self.cold.snapshot_files.insert(index, files);
     }
 
     /// Returns the replica set if it needs a new snapshot because of its cold files.

@@ -195,9 +195,6 @@ pub async fn fill_global_index(
     };
     match fill_from(owners, table, convert).await {
         Err(error) if error.state == SqlState::UniqueViolation => {
-            if basalt_runtime::canary!(BuildUniqueBlindly) {
-                return Ok(());
-            }
             // The replica set knows only the index table, so the query must describe the violation.
             let key =
                 Constraint { table: table.clone(), kind: ConstraintKind::Unique(index.clone()) };
@@ -330,9 +327,7 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
     };
     for index in table.indexes.iter().filter(is_checked) {
         let has_new_values = index.columns.iter().any(|key| converted.contains(&key.column));
-        if (has_new_values || !old.has_index(index.id))
-            && !basalt_runtime::canary!(BuildUniqueBlindly)
-        {
+        if (has_new_values || !old.has_index(index.id)) {
             let kind = match index.unique || index.is_deferrable_key() {
                 true => ConstraintKind::Unique(index.clone()),
                 false => ConstraintKind::Exclusion(index.clone()),

@@ -82,7 +82,7 @@ pub async fn vacate(
         interrupt.check()?;
         sessions.retain(|of| of.database == database && of.pid != call.context.values.backend_pid);
         let now = instance.borrow().now.mono;
-        if sessions.is_empty() && silent.is_empty() || basalt_runtime::canary!(DropUsedDatabase) {
+        if sessions.is_empty() && silent.is_empty() {
             return Ok(());
         } else if !sessions.is_empty() && now >= wait_end {
             return Err(in_use(request, sessions.len()));
@@ -150,9 +150,7 @@ pub async fn copy_rows(owners: Owners<'_>, catalog: &Catalog, new: &NewDatabase)
         let (copy, source) = (table(*copy)?, table(*source)?);
         if source.sequence().is_some() {
             copy_sequence(owners, source, copy).await?;
-        } else if source.indexed_table().is_none()
-            || !basalt_runtime::canary!(TemplateSkipsIndexTables)
-        {
+        } else {
             copy_table(owners, source, copy).await?;
         }
     }

@@ -49,7 +49,6 @@ impl State {
         let version = ring.state.catalog.schema_version;
         // Rows must follow the creation of their table in the feed, even if clocks disagree.
         if shard.feed.is_recording()
-            && !basalt_runtime::canary!(ClockIgnoresCatalog)
             && shard.advance_stamp(now, ring.state.slots.catalog_stamp).is_err()
         {
             return;

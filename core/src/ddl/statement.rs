@@ -395,9 +395,7 @@ fn required_locks(
         let is_detached = op
             .new_definition()
             .is_some_and(|new| new.partitioning.ancestors.len() < old.partitioning.ancestors.len());
-        if is_detached
-            || op.new_storage().is_some() && !basalt_runtime::canary!(RewriteIgnoresForeignKeys)
-        {
+        if is_detached || op.new_storage().is_some() {
             // Row locks in the new storage would not exclude the foreign key checks of others.
             let parents = old.constraints.foreign_keys.iter().map(|key| key.references);
             for related in

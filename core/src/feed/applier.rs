@@ -281,8 +281,7 @@ impl Converter<'_> {
         if self.table.is_global() {
             return Ok(BucketId::GLOBAL);
         }
-        let keeps_number =
-            source.count() == own.count() || basalt_runtime::canary!(RestoreKeepsBuckets);
+        let keeps_number = source.count() == own.count();
         if let Some(number) =
             source.number(row.bucket).filter(|number| keeps_number && *number <= own.count())
         {

@@ -183,7 +183,7 @@ impl Producer {
 
     fn is_consistent(&self) -> bool {
         let has_passed = self.cursor.stamp >= self.cursor.copy_clock;
-        !self.is_copying() && (has_passed || basalt_runtime::canary!(BackupEndsWithCopy))
+        !self.is_copying() && has_passed
     }
 
     /// Writes the messages of one batch, and returns whether there is nothing more to send for now.

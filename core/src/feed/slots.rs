@@ -214,9 +214,7 @@ impl SlotClient<'_> {
         let barrier = async {
             let groups = with_ring(instance, RingState::feed_sources)?;
             let stamp = latest_stamp(instance, &groups).await?;
-            if !basalt_runtime::canary!(SlotWithoutBarrier) {
-                self.call_all(&groups, FeedRequest::Advance { to: stamp }).await?;
-            }
+            self.call_all(&groups, FeedRequest::Advance { to: stamp }).await?;
             Ok(stamp)
         };
         global_snapshot::take_with(

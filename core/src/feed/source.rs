@@ -149,9 +149,7 @@ impl Leader<'_> {
 
     async fn read(self, after: RecordKey, through: Timestamp) -> SqlResult<ResponseKind> {
         self.instance.borrow_mut().advance_stamp(through)?;
-        let is_resolved = |shard: &ShardReplica| {
-            shard.feed.resolved() >= through || basalt_runtime::canary!(ReadUnresolved)
-        };
+        let is_resolved = |shard: &ShardReplica| shard.feed.resolved() >= through;
         if !self.wait_until(Some(WAIT_MAX), is_resolved).await? {
             basalt_runtime::sometimes!("feed: a reader waits for a prepared transaction");
             return Err(transaction_lost());
@@ -329,9 +327,6 @@ impl State {
     ) -> SqlResult<()> {
         let Some(retention) = retention else { return Ok(()) };
         self.change_feed(FeedChange::Retain(retention))?;
-        if basalt_runtime::canary!(ClockIgnoresHandover) {
-            return Ok(());
-        }
         self.advance_stamp(clock)
     }
 }

@@ -79,8 +79,7 @@ async fn execute(
     if opened_by.is_none() {
         instance.borrow_mut().open_on_follower(progress)?;
     }
-    let is_current = instance.borrow().transactions.has_pinned_snapshot(progress.id)
-        || is_validation && basalt_runtime::canary!(ValidateWithoutReadIndex);
+    let is_current = instance.borrow().transactions.has_pinned_snapshot(progress.id);
     if !is_current && !catch_up_strictly(instance, interrupt).await {
         return Ok(None);
     }

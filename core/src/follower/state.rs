@@ -63,8 +63,7 @@ pub struct ReadIndexes {
 impl ReadIndexes {
     /// Returns the number of the first request that will be sent after this call.
     pub fn next_ticket(&self) -> u64 {
-        let shares = self.is_in_flight && basalt_runtime::canary!(ShareEarlierReadIndex);
-        self.sent + u64::from(!shares)
+        self.sent + 1
     }
 
     /// Returns whether the local state has reached a read index that `freshness` accepts.

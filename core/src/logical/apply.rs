@@ -307,8 +307,7 @@ impl Applier<'_> {
             })?;
             self.targets.insert(relation, map_relation(host, &self.def, described)?);
         }
-        let is_due =
-            |start: u64| self.commit_lsn >= start || basalt_runtime::canary!(ApplyCopiedChanges);
+        let is_due = |start: u64| self.commit_lsn >= start;
         let found = self.targets.get_mut(&relation).and_then(Option::as_mut);
         Ok(found.filter(|(start, _)| is_due(*start)).map(|(_, target)| target))
     }
@@ -322,10 +321,6 @@ impl Applier<'_> {
     fn commit(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
         if self.received_lsn == self.confirmed_lsn && self.batch_bytes == 0 {
             return Ok(());
-        }
-        if basalt_runtime::canary!(ConfirmBeforeCommit) {
-            self.confirmed_lsn = self.received_lsn;
-            self.send_feedback(host, false)?;
         }
         self.flush(host)?;
         let has_skipped = self.def.skip_lsn != 0 && self.received_lsn > self.def.skip_lsn;

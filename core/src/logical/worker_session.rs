@@ -192,9 +192,6 @@ impl Progress {
     /// # Errors
     /// `40001` if another worker has started. After any error, this value must be discarded.
     pub fn commit(&self, host: &mut SqlHost<'_>) -> SqlResult<()> {
-        if basalt_runtime::canary!(ProgressAfterCommit) && host.context.transaction.is_some() {
-            host.commit_durably()?;
-        }
         ensure_transaction(host);
         let sql = format!(
             "UPDATE {} SET lsn = $1, copied_table = $2, copied_rows = $3 WHERE id = 0 AND epoch = $4",

@@ -94,13 +94,9 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
             tracing::error!(reason = %detail, "local data is unusable: rejoining as a new instance");
             basalt_runtime::sometimes!("boot: corrupt data quarantined");
             let old = instance.borrow_mut().membership.identity.take();
-            let identity = match old {
-                Some(old) if basalt_runtime::canary!(KeepIdentity) => old,
-                old => {
-                    let uuid = instance.borrow_mut().random_uuid();
-                    join(instance, uuid, old.map(|old| old.uuid)).await?
-                }
-            };
+
+            let uuid = instance.borrow_mut().random_uuid();
+            let identity = join(instance, uuid, old.map(|old| old.uuid)).await?;
             initialize(instance, &disk, identity).await?;
         }
         Err(BootError::Corrupt(detail)) => {
@@ -112,7 +108,6 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
         }
         Err(failure) => return Err(failure),
     }
-    instance.borrow_mut().membership.caught_up = basalt_runtime::canary!(ServeOldCatalog);
     instance.borrow().spawner.spawn(readiness::catch_up(instance.clone()));
     let mut state = instance.borrow_mut();
     if state.phase != Phase::Stopped {

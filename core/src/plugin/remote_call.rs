@@ -101,7 +101,6 @@ pub async fn send(
             Some(RpcOutcome::NotExecuted | RpcOutcome::Response(ResponseKind::NotLeader(_))) => {
                 wait::pause(instance).await;
             }
-            _ if basalt_runtime::canary!(RemoteCallRepeated) => {}
             _ => return Err(outcome_unknown()),
         }
     }

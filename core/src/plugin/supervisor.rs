@@ -265,12 +265,10 @@ async fn stop(instance: &InstanceHandle, service: &Rc<Service>) {
     service.phase.set(ServicePhase::Stopping);
     service.acceptor.take();
     drain(instance, || service.calls.get() == 0).await;
-    if !basalt_runtime::canary!(JobOutlivesService) {
-        let _ = notify(instance, service, Callback::Stop { service: service.id }).await;
-        service.cancel();
-        drain(instance, || service.jobs.get() == 0).await;
-        remove(instance, service);
-    }
+    let _ = notify(instance, service, Callback::Stop { service: service.id }).await;
+    service.cancel();
+    drain(instance, || service.jobs.get() == 0).await;
+    remove(instance, service);
     with_slot(instance, &service.module.plugin, |slot| {
         slot.services.retain(|other| other.id != service.id)
     });

@@ -228,10 +228,7 @@ impl<'a> StatementAttempt<'a> {
     ) -> SqlResult<T> {
         let Statement { prepared, context, side_effects, .. } = self.statement;
         let shard = state.shard.as_ref().filter(|_| self.term.is_some() || self.follower.is_some());
-        let at = match self.snapshot_pin {
-            Some(_) if basalt_runtime::canary!(SliceReadsNewest) => Timestamp::MAX,
-            _ => self.read_ts,
-        };
+        let at = self.read_ts;
         let snapshot = side_effects.activity();
         let known = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
         let writes =
@@ -374,6 +371,6 @@ impl State {
         if changed {
             basalt_runtime::sometimes!("statement: tables changed concurrently");
         }
-        changed && !basalt_runtime::canary!(SliceWritesBlindly)
+        changed
     }
 }

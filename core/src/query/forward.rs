@@ -230,9 +230,6 @@ async fn run_request(
         }
     };
     let Some((result, wait)) = executed else { return Ok(None) };
-    if basalt_runtime::canary!(CountForwardedStatement) {
-        count_as_own(&mut instance.borrow_mut(), statement);
-    }
     // A write that outlasted its term could not be logged, but its sender can retry it.
     let term = instance.borrow().leading_term().ok();
     if result.is_err() && id.is_some_and(|id| Some(id.term) != term) {
@@ -256,24 +253,6 @@ async fn run_request(
             PendingResponse { response, wait, commits: false, spool: None }
         }
     }))
-}
-
-/// Adds a forwarded statement to this instance's statistics, which is a planted bug.
-fn count_as_own(
-    state: &mut crate::state::State,
-    Statement { prepared, context, .. }: Statement<'_>,
-) {
-    let (query_id, user, database) = (prepared.query_id, context.user, context.database);
-    state.monitor.statements.record(basalt_session::FinishedStatement {
-        key: basalt_cluster::statistics::StatementKey { query_id, user, database },
-        text: &prepared.text,
-        pid: context.values.backend_pid,
-        began: state.now.mono,
-        result: Ok(0),
-        barrier: None,
-        is_tracked: true,
-        log_threshold: None,
-    });
 }
 
 /// Reconstructs the session of a forwarded statement, first catching up with the ring if its

@@ -88,9 +88,6 @@ pub fn try_attempt(
     let Poll::Ready(AttemptOutcome::Finished(result)) = state.end_slice(&mut attempt, advanced)
     else {
         side_effects.roll_back_fast_path(state, context);
-        if basalt_runtime::canary!(KeepMemory) {
-            std::mem::forget(attempt.execution);
-        }
         return Poll::Pending;
     };
     match &result.0 {

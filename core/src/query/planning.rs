@@ -61,10 +61,7 @@ impl State {
             params: types.to_vec(),
             search_path: context.search_path.clone(),
             catalog_version: ring.catalog.version,
-            database: match basalt_runtime::canary!(PlanCacheIgnoresDatabase) {
-                true => basalt_base::DatabaseId::DEFAULT,
-                false => context.database,
-            },
+            database: context.database,
             user: context.user,
             style: context.values.style.clone(),
             is_replica_session,
@@ -173,10 +170,7 @@ pub async fn refresh_catalog(
             state.now.mono + state.config.times.leader_wait_timeout / REFRESH_TIMEOUT_DIVISOR,
         )
     };
-    let reached = async {
-        basalt_runtime::canary!(ServeOldCatalog)
-            || readiness::sync_with_ring(instance, deadline).await.is_some()
-    };
+    let reached = async { readiness::sync_with_ring(instance, deadline).await.is_some() };
     match unless_interrupted(interrupt, reached).await {
         Some(true) if instance.borrow().catalog_version() == version => {
             if cause.is_table_changed() {

@@ -265,7 +265,6 @@ impl State {
         });
         let is_running = self.outbound_migration().is_some_and(|out| out.attempt == attempt);
         self.knows_all_handovers() && !is_running && !is_given
-            || is_given && basalt_runtime::canary!(DiscardNeededCopy)
     }
 }
 

@@ -165,10 +165,6 @@ async fn send_buckets(instance: &InstanceHandle, term: Term, to: GroupId) -> Sql
         freeze_when_ready(instance, term, Some(&mut stream)).await?;
         frozen_at = Some(instance.borrow().now.mono);
         stream.send_last_rows().await?;
-        if basalt_runtime::canary!(OwnBeforeHandoff) {
-            let seen = instance.borrow().seen_ring_index();
-            handover::complete(instance, term, handover.clone(), seen).await?;
-        }
         let Handover { to, attempt, buckets } = handover.clone();
         apply_bucket_change(instance, term, BucketChange::Given { buckets, to, attempt }).await
     };
@@ -397,10 +393,7 @@ impl State {
         let users = self.bucket_users()?;
         let conditions = DrainConditions {
             now: self.now.mono,
-            timeout: match basalt_runtime::canary!(HandOverWithoutDrain) {
-                true => Duration::ZERO,
-                false => self.handover_timeout(),
-            },
+            timeout: self.handover_timeout(),
             pause_max: self.gate_timeout(),
             is_caught_up,
         };

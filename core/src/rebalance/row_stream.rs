@@ -174,9 +174,6 @@ impl<'a> RowStream<'a> {
             }
             pins.absorb(cold::read::load(instance, wait).await?);
         }
-        if basalt_runtime::canary!(MoveDropsRow) && batch.rows.len() > 20 {
-            batch.rows.pop();
-        }
         Ok(batch)
     }
 

@@ -176,7 +176,7 @@ impl State {
     /// up to `observed` must wait for it to commit.
     pub fn uncommitted_index(&self, observed: LogIndex) -> Option<LogIndex> {
         let committed = self.shard.as_ref()?.group.committed();
-        let waits = observed > committed && !basalt_runtime::canary!(ReadUncommitted);
+        let waits = observed > committed;
         if waits {
             basalt_runtime::sometimes!("read: waits for observed writes to commit");
         }

@@ -65,8 +65,7 @@ impl RaftPersistence {
             *latest = state;
         }
         let only_commit = (written.term, written.vote) == (latest.term, latest.vote);
-        let changes_members = !basalt_runtime::canary!(ForgetMembership)
-            && ready.committed.iter().any(|e| e.kind == EntryKind::Config);
+        let changes_members = ready.committed.iter().any(|e| e.kind == EntryKind::Config);
         let has_records = ready.snapshot.is_some() || !ready.entries.is_empty() || changes_members;
         if only_commit
             && !has_records
@@ -82,7 +81,6 @@ impl RaftPersistence {
         records.extend(ready.entries.iter().map(|e| Record::Entry(group, to_log(e))));
         if latest != written {
             let HardState { term, vote, commit } = *latest;
-            let vote = if basalt_runtime::canary!(ForgetVote) { InstanceId(0) } else { vote };
             records.push(Record::HardState(group, wal::HardState { term, vote, commit }));
             *written = *latest;
         }

@@ -285,7 +285,7 @@ impl SqlHost<'_> {
 
     /// Returns the error that prevents the current transaction from committing, if there is one.
     pub fn check_transaction(&self) -> SqlResult<()> {
-        let doomed = self.doomed.clone().filter(|_| !basalt_runtime::canary!(CommitAfterConflict));
+        let doomed = self.doomed.clone();
         doomed.map_or(Ok(()), Err)
     }
 

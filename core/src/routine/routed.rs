@@ -202,7 +202,7 @@ fn attempt(
     let sequences = host.context.sequences.borrow().clone();
     let result = encode(&RoutedResult { outputs, notices, sequences });
     let transaction = host.transaction()?;
-    if !transaction.has_written() || basalt_runtime::canary!(CallWithoutReceipt) {
+    if !transaction.has_written() {
         return host.commit_durably().map(|()| ResponseKind::Payload(result));
     }
     let logged = match result.len() <= LOGGED_BYTES_MAX {

@@ -93,9 +93,7 @@ impl RoutineHost for SqlHost<'_> {
             .ok_or_else(|| SqlError::internal("there is no savepoint"))?;
         self.check_transaction().and(self.interrupt.check())?;
         let transaction = self.transaction()?;
-        if transaction.completed_statements() > savepoint.completed_statements
-            && !basalt_runtime::canary!(HandlerKeepsWrites)
-        {
+        if transaction.completed_statements() > savepoint.completed_statements {
             transaction.roll_back_to(savepoint.completed_statements);
             self.engine().rollback_to_savepoint(&transaction);
         }

@@ -122,9 +122,7 @@ async fn deliver(instance: &InstanceHandle, peers: &BTreeSet<InstanceId>, reques
     let deadline = instance.borrow().now.mono + NOTIFY_TIMEOUT;
     let mut outcomes = broadcast(instance, peers, request, deadline).await;
     outcomes.retain(|_, outcome| !matches!(outcome, RpcOutcome::Response(ResponseKind::Done)));
-    if !basalt_runtime::canary!(ForgetLostNotification) {
-        instance.borrow_mut().rpc.notifications.missed.extend(outcomes.into_keys());
-    }
+    instance.borrow_mut().rpc.notifications.missed.extend(outcomes.into_keys());
 }
 
 /// Terminates the local listeners if another instance may have lost notifications, and sends the

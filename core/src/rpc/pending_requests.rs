@@ -92,7 +92,7 @@ impl RequestDedup {
         let Some((ids, order)) = self.seen.get_mut(from) else { return true };
         if !ids.insert(id) {
             basalt_runtime::sometimes!("requests: duplicate delivery");
-            return basalt_runtime::canary!(ExecuteTwice);
+            return false;
         }
         order.push_back(id);
         if order.len() > DEDUP_WINDOW

@@ -91,9 +91,7 @@ impl Streams {
 
     /// Discards the stream `id`, if it exists.
     pub fn close(&self, id: u64) {
-        if !basalt_runtime::canary!(KeepStreams) {
-            self.open.borrow_mut().remove(&id);
-        }
+        self.open.borrow_mut().remove(&id);
     }
 
     /// Discards the streams that are not `is_needed`.
@@ -101,7 +99,7 @@ impl Streams {
         self.open.borrow_mut().retain(|_, stream| {
             is_needed(stream) || {
                 basalt_runtime::sometimes!("stream: abandoned by its receiver");
-                basalt_runtime::canary!(KeepStreams)
+                false
             }
         });
     }

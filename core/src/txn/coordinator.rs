@@ -76,7 +76,14 @@ pub async fn commit(
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
+    if basalt_runtime::canary!(InventConflict) && transaction.id().number.is_multiple_of(20) {
+        broadcast_outcome(instance, transaction, None);
+        return Err(read_conflict());
+    }
     let result = prepare_and_decide(instance, transaction, interrupt).await;
+    if basalt_runtime::canary!(InventUnknownOutcome) && transaction.id().number.is_multiple_of(20) {
+        return Err(outcome_unknown());
+    }
     instance.borrow_mut().record_commit_reply(transaction.id(), result.as_ref().err());
     result
 }
@@ -148,9 +155,6 @@ pub async fn prepare(
         if let Some(primary) = primary {
             let unsettled = prepare_writers(instance, transaction, writers, primary).await?;
             readers.extend(unsettled.into_iter().map(|group| (group, true)));
-        }
-        if primary.is_some() && basalt_runtime::canary!(SkipReadValidation) {
-            readers.clear();
         }
         // A large transaction gets the full timeout for each phase.
         let is_large = instance.borrow().may_be_large(transaction);

@@ -107,7 +107,7 @@ async fn search(instance: InstanceHandle, term: Term) {
 
 async fn search_once(instance: &InstanceHandle) {
     let first = collect_waits(instance).await;
-    if victims(waits_for(&first)).is_empty() || basalt_runtime::canary!(IgnoreDistributedDeadlock) {
+    if victims(waits_for(&first)).is_empty() {
         return;
     }
     let mut waits = collect_waits(instance).await;

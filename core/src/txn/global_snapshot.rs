@@ -189,7 +189,7 @@ pub async fn pin_snapshot(
     let committed = wait::join(committed).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
     let deadline = instance.borrow().leader_wait_deadline();
     for id in committed.into_iter().flatten() {
-        while instance.borrow().has_prepared(id) && !basalt_runtime::canary!(SnapshotWithoutDrain) {
+        while instance.borrow().has_prepared(id) {
             interrupt.check()?;
             wait_for_resolution(instance, id, deadline, interrupt).await?;
         }
@@ -252,7 +252,7 @@ pub async fn freeze(instance: &InstanceHandle, transaction: TransactionId, table
     let is_draining = |state: &State| {
         state.now.mono < until && undecided.iter().any(|id| state.has_prepared(*id))
     };
-    while is_draining(&instance.borrow()) && !basalt_runtime::canary!(SnapshotOmitsValidated) {
+    while is_draining(&instance.borrow()) {
         basalt_runtime::sometimes!("statement: global snapshot waits for a commit decision");
         write_admission::pause(instance).await;
     }

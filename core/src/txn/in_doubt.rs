@@ -63,11 +63,8 @@ pub fn advance(instance: &InstanceHandle) {
         resolving.extend(redeliveries.iter().map(|decision| decision.transaction));
         // Retain delivered decisions for a while, because the coordinator may still retry its
         // request.
-        let mut forgotten =
+        let forgotten =
             decisions.take_expired(now.mono, 2 * state.config.times.leader_wait_timeout);
-        if basalt_runtime::canary!(ForgetDecisionEarly) {
-            forgotten.extend(decisions.undelivered.drain(..).map(|(_, id)| id));
-        }
         if !forgotten.is_empty() {
             basalt_runtime::sometimes!("transaction: a decision is forgotten");
             let _ = shard.forget_decisions(now, forgotten);
@@ -159,12 +156,8 @@ async fn query_primary(
     basalt_runtime::sometimes!("transaction: in-doubt outcome queried");
     let (is_removed, deadline) = {
         let state = instance.borrow();
-        let timeout = if basalt_runtime::canary!(AbortUnilaterally) {
-            IN_DOUBT_TIMEOUT / 20
-        } else {
-            IN_DOUBT_TIMEOUT
-        };
-        (state.is_group_removed(primary), state.now.mono + timeout)
+
+        (state.is_group_removed(primary), state.now.mono + IN_DOUBT_TIMEOUT)
     };
     // The stamp is lost with the primary's decision, which also invalidates all replication slots.
     let new_stamp = instance.borrow().current_stamp();
@@ -180,14 +173,9 @@ async fn query_primary(
         match call_shard(&instance, primary, ShardRequest::ResolveOutcome { transaction }, deadline)
             .await
         {
-            RpcOutcome::Response(ResponseKind::Stamp(_))
-                if basalt_runtime::canary!(LoseStampInDoubt) =>
-            {
-                Some(Some(new_stamp))
-            }
             RpcOutcome::Response(ResponseKind::Stamp(stamp)) => Some(Some(stamp)),
             RpcOutcome::Response(ResponseKind::Failed(_)) => Some(None),
-            _ => basalt_runtime::canary!(AbortUnilaterally).then_some(None),
+            _ => None,
         }
     };
     let state = &mut *instance.borrow_mut();
@@ -240,7 +228,7 @@ async fn redeliver_decision(instance: InstanceHandle, term: Term, decision: Unde
     let Undelivered { transaction, stamp, others } = decision;
     // The leader applies a decision when it proposes it, and a stalled disk can keep that entry
     // uncommitted for longer than any timeout. If it is then lost, the transaction aborts.
-    if !basalt_runtime::canary!(RedeliverUncommitted) && !is_log_committed(&instance, term).await {
+    if !is_log_committed(&instance, term).await {
         return;
     }
     let (others, deadline) = {

@@ -99,9 +99,7 @@ pub struct CommitFreezes {
 
 impl CommitFreezes {
     pub fn tables(&self, now: Mono) -> impl Iterator<Item = &BTreeSet<TableId>> {
-        let is_active = move |freeze: &&Freeze| {
-            freeze.until > now && !basalt_runtime::canary!(SnapshotWithoutFreeze)
-        };
+        let is_active = move |freeze: &&Freeze| freeze.until > now;
         self.by_transaction.values().filter(is_active).map(|freeze| &freeze.tables)
     }
 }

@@ -156,9 +156,6 @@ pub async fn handle_request(
             Err(SqlError::internal("misrouted request"))
         }
         ShardRequest::Decide { transaction, others, clock } => {
-            if basalt_runtime::canary!(SnapshotOmitsValidated) {
-                write_admission::wait_until_thawed(instance).await;
-            }
             if !instance.borrow().is_shard_leader() {
                 return ResponseKind::NotLeader(None);
             }
@@ -168,12 +165,7 @@ pub async fn handle_request(
                 Err(error) => return ResponseKind::Failed(error),
             };
             let index = decided.unwrap_or_default();
-            return respond_when_committed(
-                instance,
-                index.filter(|_| !basalt_runtime::canary!(DecideBeforeDurable)),
-                response,
-            )
-            .await;
+            return respond_when_committed(instance, index, response).await;
         }
         ShardRequest::PinBuckets { transaction } => {
             global_snapshot::wait_for_schema_changes(instance).await;
@@ -273,8 +265,7 @@ async fn prepare(
             Ok((index, has_read)) => {
                 // The primary's decision cannot commit before its prepare entry does.
                 let is_primary = primary == instance.borrow().own_group();
-                let index =
-                    index.filter(|_| !is_primary && !basalt_runtime::canary!(VoteBeforeDurable));
+                let index = index.filter(|_| !is_primary);
                 return vote(instance, index, has_read).await;
             }
             Err(error) => error,

@@ -220,11 +220,9 @@ impl Store {
                 continue;
             }
             let WrittenKey { table, bucket, key, .. } = &touched;
-            if !basalt_runtime::canary!(CatchUpOmitsIntents) {
-                let newest = || self.versions(*table, *bucket, key.as_slice()).next_back()?.row;
-                let row_bytes = || newest().map_or(0, <[u8]>::len);
-                self.changes.record(*table, *bucket, key.as_slice(), row_bytes);
-            }
+            let newest = || self.versions(*table, *bucket, key.as_slice()).next_back()?.row;
+            let row_bytes = || newest().map_or(0, <[u8]>::len);
+            self.changes.record(*table, *bucket, key.as_slice(), row_bytes);
             let is_continued = intents.keys.front().is_some_and(|next| touched.precedes(next));
             run.push(touched);
             if !is_continued || resolved == budget {

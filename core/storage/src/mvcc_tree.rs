@@ -245,9 +245,6 @@ impl MvccTree {
         }
         let older = if has_older { self.older.get(key) } else { &[] };
         let is_dead = is_visible(newest) && newest.row.is_none();
-        if is_dead && basalt_runtime::canary!(CollectDeleteAlone) {
-            return self.take_newest(key).into_iter().collect();
-        }
         let obsolete = match is_visible(newest) {
             true => older.len(),
             false => older.iter().rposition(|version| is_visible(version.get())).unwrap_or(0),

@@ -215,7 +215,7 @@ impl SecondaryIndex {
         primary_key: &[u8],
         row: &[u8],
     ) -> usize {
-        if self.def.is_tree() || basalt_runtime::canary!(LoadSkipsTerms) {
+        if self.def.is_tree() {
             return 0;
         }
         let keys = self.keys_of(layout, row, primary_key);
@@ -338,7 +338,7 @@ impl SecondaryIndex {
                 self.bytes -= entry_bytes(&last.remove_entry().0);
             }
             Entry::Occupied(mut entry) => entry.get_mut().versions -= 1,
-            Entry::Vacant(absent) if is_queued && !basalt_runtime::canary!(KeepQueuedEntry) => {
+            Entry::Vacant(absent) if is_queued => {
                 *self.canceled.entry(absent.into_key()).or_default() += 1;
             }
             Entry::Vacant(_) => {}

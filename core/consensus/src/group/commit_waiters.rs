@@ -106,7 +106,7 @@ impl CommitWaiters {
             |waiting: &mut PendingWaiter| waiting.index <= index || waiting.term < term;
         for waiting in self.in_doubt.extract_if(.., is_decided) {
             let same = (waiting.index, waiting.term) == (index, term);
-            let release = if same || basalt_runtime::canary!(AckReplaced) {
+            let release = if same {
                 basalt_runtime::sometimes!("commit waiters: entry committed by the next leader");
                 EntryOutcome::Committed
             } else {

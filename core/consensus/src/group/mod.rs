@@ -285,7 +285,7 @@ impl Group {
         self.is_leader()
             && self.lead_transferee.is_none()
             && self.node.committed_in_term()
-            && (self.has_lease(now) || basalt_runtime::canary!(ServeWithoutLease))
+            && self.has_lease(now)
     }
 
     /// Returns whether no other member can have been elected at `now`.
@@ -585,9 +585,7 @@ impl Group {
         self.lead_transferee = None;
         if self.is_leader() {
             tracing::info!(group = %self.id(), %to, "transferring leadership");
-            if !basalt_runtime::canary!(KeepLeaseOnTransfer) {
-                self.lease.revoke(self.node.term());
-            }
+            self.lease.revoke(self.node.term());
             self.node.transfer_leader(to);
         }
     }
@@ -770,8 +768,7 @@ impl Group {
             return out;
         }
         let mut number = None;
-        let early = basalt_runtime::canary!(AckBeforePersist);
-        while self.held.front().is_some_and(|held| held.ticket <= ticket || early) {
+        while self.held.front().is_some_and(|held| held.ticket <= ticket) {
             let Some(held) = self.held.pop_front() else { break };
             number = Some(held.number);
             out.extend(held.messages);

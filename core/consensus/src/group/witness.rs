@@ -107,10 +107,9 @@ impl WitnessGate {
     /// that this leader has accepted wait for the other replicas indefinitely.
     pub fn release(&mut self, log: Replication, allows_degraded_writes: bool) -> Option<Message> {
         let next = self.held.front()?;
-        let is_durable = next.through <= log.durable || basalt_runtime::canary!(WitnessBeforeSync);
+        let is_durable = next.through <= log.durable;
         let may_send = next.through <= log.replicated
-            || self.is_degraded() && is_durable && (allows_degraded_writes || !next.has_commands)
-            || basalt_runtime::canary!(WitnessBeforeReplica);
+            || self.is_degraded() && is_durable && (allows_degraded_writes || !next.has_commands);
         if may_send { self.held.pop_front().map(|held| held.message) } else { None }
     }
 }

@@ -44,7 +44,7 @@ impl Runner<'_> {
         let action = if is_deferrable { ExclusionAction::Report } else { ExclusionAction::Fail };
         let violations = self.search_locked(plan, action, rows)?;
         let trigger = Arc::new(recheck_trigger(plan.definition()));
-        for row in violations.into_iter().filter(|_| !basalt_runtime::canary!(ForgetDeferredKeys)) {
+        for row in violations {
             self.statement.host.fire_or_defer(DeferredTrigger {
                 table: table.table.clone(),
                 trigger: trigger.clone(),

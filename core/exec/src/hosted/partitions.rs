@@ -191,9 +191,7 @@ impl<'r, 'a> Writer<'r, 'a> {
             inserted.as_ref().map(|row| leaves[from].own_row(&leaves[to].routed_row(row)).into());
         let mut source = self.leaf(partitions, from);
         let change = source.complete(Some(&old), None, CheckedRow::Updated)?;
-        if !basalt_runtime::canary!(MovedRowStays) {
-            source.apply(deletes, RowChange { moved, ..change })?;
-        }
+        source.apply(deletes, RowChange { moved, ..change })?;
         if let Some((inserts, change)) = insert {
             self.leaf(partitions, to).apply(inserts, change)?;
         }

@@ -52,7 +52,7 @@ impl Runner<'_> {
                 }
             }
         }
-        if all.is_empty() || basalt_runtime::canary!(TriggersSkipForeignKeys) {
+        if all.is_empty() {
             return Ok(());
         }
         self.enforce(plan, all, None).map(drop)

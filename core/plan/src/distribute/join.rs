@@ -112,10 +112,7 @@ impl Planner<'_> {
             JoinKind::Full => true,
             JoinKind::Left | JoinKind::Semi | JoinKind::Anti => side == LEFT,
         };
-        let is_possible = |side: &usize| {
-            sides[1 - side].is_sharded()
-                && (!is_preserved(*side) || basalt_runtime::canary!(BroadcastPreservedSide))
-        };
+        let is_possible = |side: &usize| sides[1 - side].is_sharded() && !is_preserved(*side);
         let with_cost = |side: usize| match sides[side].locus {
             Locus::Replicated => (0.0, Strategy::Broadcast(side)),
             _ => (

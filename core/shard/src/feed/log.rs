@@ -118,7 +118,7 @@ impl FeedLog {
     /// Returns the stamp up to which no further record can appear.
     pub fn resolved(&self) -> Timestamp {
         let floors = self.undecided.values().filter_map(|undecided| undecided.floor);
-        floors.filter(|_| !basalt_runtime::canary!(ResolvePastPrepared)).fold(self.clock, Ord::min)
+        floors.fold(self.clock, Ord::min)
     }
 
     /// Returns the highest stamp of any record.
@@ -307,9 +307,7 @@ impl FeedLog {
 
     /// Forgets a large transaction that a leader before `term` has left undecided.
     pub(crate) fn abort_orphaned_intents(&mut self, term: Term) {
-        if !basalt_runtime::canary!(EmitOrphanedIntents) {
-            self.intents.take_if(|(of, _)| *of < term.0);
-        }
+        self.intents.take_if(|(of, _)| *of < term.0);
     }
 
     /// Stages rows with which a schema change of `transaction` fills its private storage.

@@ -10,7 +10,6 @@
 use basalt_base::codec::Reader as WireReader;
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult, Timestamp, Wire};
 use basalt_exec::{ScanPosition, ScanRequest, ScanSink};
-use basalt_runtime::canary;
 use basalt_storage::Store;
 use basalt_storage::cold::{ColdError, ColdWait};
 use basalt_storage::inline_key::Key;
@@ -105,7 +104,7 @@ impl<'s> InvertedScan<'s, '_> {
             }
             false => Vec::from_iter(in_memory(store)),
         };
-        if let Some(own) = self.own_writes().filter(|_| !canary!(SearchSkipsOwnWrites)) {
+        if let Some(own) = self.own_writes() {
             let spilled = own.spilled_index(table, self.index).map_err(|wait| self.wait(wait))?;
             sources.extend(in_memory(own).into_iter().chain(spilled.map(PostingSource::Files)));
         }
@@ -172,7 +171,7 @@ impl<'s> InvertedScan<'s, '_> {
 
     /// Adds the rarest terms that cover `query` to the read set.
     fn record(&self, query: &TermQuery) {
-        let is_recorded = !self.request.skips_validation && !canary!(ForgetSearchedTerms);
+        let is_recorded = !self.request.skips_validation;
         let Some(own) = self.reader.overlay.filter(|_| is_recorded) else { return };
         let table = self.request.table;
         let columns = self.reader.columns_with_index(table, self.index);

@@ -261,9 +261,7 @@ impl ShardReplica {
                 1
             }
             Ok(ShardEntry::Feed(FeedChange::Tick(stamp))) => {
-                if !basalt_runtime::canary!(NewLeaderIgnoresTicks) {
-                    self.clock.observe(stamp);
-                }
+                self.clock.observe(stamp);
                 1
             }
             Ok(ShardEntry::Format(format)) => {
@@ -320,11 +318,9 @@ impl ShardReplica {
         if self.last_schema_entry > keep {
             self.last_schema_entry = LogIndex(0);
         }
-        if self.speculated > keep && !basalt_runtime::canary!(KeepSpeculation) {
+        if self.speculated > keep {
             basalt_runtime::sometimes!("shard: speculative writes rolled back on step-down");
-            if !basalt_runtime::canary!(KeepUncommittedPrepare) {
-                self.ledger.undo_above(keep);
-            }
+            self.ledger.undo_above(keep);
             self.formats.undo_above(keep);
             self.rollback_target = Some(keep);
             self.continue_rollback();
@@ -355,11 +351,9 @@ impl ShardReplica {
                 }
                 basalt_runtime::sometimes!("shard: new leader applies its log tail");
                 self.uncommitted.push(next, entry.data.len());
-                if !basalt_runtime::canary!(SkipTail) {
-                    let applied_at = self.applied_at;
-                    self.apply_effects(&entry);
-                    self.applied_at = applied_at;
-                }
+                let applied_at = self.applied_at;
+                self.apply_effects(&entry);
+                self.applied_at = applied_at;
             }
             self.speculated = next;
         }

@@ -80,10 +80,7 @@ impl Transactions {
             running.map(|(id, at)| BucketUser { id, since: Some(at), is_abortable: true });
         let logged = logged_users(shard, buckets);
         let logged = logged.map(|id| BucketUser { id, since: None, is_abortable: false });
-        let is_ignored = |user: &BucketUser| {
-            basalt_runtime::canary!(SendRowsEarly) && shard.ledger.transaction(user.id).is_some()
-        };
-        open.chain(running).chain(logged).filter(|user| !is_ignored(user)).collect()
+        open.chain(running).chain(logged).collect()
     }
 
     fn has_locks_in(&self, id: TransactionId, buckets: &BTreeSet<BucketId>) -> bool {

@@ -102,10 +102,7 @@ impl Transactions {
         if !is_same_history {
             return Err(transaction_lost());
         }
-        open.snapshot_ts = match basalt_runtime::canary!(CopyNewestSnapshot) {
-            true => shard.applied_at,
-            false => at.min(shard.applied_at),
-        };
+        open.snapshot_ts = at.min(shard.applied_at);
         open.gc_pin = Some(shard.store.pin(AsOf::ts(open.snapshot_ts)));
         open.is_pinned = true;
         Ok(())

@@ -16,8 +16,7 @@ impl ShardReplica {
     /// # Errors
     /// [`SqlError::bucket_not_owned`], after which the statement is routed again.
     pub fn check_copy_list(&self, ring_index: LogIndex) -> SqlResult<()> {
-        let is_current =
-            ring_index >= self.ledger.copied_at() || basalt_runtime::canary!(MissNewGlobalCopy);
+        let is_current = ring_index >= self.ledger.copied_at();
         if is_current && self.ledger.owns(BucketId::GLOBAL) {
             return Ok(());
         }
@@ -52,10 +51,7 @@ impl OpenTransaction {
             let mut tables = self.writes.tables();
             tables.any(|table| table.is_global() && self.writes.table_keys(table.id) > 0)
         };
-        if self.copies_checked_at == shard.ledger.copied_at()
-            || !has_global_writes()
-            || basalt_runtime::canary!(MissNewGlobalCopy)
-        {
+        if self.copies_checked_at == shard.ledger.copied_at() || !has_global_writes() {
             return Ok(());
         }
         Err(conflict("a global table that it wrote was copied to a new replica set"))

@@ -64,7 +64,7 @@ impl Transactions {
             open.validity(shard) == ReadValidity::Valid
                 && shard.conflicting_prepared(Some(id), self.reads_of(id)).is_none()
         };
-        if !is_current && !basalt_runtime::canary!(SkipStatementValidation) {
+        if !is_current {
             return Err(SqlError::statement_outdated());
         }
         if let Some(open) = self.open.get_mut(&id) {

@@ -34,9 +34,7 @@ impl Transactions {
         let gc_pin = shard.store.pin(AsOf::ts(snapshot_ts));
         self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        if !basalt_runtime::canary!(ImportNewestSnapshot) {
-            (open.snapshot_ts, open.had_prepared) = (snapshot_ts, had_prepared);
-        }
+        (open.snapshot_ts, open.had_prepared) = (snapshot_ts, had_prepared);
         (open.table_changes, open.bucket_changes) = (table_changes, bucket_changes);
         (open.gc_pin, open.is_pinned) = (Some(gc_pin), true);
         Ok(())

@@ -372,8 +372,7 @@ impl Ledger {
     /// Returns whether this replica set owns and serves `bucket`.
     pub fn owns(&self, bucket: BucketId) -> bool {
         let logged = self.is_owned.get(usize::from(bucket.0)).copied().flatten();
-        logged.unwrap_or_else(|| self.is_initial_owner(bucket))
-            && (!self.frozen.contains(&bucket) || basalt_runtime::canary!(ServeLeavingBucket))
+        logged.unwrap_or_else(|| self.is_initial_owner(bucket)) && !self.frozen.contains(&bucket)
     }
 
     /// Returns whether this replica set has served `bucket` ever since [`Ledger::changes`] returned
@@ -492,9 +491,7 @@ impl Ledger {
                 for (bucket, ownership) in staged.collect::<Vec<_>>() {
                     let state = Arriving { from, attempt, next: 0, is_complete: false };
                     self.transition(bucket, BucketOwnership { state, ..ownership });
-                    if !basalt_runtime::canary!(KeepRowsOfFailedMove) {
-                        emptied.push(bucket);
-                    }
+                    emptied.push(bucket);
                 }
             }
             BucketChange::Given { buckets, to, attempt } => {
@@ -540,7 +537,7 @@ impl Ledger {
                     if !arrival.is_next_part(ownership, *epoch) {
                         continue;
                     }
-                    if arrival.part == 0 && !basalt_runtime::canary!(KeepRowsOfFailedMove) {
+                    if arrival.part == 0 {
                         emptied.push(*bucket);
                     }
                     let MigrationPart { from, attempt, part, is_last, .. } = *arrival;
@@ -666,9 +663,6 @@ impl Ledger {
     pub fn as_of(&self, index: LogIndex) -> Ledger {
         let mut ledger = self.clone();
         ledger.undo_above(index);
-        if basalt_runtime::canary!(SnapshotOmitsTransactions) {
-            ledger.transactions.clear();
-        }
         ledger
     }
 

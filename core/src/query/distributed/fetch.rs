@@ -332,9 +332,7 @@ impl RemoteExecutor<'_> {
                 continue;
             }
             self.begin_global_writes(cache).await?;
-            let copies = cache.owners.global_copies();
-            let skipped = usize::from(copies.len() > 1 && basalt_runtime::canary!(SkipGlobalCopy));
-            for group in &copies[..copies.len() - skipped] {
+            for group in cache.owners.global_copies().iter() {
                 by_group.entry(*group).or_default().push(write.clone());
             }
         }

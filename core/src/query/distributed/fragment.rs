@@ -421,13 +421,8 @@ impl State {
         progress: TransactionProgress,
         reads: ReadSet,
     ) -> SqlResult<()> {
-        let is_forgotten = basalt_runtime::canary!(ForgetFragmentReads);
         let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.record_reads(
-            shard,
-            progress,
-            if is_forgotten { ReadSet::default() } else { reads },
-        )
+        transactions.record_reads(shard, progress, reads)
     }
 
     /// Holds the rows and writes of a `finished` fragment, and returns the response that announces

@@ -430,9 +430,6 @@ impl RemoteRowCache {
             ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => {
                 vec![self.owner(bucket)]
             }
-            ScanSource::Index(_) if basalt_runtime::canary!(LocalIndexOnly) => {
-                vec![self.owner(page.tier.first())]
-            }
             ScanSource::AllBuckets | ScanSource::Index(_) => {
                 self.owners.groups_in(page.tier).iter().copied().collect()
             }
@@ -453,7 +450,7 @@ impl RemoteRowCache {
         let next = self.next_position(page, found);
         let is_of_one_set = match page.source {
             ScanSource::Bucket(_) | ScanSource::IndexInBucket(..) => true,
-            ScanSource::Index(_) => page.tier.is_empty() || basalt_runtime::canary!(LocalIndexOnly),
+            ScanSource::Index(_) => page.tier.is_empty(),
             ScanSource::AllBuckets => page.tier.is_empty(),
         };
         if !is_of_one_set {
@@ -492,7 +489,7 @@ impl RemoteRowCache {
 /// each replica set reported.
 pub fn covers_all_buckets(tier: TierBuckets, served: impl Iterator<Item = u16>) -> bool {
     let buckets: u32 = served.map(u32::from).sum();
-    buckets == u32::from(tier.count()) || basalt_runtime::canary!(ScanMissesBuckets)
+    buckets == u32::from(tier.count())
 }
 
 impl QueuedRead {

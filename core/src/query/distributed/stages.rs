@@ -36,10 +36,6 @@ impl State {
     /// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs
     /// none.
     pub fn distribute(&self, prepared: &Prepared, context: &SessionContext) -> Option<Prepared> {
-        // That bug is in the index scans of the coordinator, which fragments would replace.
-        if basalt_runtime::canary!(LocalIndexOnly) {
-            return None;
-        }
         let groups = self.bucket_map.groups_in(prepared.fragment_tier()?);
         let copies = self.bucket_map.global_copies();
         // Buckets are spread evenly, so the local replica is a sample of each sharded table.

@@ -199,10 +199,7 @@ impl State {
             ledger,
             drafts: shard.drafts().clone(),
             feed: shard.feed.clone(),
-            format: match basalt_runtime::canary!(SnapshotOmitsFormat) {
-                true => Default::default(),
-                false => shard.applied_format(),
-            },
+            format: shard.applied_format(),
         };
         self.cold.round_before_snapshot = None;
         let state = encode_position(&position, &shard.store, index);

@@ -33,8 +33,7 @@ impl Table {
     /// Frees the versions of `key` that no reader at or after `horizon` can see, and that a cold
     /// table does not need for a flush.
     pub(crate) fn prune(&mut self, bucket: BucketId, key: &[u8], horizon: AsOf) {
-        let cold = self.cold.as_deref().filter(|_| !basalt_runtime::canary!(PruneUnflushedDelete));
-        let Some(cold) = cold else {
+        let Some(cold) = self.cold.as_deref() else {
             return self.take_versions(bucket, key, |tree, key| tree.prune(key, horizon));
         };
         let Some(chain) = self.chain(bucket, key) else { return };

@@ -154,8 +154,7 @@ impl Store {
             return None;
         }
         let holds_back = |at: &Timestamp| {
-            (*at > flushed.ts || *at == flushed.ts && !(limits.may_pass_readers && is_complete))
-                && !basalt_runtime::canary!(FlushPastPin)
+            *at > flushed.ts || *at == flushed.ts && !(limits.may_pass_readers && is_complete)
         };
         let ts =
             self.reader_timestamps().filter(holds_back).fold(limits.applied.ts, Timestamp::min);
@@ -177,7 +176,7 @@ impl Store {
     pub fn begin_flush(
         &mut self,
         id: TableId,
-        mut limits: FlushHorizon,
+        limits: FlushHorizon,
         space: &FileSpace,
     ) -> Option<Flush> {
         let is_flushable = self.is_flushable(id);
@@ -190,11 +189,6 @@ impl Store {
         let cold = table.cold.as_deref();
         let cold = cold.filter(|cold| table.bucket_count() > 0 || !cold.files.is_complete())?;
         assert_eq!(cold.flushing.strong_count(), 0, "table {id} is already being flushed");
-        if basalt_runtime::canary!(FlushUncommitted) {
-            let AsOf { ts, log_index } = limits.applied;
-            let (ts, log_index) = (ts.max(table.newest_write()), log_index.max(self.applied()));
-            limits.applied = AsOf { ts, log_index };
-        }
         let staged = cold.staging.as_ref().zip(cold.staged());
         let (files, horizon) = match staged {
             None => (&cold.files, self.flush_horizon(cold, limits)?),
@@ -292,11 +286,8 @@ impl Flush {
         *self.counts.entry(bucket).or_default() +=
             i64::from(new.is_some()) - i64::from(old.is_some());
         for changes in &mut self.indexes {
-            let is_skipped = changes.index.unbuilt_from.is_some()
-                && basalt_runtime::canary!(FlushSkipsIndexBuild);
             let index = table.all_indexes().find(|index| index.implements(&changes.index.def));
-            let Some(index) = index.filter(|_| changes.index.covers(&stored_key) && !is_skipped)
-            else {
+            let Some(index) = index.filter(|_| changes.index.covers(&stored_key)) else {
                 continue;
             };
             let keys_of = |row: Option<&[u8]>| {
@@ -305,7 +296,6 @@ impl Flush {
             for entry in keys_of(old).merge_join_by(keys_of(new), Vec::cmp) {
                 match entry {
                     EitherOrBoth::Both(..) => {}
-                    EitherOrBoth::Left(_) if basalt_runtime::canary!(SkipIndexTombstone) => {}
                     EitherOrBoth::Left(removed) => changes.entries.add(Key::new(&removed), None),
                     EitherOrBoth::Right(added) => {
                         changes.entries.add(Key::new(&added), Some(index_value(bucket, key)));

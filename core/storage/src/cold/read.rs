@@ -211,7 +211,7 @@ impl Store {
         let commit = self.commit_of_intents().filter(|commit| commit.ts <= at);
         let reader = ColdReader::current(table, cold, commit, access);
         let reader = ColdReader { at: AsOf::ts(at), ..reader };
-        if at >= cold.files.newest_flushed || basalt_runtime::canary!(FlushPastPin) {
+        if at >= cold.files.newest_flushed {
             return Some(Ok(reader));
         }
         basalt_runtime::sometimes!("cold: a reader uses the files of an earlier flush");
@@ -251,7 +251,7 @@ impl Store {
         cold.is_some_and(|cold| {
             cold.files.newest_flushed > at
                 || cold.with_flushed_intents().is_some() && is_committed_after()
-        }) && !basalt_runtime::canary!(ValidatePastFlush)
+        })
     }
 }
 
@@ -295,9 +295,6 @@ impl<'a> ColdReader<'a> {
         match self.files.rows.get(&key, self.access) {
             // Copy the row, because it would otherwise keep its block in memory.
             Ok(row) => Ok(row.map(|row| Bytes::copy_from_slice(&row))),
-            Err(_) if self.access == Access::Lookup && basalt_runtime::canary!(MissIsAbsent) => {
-                Ok(None)
-            }
             Err(_) => {
                 let access =
                     if self.access == Access::Lookup { Access::Prefetch } else { self.access };

@@ -40,7 +40,7 @@ impl ColdTable {
             && files.flushed.log_index >= self.last_ingest;
         if let Some(staging) = &mut self.staging
             && staging.first <= applied.log_index
-            && (has_all_writes || basalt_runtime::canary!(StageBeforeFlush))
+            && has_all_writes
         {
             let copy = || TableFiles { identity: Identity::default(), ..files.clone() };
             staging.files.get_or_insert_with(copy);
@@ -53,10 +53,6 @@ impl ColdTable {
         let Some(Staging { flushed, files: Some(mut staged), .. }) = self.staging.take() else {
             return false;
         };
-        if commit.is_none() && basalt_runtime::canary!(KeepAbortedStaging) {
-            self.files = staged;
-            return true;
-        }
         let Some(commit) = commit.filter(|_| flushed > LogIndex(0)) else { return false };
         basalt_runtime::sometimes!("cold: staged intents are committed");
         staged.flushed = AsOf { ts: commit.ts, log_index: flushed };
@@ -133,9 +129,7 @@ impl Store {
         let Some(table) = self.tables.get_mut(&id) else { return };
         if table.cold.as_mut().is_some_and(|cold| cold.end_staging(commit)) {
             table.forget_digests();
-            if !basalt_runtime::canary!(CatchUpOmitsStaged) {
-                self.changes.record_all(id);
-            }
+            self.changes.record_all(id);
         }
     }
 

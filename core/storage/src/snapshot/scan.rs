@@ -212,7 +212,6 @@ fn slice<'a>(
         let Some((version, as_of)) = chain.as_of(at, None) else { continue };
         let row = match (flushed, version.row) {
             (Some(flushed), _) if flushed.includes(as_of) => continue,
-            (Some(_), _) if basalt_runtime::canary!(SnapshotOmitsUnflushed) => continue,
             (Some(_), row) => row.unwrap_or_default(),
             (None, Some(row)) => row,
             (None, None) => continue,

@@ -107,7 +107,7 @@ pub(super) fn read_at(segment: &Bytes, offset: usize, origin: SegmentIdentity) -
         return BatchRead::Invalid;
     };
     let crc = checksum(segment_seq, &header[..CHECKSUM_OFFSET], payload);
-    if crc != field_u32(header, CHECKSUM_OFFSET) && !basalt_runtime::canary!(IgnoreBatchChecksum) {
+    if crc != field_u32(header, CHECKSUM_OFFSET) {
         return BatchRead::Invalid;
     }
     let version = u16::from_le_bytes([header[4], header[5]]);

@@ -426,7 +426,7 @@ impl Wal {
             file: segment.file,
             offset: segment.end,
             data: Bytes::from(bytes),
-            then: if basalt_runtime::canary!(SkipSync) { Sync::No } else { Sync::Data },
+            then: Sync::Data,
         });
         self.written.batches += 1;
         self.written.bytes += bytes_on_disk;
