@@ -10,8 +10,8 @@ use basalt_base::{DatabaseId, UserId};
 use basalt_cluster::activity::{Backend, BackendState, CopyProgress, QUERY_BYTES_MAX, WaitEvent};
 use basalt_types::text_format;
 
-use super::engine::Transaction;
 use super::settings::Settings;
+use crate::transaction::Transaction;
 
 /// The activity state of one session. All times are in microseconds since 2000-01-01 UTC.
 #[derive(Debug)]

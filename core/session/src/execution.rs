@@ -10,14 +10,14 @@ use basalt_plan::{AnalyzeOptions, Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::{ClientStream, drive};
-use super::engine::{
-    Call, CommandCompletion, Engine, FastPathResult, Outcome, SessionContext, Tag, Transaction,
-};
+use super::engine::{Call, CommandCompletion, Engine, FastPathResult, Outcome, Tag};
 use super::handle::SessionShared;
 use super::sessions::Sessions;
+use crate::context::SessionContext;
 use crate::output_queue::{OutputSegment, outcome_unknown};
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::spooled_rows::SpooledRows;
+use crate::transaction::Transaction;
 
 /// A statement to execute, with its parameters, result formats and limits.
 #[derive(Clone, Copy)]

@@ -6,8 +6,9 @@
 
 use basalt_base::{DatabaseId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
 
-use crate::engine::{SessionContext, Transaction};
+use crate::context::SessionContext;
 use crate::settings::Settings;
+use crate::transaction::Transaction;
 
 /// Returns the identifier of the snapshot of the session `context`. Outside a transaction block, the
 /// snapshot ends with the statement, so the identifier names no transaction.

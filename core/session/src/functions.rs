@@ -10,8 +10,8 @@ use basalt_expr::function::{Function, named};
 use basalt_parser::SetScope;
 use basalt_types::Datum;
 
-use super::engine::SessionContext;
 use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
+use crate::context::SessionContext;
 use crate::{exported_snapshot, listen_notify};
 
 /// A function provider that layers the session's functions over the catalog's.

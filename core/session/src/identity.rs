@@ -14,8 +14,10 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_catalog::roles::ADMIN;
 
-use super::engine::{Engine, Role, SessionContext, Tag};
+use super::engine::{Engine, Tag};
 use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
+use crate::context::SessionContext;
+use crate::login::Role;
 use crate::message_loop::Session;
 
 impl<E: Engine> Session<E> {

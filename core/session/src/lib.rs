@@ -19,7 +19,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`engine`] | the database interface that sessions use |
+//! | [`engine`], `login` | the database interface that sessions use |
+//! | `context`, `transaction` | the state of a session and of its transaction that statements use |
 //! | [`sessions`], [`handle`] | the instance's interface to its sessions |
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
@@ -55,6 +56,7 @@
 mod activity;
 pub mod audit;
 mod client_stream;
+mod context;
 mod copy;
 pub mod cursors;
 pub mod engine;
@@ -69,6 +71,7 @@ mod identity;
 mod lifecycle;
 pub mod listen_notify;
 mod lock_table;
+mod login;
 mod message_loop;
 pub mod output_queue;
 pub mod pid;
@@ -91,19 +94,20 @@ mod statement_timing;
 pub mod temporary_tables;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod transaction_block;
 mod utility;
 
+pub use context::{SessionContext, session_values};
 pub use engine::{
-    Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, InterruptReason,
-    LockReleaseScope, LockWait, Notice, Outcome, ReplicationCall, Role, RoutineState,
-    SessionContext, SessionDatabase, Tag, Transaction, ViolatedKey, depends_on_schema,
-    session_values,
+    Call, CommandCompletion, Engine, FastPathResult, Interrupt, InterruptReason, LockReleaseScope,
+    LockWait, Notice, Outcome, ReplicationCall, Tag, depends_on_schema,
 };
 pub use fairness::TurnQueue;
 pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
+pub use login::{Authenticator, Credentials, Role, SessionDatabase};
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use planning::{check_populated, check_row_security};
 pub use replication_client::{ReplicationClient, StreamInput};
@@ -113,4 +117,5 @@ pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
 pub use statement_timing::FinishedStatement;
+pub use transaction::{RoutineState, Transaction, ViolatedKey};
 pub use utility::{check_changes_view, check_follower_snapshot, check_read_only, write_command};

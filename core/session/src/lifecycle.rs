@@ -9,11 +9,12 @@ use basalt_pgwire::{ConnectionEvent, Startup, scram};
 use basalt_runtime::ConnKind;
 
 use super::client_stream::ClientStream;
-use super::engine::{Credentials, Engine, InterruptReason, LockReleaseScope};
+use super::engine::{Engine, InterruptReason, LockReleaseScope};
 use super::handle::SessionHandle;
 use super::pid;
 use super::sessions::Sessions;
 use crate::audit::{LoginAttempt, LoginChannel};
+use crate::login::Credentials;
 use crate::message_loop::Session;
 
 /// The name of the superuser. Every connection on the admin socket is logged in as this user.

@@ -23,17 +23,18 @@ use basalt_types::{Datum, FormatSettings, TextContext};
 
 use super::client_stream::{ClientStream, drive};
 use super::cursors::Cursors;
-use super::engine::{
-    Engine, Notice, Role, SessionContext, SessionDatabase, Transaction, session_values,
-};
-use super::execution::{self, Execution};
+use super::engine::{Engine, Notice};
+use super::execution::Execution;
 use super::planning::{check_populated, check_row_security};
 use super::settings::{LoginInfo, Settings};
+use crate::context::{SessionContext, session_values};
 use crate::fairness::TurnQuota;
 use crate::lifecycle::AuthenticatedClient;
+use crate::login::{Role, SessionDatabase};
 use crate::portal::{Portals, Statements};
 use crate::result_rows::ResultFormats;
 use crate::temporary_tables::TempTables;
+use crate::transaction::Transaction;
 use crate::transaction_block::TransactionBlock;
 use crate::utility;
 

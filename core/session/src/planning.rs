@@ -10,8 +10,9 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_types::{Datum, SqlType};
 
-use super::engine::{Engine, SessionContext, depends_on_schema};
+use super::engine::{Engine, depends_on_schema};
 use super::settings::Settings;
+use crate::context::SessionContext;
 use crate::message_loop::Session;
 use crate::{statement_metadata, temporary_tables};
 

@@ -8,11 +8,12 @@ use basalt_exec::{ConstraintModes, Memory};
 use basalt_types::schema::Deferral;
 
 use crate::cursors::Cursors;
-use crate::engine::{Engine, Notice, RoutineState};
+use crate::engine::{Engine, Notice};
 use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
 use crate::temporary_tables::TempTables;
+use crate::transaction::RoutineState;
 
 /// The state that a session shares with the routines that it calls.
 #[derive(Debug, Default)]

@@ -19,8 +19,9 @@ use basalt_plan::{OnCommit, Plan, Prepared};
 use basalt_planner::bind::TEMPORARY_PREFIX;
 use basalt_types::quote_identifier;
 
-use super::engine::{Call, Engine, FastPathResult, Interrupt, SessionContext};
+use super::engine::{Call, Engine, FastPathResult, Interrupt};
 use super::pid;
+use crate::context::SessionContext;
 use crate::message_loop::Session;
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 

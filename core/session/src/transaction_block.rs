@@ -27,14 +27,14 @@ use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::IdleLimit;
-use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag, Transaction};
+use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag};
 use super::execution::{self, RowDestination};
 use super::settings::SettingOverrides;
-use crate::exported_snapshot;
 use crate::listen_notify::ChannelAction;
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
-use crate::utility;
+use crate::transaction::Transaction;
+use crate::{exported_snapshot, utility};
 
 /// The state of a session's current transaction block.
 #[derive(Debug)]

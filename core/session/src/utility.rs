@@ -286,7 +286,7 @@ pub fn check_read_only(prepared: &Prepared, is_read_only: bool) -> SqlResult<()>
 /// follower.
 pub fn check_follower_snapshot(
     prepared: &Prepared,
-    transaction: Option<&crate::engine::Transaction>,
+    transaction: Option<&crate::Transaction>,
 ) -> SqlResult<()> {
     let has_read = transaction.is_some_and(|own| own.followers.borrow().has_read);
     let Some(words) = has_read.then(|| writing_command(prepared)).flatten() else { return Ok(()) };

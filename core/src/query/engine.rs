@@ -20,9 +20,9 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::audit::LoginAttempt;
 use basalt_session::{
-    Call, Channels, CommandCompletion, CommitBarrier, Credentials, Engine, FastPathResult,
-    Interrupt, LockReleaseScope, LockWait, Notice, Notification, Outcome, ReplicationCall,
-    ReplicationClient, Role, SessionContext, SessionDatabase, Tag, Transaction,
+    Authenticator, Call, Channels, CommandCompletion, CommitBarrier, Credentials, Engine,
+    FastPathResult, Interrupt, LockReleaseScope, LockWait, Notice, Notification, Outcome,
+    ReplicationCall, ReplicationClient, Role, SessionContext, SessionDatabase, Tag, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
@@ -68,7 +68,7 @@ impl InstanceEngine {
     }
 }
 
-impl Engine for InstanceEngine {
+impl Authenticator for InstanceEngine {
     fn login(&self, name: &str) -> Option<Credentials> {
         logins::credentials(&self.instance.borrow().ring.as_ref()?.state.catalog, name, self.wall())
     }
@@ -79,10 +79,6 @@ impl Engine for InstanceEngine {
 
     fn login_ended(&self, attempt: &LoginAttempt<'_>, error: Option<&SqlError>) {
         self.instance.borrow_mut().login_ended(attempt, error);
-    }
-
-    fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
-        self.instance.borrow().audit_rejection(context, sql, error);
     }
 
     async fn open_database(
@@ -102,6 +98,20 @@ impl Engine for InstanceEngine {
         let state = self.instance.borrow();
         let ring = RingView::new(state.ring.as_ref(), None)?;
         check_replication_role(&ring.catalog, user, "start walsender")
+    }
+
+    fn salt_secret(&self) -> [u8; 32] {
+        self.instance.borrow().salt_secret()
+    }
+
+    fn login_notice(&self) -> Option<Notice> {
+        self.instance.borrow().greeting()
+    }
+}
+
+impl Engine for InstanceEngine {
+    fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
+        self.instance.borrow().audit_rejection(context, sql, error);
     }
 
     async fn replicate(
@@ -136,14 +146,6 @@ impl Engine for InstanceEngine {
         let ring = state.ring_for(context)?;
         let role = ring.catalog.assumable_role(member, name)?;
         Ok(Role { id: role.id, superuser: role.is_superuser() })
-    }
-
-    fn salt_secret(&self) -> [u8; 32] {
-        self.instance.borrow().salt_secret()
-    }
-
-    fn login_notice(&self) -> Option<Notice> {
-        self.instance.borrow().greeting()
     }
 
     fn is_follower(&self) -> bool {

@@ -14,7 +14,6 @@ use basalt_expr::regex::RegexCache;
 use basalt_expr::step_budget::StepBudget;
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::scram::Verifier;
-use basalt_plan::catalog::Catalog;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::prepare;
@@ -23,6 +22,7 @@ use basalt_testkit::database::TestDb;
 use basalt_types::SqlType;
 
 use crate::functions::SessionFunctions;
+use crate::login::Authenticator;
 use crate::{
     Call, CommandCompletion, CommitBarrier, Credentials, Engine, FastPathResult, Interrupt,
     Outcome, SessionContext, Tag, Transaction,
@@ -112,15 +112,7 @@ impl FakeEngine {
     }
 }
 
-impl Engine for FakeEngine {
-    fn refresh_catalog<'a>(
-        &'a self,
-        _: &'a SqlError,
-        _: &'a Interrupt,
-    ) -> impl Future<Output = SqlResult<()>> + 'a {
-        std::future::ready(Ok(()))
-    }
-
+impl Authenticator for FakeEngine {
     fn login(&self, name: &str) -> Option<Credentials> {
         let mut rng = Rng::from_u64(5);
         let verifier = match name {
@@ -143,6 +135,16 @@ impl Engine for FakeEngine {
 
     fn salt_secret(&self) -> [u8; 32] {
         [9; 32]
+    }
+}
+
+impl Engine for FakeEngine {
+    fn refresh_catalog<'a>(
+        &'a self,
+        _: &'a SqlError,
+        _: &'a Interrupt,
+    ) -> impl Future<Output = SqlResult<()>> + 'a {
+        std::future::ready(Ok(()))
     }
 
     fn catalog_version(&self, _: &SessionContext) -> CatalogVersion {

@@ -1,0 +1,623 @@
+//! The state that a transaction keeps on its coordinator: its statements, its participants and the
+//! work that it has deferred. Its reads and writes are stored with the rows.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Weak;
+
+use basalt_base::{ConstraintId, GroupId, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_cluster::draft::Draft;
+use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
+use basalt_parser::identifiers::QualifiedName;
+use basalt_plan::Prepared;
+
+use crate::audit::PendingRecord;
+use crate::context::SessionContext;
+use crate::follower_reads::TransactionFollowers;
+use crate::routines::DeferredTriggers;
+
+/// A deferred foreign key that was violated when a schema change discarded its pending checks.
+#[derive(Clone, Debug)]
+pub struct ViolatedKey {
+    /// The referencing table.
+    pub table: TableId,
+    pub key: ConstraintId,
+    /// The context for the validating query. Its transaction is kept in `transaction` instead,
+    /// because that transaction owns this value.
+    pub context: SessionContext,
+    pub transaction: Weak<Transaction>,
+}
+
+/// The session-side state of a multi-statement transaction.
+#[derive(Debug)]
+pub struct Transaction {
+    id: TransactionId,
+    /// The start time, in microseconds since 2000-01-01.
+    began: i64,
+    /// The number of statements that have completed and were not rolled back.
+    completed_statements: Cell<u64>,
+    /// The sequence number of the latest attempt to run a statement. It increases with every
+    /// execution or retry, so that leaders can recognize stale requests.
+    attempt: Cell<u64>,
+    /// The number of the first attempt of the current statement.
+    statement_first_attempt: Cell<u64>,
+    /// The half-open range of attempt numbers whose reads must be ignored, because their statement
+    /// was restarted before the client saw any result.
+    void_attempts: Cell<(u64, u64)>,
+    reads: Cell<ReadConsistency>,
+    is_read_committed: Cell<bool>,
+    /// Whether consecutive statements at READ COMMITTED share one global snapshot, because they
+    /// implement a single statement of the client.
+    shares_snapshot: Cell<bool>,
+    /// Upper estimates of the rows and bytes written through other instances.
+    written: Cell<(usize, usize)>,
+    /// Whether the transaction also involves other replica sets. Set only when it is reconstructed
+    /// from a request by [`Transaction::from_progress`], which knows just one participant.
+    has_other_participants: Cell<bool>,
+    /// The transaction's state on each participant.
+    participants: RefCell<BTreeMap<GroupId, ParticipantState>>,
+    /// The replica sets that were sent a request and may hold state for the transaction, whether or
+    /// not they responded.
+    contacted: RefCell<BTreeSet<GroupId>>,
+    /// Foreign key checks deferred to commit, each with the number of the statement that deferred
+    /// it. Used only if the data spans several replica sets.
+    deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
+    /// The foreign keys to validate at commit, each with the number of the statement that added it.
+    violated_keys: RefCell<Vec<(u64, ViolatedKey)>>,
+    /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
+    /// applies.
+    constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
+    /// Whether a `COPY FROM` is running.
+    is_copying: Cell<bool>,
+    /// The number of the first statement that locked rows, if any.
+    first_locking_statement: Cell<Option<u64>>,
+    /// The replica set that executed the last completed statement, if there was only one.
+    last_executor: Cell<Option<GroupId>>,
+    /// The highest clock that a participant has reported. The transaction's stamp must exceed it.
+    clock: Cell<Timestamp>,
+    /// The uncommitted catalog changes, from the first statement that makes one.
+    pub draft: RefCell<Option<Box<Draft>>>,
+    /// The IDs of the storage that table rewrites have filled, even if they were rolled back.
+    pub rewritten_storage: RefCell<BTreeSet<TableId>>,
+    pub followers: RefCell<TransactionFollowers>,
+    pub routines: Cell<RoutineState>,
+    /// The number of function calls whose effects outlast a rollback, such as `setval` and the
+    /// acquisition of a session-level advisory lock.
+    pub lasting_calls: Cell<u64>,
+    pub deferred_triggers: RefCell<DeferredTriggers>,
+    /// The audit records that await the commit, each with the number of its statement.
+    pub audit_records: RefCell<Vec<(u64, PendingRecord)>>,
+}
+
+/// The state that the procedures running in a transaction share.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RoutineState {
+    /// The number of calls in progress of procedures in SQL or in plugins.
+    pub depth: u32,
+    /// The number of other routines around the latest of those calls, and how many are triggers.
+    pub outer_calls: u32,
+    pub outer_triggers: u32,
+    /// Whether all deferred triggers are due.
+    pub is_committing: bool,
+    /// Whether the transaction is read-only, even for code that runs with other settings.
+    pub is_read_only: bool,
+    /// Whether a statement may have had an effect that a rollback does not undo.
+    pub has_side_effects: bool,
+}
+
+/// The consistency of a transaction's reads across replica sets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum ReadConsistency {
+    /// The reads may reflect different points in time.
+    #[default]
+    Unverified,
+    /// The reads so far reflect one point in time, but the next statement may not.
+    Consistent,
+    /// All past and future reads come from one global snapshot.
+    GlobalSnapshot,
+}
+
+/// A transaction's state on one participating replica set.
+#[derive(Clone, Debug, Default)]
+struct ParticipantState {
+    /// The number of the first statement attempt that the participant responded to. Its leader uses
+    /// this to detect transaction state that was lost and recreated by a later request.
+    first_answered: Option<u64>,
+    /// The numbers of the statements that the participant executed, each with whether it or an
+    /// earlier one may have written.
+    statements: Vec<(u64, bool)>,
+    /// Whether the replica set joined before the current statement. Maintained only at READ
+    /// COMMITTED.
+    is_established: bool,
+}
+
+impl ParticipantState {
+    fn has_written(&self) -> bool {
+        self.statements.last().is_some_and(|(_, wrote)| *wrote)
+    }
+}
+
+/// An attempt number that is never used, because attempts are numbered from 1.
+const NO_ATTEMPT: u64 = 0;
+
+impl Transaction {
+    /// Creates a new transaction. `began` is its start time in microseconds since 2000-01-01.
+    pub fn begin(id: TransactionId, began: i64) -> Transaction {
+        Transaction {
+            id,
+            began,
+            completed_statements: Cell::new(0),
+            attempt: Cell::new(0),
+            statement_first_attempt: Cell::new(0),
+            void_attempts: Cell::default(),
+            reads: Cell::default(),
+            is_read_committed: Cell::new(false),
+            shares_snapshot: Cell::new(false),
+            written: Cell::default(),
+            has_other_participants: Cell::new(false),
+            participants: RefCell::default(),
+            contacted: RefCell::default(),
+            deferred_checks: RefCell::default(),
+            violated_keys: RefCell::default(),
+            constraint_modes: RefCell::default(),
+            is_copying: Cell::new(false),
+            first_locking_statement: Cell::default(),
+            last_executor: Cell::default(),
+            clock: Cell::default(),
+            draft: RefCell::default(),
+            followers: RefCell::default(),
+            rewritten_storage: RefCell::default(),
+            routines: Cell::default(),
+            lasting_calls: Cell::new(0),
+            deferred_triggers: RefCell::default(),
+            audit_records: RefCell::default(),
+        }
+    }
+
+    /// Reconstructs a transaction on replica set `group` from `progress`, the summary of its
+    /// statements and attempts that the client's instance sends with each request. The result has
+    /// `group` as its only known participant.
+    pub fn from_progress(group: GroupId, progress: TransactionProgress) -> Transaction {
+        let transaction = Transaction::begin(progress.id, progress.began);
+        transaction.completed_statements.set(progress.completed_statements);
+        transaction.attempt.set(progress.attempt);
+        transaction.void_attempts.set(progress.void_attempts);
+        transaction.has_other_participants.set(progress.has_other_participants);
+        transaction.is_read_committed.set(progress.is_read_committed);
+        if progress.has_global_snapshot {
+            transaction.take_global_snapshot();
+        }
+        let last = (progress.last_statement > 0)
+            .then_some((progress.last_statement, progress.has_written));
+        let (first_answered, statements) = (progress.first_answered, last.into_iter().collect());
+        transaction
+            .participants
+            .borrow_mut()
+            .insert(group, ParticipantState { first_answered, statements, is_established: true });
+        transaction
+    }
+
+    pub fn id(&self) -> TransactionId {
+        self.id
+    }
+
+    /// Returns the start time, in microseconds since 2000-01-01.
+    pub fn began(&self) -> i64 {
+        self.began
+    }
+
+    /// Returns the number of statements that have completed and were not rolled back.
+    pub fn completed_statements(&self) -> u64 {
+        self.completed_statements.get()
+    }
+
+    /// Returns the summary of the transaction's statements and attempts that accompanies each
+    /// request to replica set `group`, whose leader uses it to detect stale requests, rollbacks and
+    /// lost state.
+    pub fn progress(&self, group: GroupId) -> TransactionProgress {
+        let parts = self.participants.borrow();
+        let part = parts.get(&group);
+        TransactionProgress {
+            id: self.id,
+            began: self.began,
+            completed_statements: self.completed_statements.get(),
+            last_statement: part
+                .and_then(|part| part.statements.last())
+                .map_or(0, |(last, _)| *last),
+            attempt: self.attempt.get(),
+            first_answered: match part {
+                None if self.reads.get() == ReadConsistency::GlobalSnapshot => Some(NO_ATTEMPT),
+                _ => part.and_then(|part| part.first_answered),
+            },
+            void_attempts: self.void_attempts.get(),
+            has_written: part.is_some_and(ParticipantState::has_written),
+            has_other_participants: self.has_other_participants.get()
+                || parts.keys().any(|other| *other != group),
+            is_read_committed: self.is_read_committed.get(),
+            has_global_snapshot: self.has_global_snapshot(),
+        }
+    }
+
+    /// Returns whether the transaction runs at READ COMMITTED instead of SERIALIZABLE.
+    pub fn is_read_committed(&self) -> bool {
+        self.is_read_committed.get()
+    }
+
+    /// Sets the isolation level for a statement that is about to run. The level must not change
+    /// after the first query.
+    pub fn enter_statement(&self, is_read_committed: bool) {
+        self.is_read_committed.set(is_read_committed);
+        if is_read_committed {
+            self.participants.borrow_mut().values_mut().for_each(|part| part.is_established = true);
+        }
+    }
+
+    /// Removes the participants that joined during the last statement, which was a query at READ
+    /// COMMITTED that locked nothing. The transaction no longer depends on them, so it survives
+    /// their leader changes and commits without them.
+    pub fn forget_new_participants(&self) {
+        // Even a query installs the definitions of a draft, which later statements rely on.
+        if self.has_global_snapshot() || self.has_draft() {
+            return;
+        }
+        self.participants.borrow_mut().retain(|group, part| {
+            if !part.is_established {
+                self.record_request(*group);
+            }
+            part.is_established || part.has_written()
+        });
+    }
+
+    /// Removes the participants that joined only for a statement that was then restarted. After a
+    /// bucket has moved, they may not be needed again and may even leave the cluster.
+    pub fn forget_unused_participants(&self) {
+        if self.has_global_snapshot() || self.has_draft() {
+            return;
+        }
+        self.participants.borrow_mut().retain(|group, part| {
+            self.record_request(*group);
+            part.first_answered.is_some() || !part.statements.is_empty()
+        });
+    }
+
+    /// Returns the replica sets that may hold state for the transaction but are not participants.
+    pub fn bystanders(&self) -> Vec<GroupId> {
+        let (contacted, parts) = (self.contacted.borrow(), self.participants.borrow());
+        contacted.iter().copied().filter(|group| !parts.contains_key(group)).collect()
+    }
+
+    /// Makes the following statements at READ COMMITTED share one global snapshot or, with `false`,
+    /// ends the sharing.
+    pub fn set_shares_snapshot(&self, shares: bool) {
+        self.shares_snapshot.set(shares);
+        self.drop_global_snapshot();
+    }
+
+    /// Returns whether the next statement must take a global snapshot and leave it in place for the
+    /// statements that [share](Transaction::set_shares_snapshot) it.
+    pub fn needs_shared_snapshot(&self) -> bool {
+        self.shares_snapshot.get() && !self.has_global_snapshot()
+    }
+
+    /// Returns the participating replica sets, each with whether it may have writes.
+    pub fn participants(&self) -> Vec<(GroupId, bool)> {
+        self.participants
+            .borrow()
+            .iter()
+            .map(|(group, part)| (*group, part.has_written()))
+            .collect()
+    }
+
+    pub fn has_participant(&self, group: GroupId) -> bool {
+        self.participants.borrow().contains_key(&group)
+    }
+
+    /// Records that a request is being sent to `group`, which may then hold state for the
+    /// transaction even if it never responds.
+    pub fn record_request(&self, group: GroupId) {
+        self.contacted.borrow_mut().insert(group);
+    }
+
+    /// Returns the replica sets whose leaders must be notified of the transaction's outcome.
+    pub fn involved(&self) -> BTreeSet<GroupId> {
+        let answered = self.participants.borrow().keys().copied().collect();
+        let mut involved = &*self.contacted.borrow() | &answered;
+        involved.retain(|group| !self.followers.borrow().bypasses_leader(*group));
+        involved
+    }
+
+    /// Returns whether no replica set other than `group` may hold state for the transaction.
+    pub fn involves_only(&self, group: GroupId) -> bool {
+        let (contacted, parts) = (self.contacted.borrow(), self.participants.borrow());
+        contacted.iter().chain(parts.keys()).all(|other| *other == group)
+    }
+
+    /// Lets the transaction use followers whenever the running statement of `context` may.
+    pub fn allow_followers(&self, context: &SessionContext) {
+        self.followers.borrow_mut().session = Some(context.reads.clone());
+    }
+
+    /// Returns whether the transaction has started to change the catalog.
+    pub fn has_draft(&self) -> bool {
+        self.draft.borrow().is_some()
+    }
+
+    /// Returns whether the transaction may have written on any participant.
+    pub fn has_written(&self) -> bool {
+        self.participants.borrow().values().any(ParticipantState::has_written)
+    }
+
+    /// Returns whether the transaction may have modified rows or the catalog.
+    pub fn has_changed_database(&self) -> bool {
+        self.has_written() || self.draft.borrow().is_some()
+    }
+
+    /// Records a successful statement that ran only on `group`. `wrote` is whether it may have
+    /// modified rows.
+    pub fn advance(&self, group: GroupId, wrote: bool) {
+        self.record_execution(group, wrote);
+        self.next_statement();
+        self.last_executor.set(Some(group));
+    }
+
+    /// Returns the replica set that executed the last completed statement, or `None` if the
+    /// statement was distributed.
+    pub fn last_executor(&self) -> Option<GroupId> {
+        self.last_executor.get()
+    }
+
+    /// Records that the current statement executed on replica set `group`, and possibly modified
+    /// rows there if `wrote` is set. The statement may also execute on other replica sets.
+    pub fn record_execution(&self, group: GroupId, wrote: bool) {
+        self.record_response(group);
+        let number = self.completed_statements.get() + 1;
+        let mut parts = self.participants.borrow_mut();
+        let part = parts.entry(group).or_default();
+        part.statements.push((number, wrote || part.has_written()));
+    }
+
+    /// Records that the current statement succeeded on all its participants.
+    pub fn next_statement(&self) {
+        self.last_executor.set(None);
+        self.completed_statements.set(self.completed_statements.get() + 1);
+    }
+
+    /// Records that `group` responded to a statement, even if with an error. The rows that it read
+    /// may reflect a different point in time than earlier reads.
+    pub fn record_response(&self, group: GroupId) {
+        if self.reads.get() == ReadConsistency::Consistent {
+            self.reads.set(ReadConsistency::Unverified);
+        }
+        let attempt = self.attempt.get();
+        let parts = &mut *self.participants.borrow_mut();
+        parts.entry(group).or_default().first_answered.get_or_insert(attempt);
+    }
+
+    /// Rolls back to the state after the first `done` statements, and invalidates any request still
+    /// in flight.
+    pub fn roll_back_to(&self, done: u64) {
+        assert!(done <= self.completed_statements.get(), "cannot roll back to a future statement");
+        self.completed_statements.set(done);
+        self.draft.borrow_mut().iter_mut().for_each(|draft| draft.roll_back_to(done));
+        for part in self.participants.borrow_mut().values_mut() {
+            part.statements
+                .truncate(part.statements.partition_point(|(number, _)| *number <= done));
+        }
+        self.deferred_triggers.borrow_mut().roll_back_to(done);
+        self.audit_records.borrow_mut().retain(|(number, _)| *number <= done);
+        self.deferred_checks.borrow_mut().retain(|(number, _)| *number <= done);
+        self.violated_keys.borrow_mut().retain(|(number, _)| *number <= done);
+        self.constraint_modes.borrow_mut().retain(|(number, _)| *number <= done);
+        self.first_locking_statement
+            .set(self.first_locking_statement.get().filter(|number| *number <= done));
+        self.next_attempt();
+    }
+
+    /// Marks the next attempt as the first attempt of a statement that may be
+    /// [restarted](Transaction::restart_statement).
+    pub fn begin_statement(&self) {
+        self.statement_first_attempt.set(self.attempt.get() + 1);
+    }
+
+    /// Restarts the current statement, discarding its reads and writes. The client has not seen any
+    /// of them.
+    pub fn restart_statement(&self) {
+        self.roll_back_to(self.completed_statements.get());
+        let from = self.statement_first_attempt.get();
+        self.void_attempts.set((from, self.attempt.get()));
+        // The client has seen nothing from participants that joined during this statement, so a new
+        // leader may start them again.
+        for part in self.participants.borrow_mut().values_mut() {
+            part.first_answered.take_if(|first| *first >= from);
+        }
+    }
+
+    /// Records that the last statement locked rows, which the client relies on until the
+    /// transaction ends.
+    pub fn record_row_locks(&self) {
+        self.first_locking_statement
+            .set(self.first_locking_statement.get().or(Some(self.completed_statements.get())));
+    }
+
+    /// Returns whether any statement that was not rolled back has locked rows.
+    pub fn has_locked(&self) -> bool {
+        self.first_locking_statement.get().is_some()
+    }
+
+    /// Returns whether all reads reflect one point in time, in which case a read-only transaction
+    /// needs no validation.
+    pub fn has_consistent_reads(&self) -> bool {
+        self.reads.get() != ReadConsistency::Unverified
+    }
+
+    /// Records that all reads so far reflect one point in time.
+    pub fn mark_reads_consistent(&self) {
+        if self.reads.get() == ReadConsistency::Unverified {
+            self.reads.set(ReadConsistency::Consistent);
+        }
+    }
+
+    /// Records that the transaction reads from a global snapshot from now on.
+    pub fn take_global_snapshot(&self) {
+        self.reads.set(ReadConsistency::GlobalSnapshot);
+    }
+
+    /// Returns whether the transaction reads a global snapshot.
+    pub fn has_global_snapshot(&self) -> bool {
+        self.reads.get() == ReadConsistency::GlobalSnapshot
+    }
+
+    /// Returns whether a statement on `group` must be validated against the transaction's reads on
+    /// other replica sets before its result is sent.
+    pub fn needs_validation_after(&self, group: GroupId) -> bool {
+        !self.has_global_snapshot()
+            && self.participants.borrow().keys().any(|other| *other != group)
+    }
+
+    /// Abandons the global snapshot, if any, so that a new one can be taken, possibly over
+    /// different replica sets.
+    pub fn drop_global_snapshot(&self) {
+        self.reads.set(ReadConsistency::Unverified);
+    }
+
+    /// Defers foreign key checks of the current statement until commit.
+    pub fn defer(&self, checks: Vec<DeferredFkCheck>) {
+        let number = self.completed_statements.get() + 1;
+        self.deferred_checks.borrow_mut().extend(checks.into_iter().map(|check| (number, check)));
+    }
+
+    /// Returns the foreign key checks deferred until commit.
+    pub fn deferred_checks(&self) -> Vec<DeferredFkCheck> {
+        self.deferred_checks.borrow().iter().map(|(_, check)| check.clone()).collect()
+    }
+
+    /// Requires all rows to satisfy `key` at commit, unless the current statement is rolled back.
+    pub fn defer_validation(&self, key: ViolatedKey) {
+        self.violated_keys.borrow_mut().push((self.completed_statements.get() + 1, key));
+    }
+
+    /// Returns the foreign keys whose validation is deferred until commit.
+    pub fn violated_keys(&self) -> Vec<ViolatedKey> {
+        self.violated_keys.borrow().iter().map(|(_, key)| key.clone()).collect()
+    }
+
+    pub fn has_deferred_checks(&self) -> bool {
+        !self.deferred_checks.borrow().is_empty()
+    }
+
+    /// Returns the constraint modes (immediate or deferred) that apply to the next statement.
+    pub fn constraint_modes(&self) -> ConstraintModes {
+        let modes = self.constraint_modes.borrow();
+        let modes = modes.last().map_or_else(
+            || ConstraintModes::all(ConstraintMode::AsDeclared),
+            |(_, modes)| modes.clone(),
+        );
+        ConstraintModes { is_copy_batch: self.is_copying.get(), ..modes }
+    }
+
+    /// Marks the following statements as the batches of one `COPY FROM`.
+    pub fn begin_copy(&self) {
+        self.is_copying.set(true);
+    }
+
+    /// Returns whether any foreign key check waits for the end of the running `COPY`.
+    pub fn has_copy_checks(&self) -> bool {
+        self.deferred_checks.borrow().iter().any(|(_, check)| check.ends_with_copy)
+    }
+
+    /// Ends a `COPY FROM`, and discards the checks that have waited for its end.
+    pub fn end_copy(&self) {
+        self.is_copying.set(false);
+        self.deferred_checks.borrow_mut().retain(|(_, check)| !check.ends_with_copy);
+    }
+
+    /// Returns whether `prepared` may leave foreign key checks to the end of a running `COPY`.
+    pub fn defers_keys_to_copy(&self, prepared: &Prepared) -> bool {
+        prepared.foreign_keys.as_ref().filter(|_| self.is_copying.get()).is_some_and(|plan| {
+            let modes = self.constraint_modes();
+            plan.keys.iter().any(|key| modes.waits_for_copy(plan, key))
+        })
+    }
+
+    /// Records that the last completed statement was a `SET CONSTRAINTS` of `names`, or of all
+    /// constraints if there are none.
+    pub fn set_constraints(&self, names: &[QualifiedName], is_deferred: bool) {
+        let name = |name: &QualifiedName| ConstraintName {
+            schema: name.schema.clone(),
+            name: name.name.clone(),
+        };
+        let mode = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
+        let modes = self.constraint_modes().set(names.iter().map(name).collect(), mode);
+        self.constraint_modes.borrow_mut().push((self.completed_statements.get(), modes));
+    }
+
+    /// Returns upper estimates of the rows and bytes written through other instances, which
+    /// indicate whether the commit may be large.
+    pub fn written(&self) -> (usize, usize) {
+        self.written.get()
+    }
+
+    pub fn count_written(&self, rows: usize, bytes: usize) {
+        let (rows_before, bytes_before) = self.written.get();
+        self.written.set((rows_before.saturating_add(rows), bytes_before.saturating_add(bytes)));
+    }
+
+    /// Returns the highest clock that a participant has reported.
+    pub fn clock(&self) -> Timestamp {
+        self.clock.get()
+    }
+
+    /// Records the clock that a participant has reported.
+    pub fn observe_clock(&self, clock: Timestamp) {
+        self.clock.set(self.clock.get().max(clock));
+    }
+
+    /// Advances the attempt number before a statement is run or retried on any instance.
+    pub fn next_attempt(&self) {
+        self.attempt.set(self.attempt.get() + 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restarted_first_statement_may_run_on_any_leader() {
+        let (group, instance) = (GroupId(2), basalt_base::InstanceId(1));
+        let transaction = Transaction::begin(TransactionId { instance, number: 1 }, 0);
+        let first_answered = || transaction.progress(group).first_answered;
+        transaction.begin_statement();
+        transaction.next_attempt();
+        transaction.record_response(group);
+        assert_eq!(first_answered(), Some(1));
+        transaction.restart_statement();
+        assert_eq!(first_answered(), None);
+        transaction.next_attempt();
+        transaction.advance(group, false);
+        let whole = first_answered();
+        assert!(whole.is_some());
+        // The client has seen the first statement's result, so only the leader that executed it may
+        // continue.
+        transaction.begin_statement();
+        transaction.next_attempt();
+        transaction.restart_statement();
+        assert_eq!(first_answered(), whole);
+    }
+
+    #[test]
+    fn participant_seen_before_a_rollback_is_not_restarted() {
+        let (group, instance) = (GroupId(2), basalt_base::InstanceId(1));
+        let transaction = Transaction::begin(TransactionId { instance, number: 1 }, 0);
+        transaction.begin_statement();
+        transaction.next_attempt();
+        transaction.advance(group, false);
+        transaction.roll_back_to(0);
+        transaction.begin_statement();
+        transaction.next_attempt();
+        transaction.record_response(GroupId(3));
+        transaction.restart_statement();
+        assert_eq!(transaction.progress(group).first_answered, Some(1));
+        assert_eq!(transaction.progress(GroupId(3)).first_answered, None);
+    }
+}
