@@ -240,6 +240,7 @@ pub enum StatementKind {
     Close(Slot),
     EndTransaction {
         commits: bool,
+        chains: bool,
     },
     Null,
 }

@@ -55,12 +55,12 @@ pub trait RoutineHost: Host {
     ///
     /// # Errors
     /// `2D000` if the transaction belongs to a caller or has a savepoint.
-    fn restart_transaction(&mut self, commits: bool) -> SqlResult<()>;
+    fn restart_transaction(&mut self, end: TransactionEnd) -> SqlResult<()>;
 
-    /// Registers a cursor in the session, and returns its name.
+    /// Opens a cursor in the session, and returns its name.
     ///
     /// # Errors
-    /// `42P03` if the name is in use.
+    /// `42P03` if the name is in use, and the errors of the query.
     fn open_cursor(&mut self, cursor: OpenCursor) -> SqlResult<Arc<str>>;
 
     /// Moves one of the session's cursors.
@@ -76,14 +76,20 @@ pub trait RoutineHost: Host {
     fn close_cursor(&mut self, name: &str) -> SqlResult<()>;
 }
 
-/// A cursor whose query has run.
+/// A `COMMIT` or `ROLLBACK` in a procedure.
+#[derive(Clone, Copy, Debug)]
+pub struct TransactionEnd {
+    pub commits: bool,
+    /// Whether the next transaction has the same modes (`AND CHAIN`).
+    pub chains: bool,
+}
+
+/// A request to open a cursor.
 pub struct OpenCursor {
     /// The name, or `None` to generate one.
     pub name: Option<Arc<str>>,
     pub query: Arc<Prepared>,
-    pub rows: Vec<Vec<Datum>>,
-    /// The reservation for `rows`.
-    pub memory: Memory,
+    pub params: Vec<Datum>,
     /// `SCROLL`, `NO SCROLL`, or `None` for neither.
     pub scroll: Option<bool>,
     /// Whether a loop reads the cursor, which must then outlast a `COMMIT` in that loop.

@@ -43,6 +43,6 @@ mod trace;
 mod value;
 
 pub use ast::Program;
-pub use host::{Fetched, OpenCursor, RoutineHost};
+pub use host::{Fetched, OpenCursor, RoutineHost, TransactionEnd};
 pub use interpreter::{FunctionCall, Returned};
 pub use trace::Trace;

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use basalt_base::{DatabaseId, UserId};
 use basalt_catalog::databases::DEFAULT_NAME;
+use basalt_catalog::roles::ADMIN;
 use basalt_expr::SessionValues;
 use basalt_sysviews::virtual_table::SessionObjects;
 use basalt_types::FormatSettings;
 
 use super::sequences::SessionSequences;
-use super::settings::{SERVER_VERSION, Settings};
+use super::settings::Settings;
 use crate::follower_reads::SessionReads;
 use crate::listen_notify::Channels;
 use crate::routines::SessionRoutines;
@@ -51,6 +52,18 @@ impl SessionContext {
     pub fn count_lasting_calls(&self, change: i64) {
         if let Some(transaction) = &self.transaction {
             transaction.lasting_calls.update(|count| count.saturating_add_signed(change));
+        }
+    }
+
+    /// Returns the context for internal statements. They run with superuser privileges, so only
+    /// `pg_catalog` is searched, because the client could create objects in other schemas.
+    pub(super) fn internal(&self) -> SessionContext {
+        SessionContext {
+            user: ADMIN,
+            superuser: true,
+            search_path: Arc::new([]),
+            transaction: None,
+            ..self.clone()
         }
     }
 

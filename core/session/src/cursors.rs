@@ -1,8 +1,9 @@
 //! SQL cursors, which fetch the rows of a query incrementally in either direction.
 //!
-//! The query runs when the cursor is declared, and its whole result is materialized until the
-//! cursor is closed. The cursor is therefore insensitive to later changes, and any row can be
-//! fetched again. It is positioned before the first row, on a row, or after the last row:
+//! The query reads its tables when the cursor is declared, and its result is kept until the cursor is
+//! closed. The cursor is therefore insensitive to later changes, and any row can be fetched again.
+//! Only volatile functions run later, when their rows are first fetched. A cursor is positioned
+//! before the first row, on a row, or after the last row:
 //!
 //! ```text
 //!              FETCH 2       FETCH ALL       FETCH PRIOR
@@ -13,7 +14,6 @@
 //! A cursor is closed at the end of its transaction, unless it was declared `WITH HOLD` and the
 //! transaction commits. `WHERE CURRENT OF` is not supported.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,15 +21,16 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Memory, RowSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_pgwire::{Encoding, Format};
-use basalt_plan::{Prepared, ResultColumn};
+use basalt_plan::{Copy, Plan, Prepared, ResultColumn};
 use basalt_sysviews::virtual_table::CursorRow;
-use basalt_types::{Datum, SqlType};
+use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
+use crate::deferred_rows::DeferredRows;
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
-use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::result_rows::ResultFormats;
 use crate::spooled_rows::SpooledRows;
 
 /// The format and the client encoding in which result values are encoded.
@@ -39,10 +40,6 @@ pub(crate) struct WireFormat {
     pub encoding: Encoding,
 }
 
-/// The number of rows sent before yielding to other sessions.
-const CHUNK_ROWS: usize = 256;
-/// The size of the rows, in bytes, after which a chunk ends early.
-const CHUNK_BYTES: usize = 1 << 20;
 /// The approximate cost of parsing a byte of SQL relative to skipping a byte of rows.
 const SKIP_TO_PARSE_COST_RATIO: usize = 64;
 /// The format and encoding of materialized rows that the session decodes itself.
@@ -52,103 +49,117 @@ pub(crate) const BINARY: WireFormat =
 #[derive(Debug)]
 pub(super) struct Cursor {
     /// The cursor's query.
-    prepared: Arc<Prepared>,
+    pub prepared: Arc<Prepared>,
     /// The text of the `DECLARE` statement.
-    text: Arc<str>,
-    options: CursorOptions,
-    rows: CursorRows,
+    pub text: Arc<str>,
+    pub options: CursorOptions,
+    /// The rows that have been computed.
+    pub rows: CursorRows,
+    /// The remaining rows, if they are computed on demand.
+    pub deferred: Option<Box<DeferredRows>>,
+    /// Whether computing a row has failed.
+    pub has_failed: bool,
     /// The 1-based current row: 0 before the first row, and the row count plus one after the last.
-    position: usize,
+    pub position: usize,
     /// Whether the transaction that declared the cursor has committed.
-    is_committed: bool,
+    pub is_committed: bool,
     /// The number of active savepoints when the cursor was declared.
-    savepoints: usize,
+    pub savepoints: usize,
     /// The creation time, in microseconds since 2000-01-01.
-    created_at: i64,
+    pub created_at: i64,
     /// The position in the order in which the session's cursors were opened.
-    serial: u64,
+    pub serial: u64,
     /// Whether a loop in a routine reads the cursor, and will close it.
-    is_pinned: bool,
+    pub is_pinned: bool,
 }
 
+/// The stored result of a query.
 #[derive(Debug)]
-enum CursorRows {
+pub enum CursorRows {
     Spooled(SpooledRows),
-    /// The rows of a cursor that a routine has opened, and their reservation.
-    Values {
-        rows: Vec<Vec<Datum>>,
-        _memory: Memory,
-    },
+    Values(ValueRows),
+}
+
+/// A sink that keeps rows in memory, and charges them to an account.
+#[derive(Debug)]
+pub struct ValueRows {
+    pub(crate) rows: Vec<Vec<Datum>>,
+    memory: Memory,
+    /// The number of rows from earlier statements, which a restart does not discard.
+    kept: usize,
+}
+
+impl ValueRows {
+    pub(crate) fn new(memory: Memory) -> ValueRows {
+        ValueRows { rows: Vec::new(), memory, kept: 0 }
+    }
+
+    /// Prepares for the rows of another statement.
+    pub(crate) fn keep(&mut self) {
+        self.kept = self.rows.len();
+    }
+}
+
+impl RowSink for ValueRows {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        self.memory.reserve_row(values)?;
+        self.rows.push(values.to_vec());
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        self.rows.truncate(self.kept);
+        if self.kept == 0 {
+            self.memory.shrink_to(0);
+        }
+    }
 }
 
 impl CursorRows {
-    fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         match self {
             CursorRows::Spooled(rows) => rows.count(),
-            CursorRows::Values { rows, .. } => rows.len() as u64,
+            CursorRows::Values(ValueRows { rows, .. }) => rows.len() as u64,
         }
     }
 
-    async fn row(&mut self, number: usize, columns: &[ResultColumn]) -> SqlResult<Vec<Datum>> {
+    pub(crate) async fn row(
+        &mut self,
+        number: usize,
+        columns: &[ResultColumn],
+    ) -> SqlResult<Vec<Datum>> {
         match self {
             CursorRows::Spooled(rows) => rows.row(number as u64, columns).await,
-            CursorRows::Values { rows, .. } => Ok(rows[number - 1].clone()),
+            CursorRows::Values(ValueRows { rows, .. }) => Ok(rows[number - 1].clone()),
         }
     }
 }
 
-/// A cursor whose query a routine has run.
-pub struct RoutineCursor {
+/// The query and options of a new cursor.
+pub struct CursorDefinition {
     pub query: Arc<Prepared>,
-    pub rows: Vec<Vec<Datum>>,
-    /// The reservation for `rows`.
-    pub memory: Memory,
-    pub scroll: Option<bool>,
+    /// The statement that `pg_cursors` shows.
+    pub text: Arc<str>,
+    pub options: CursorOptions,
     /// Whether the cursor outlasts its transaction, because a loop reads it and will close it.
     pub is_pinned: bool,
-    /// The creation time, in microseconds since 2000-01-01.
-    pub created_at: i64,
 }
 
 /// The cursors of a session, by name.
 #[derive(Debug, Default)]
 pub struct Cursors {
-    by_name: BTreeMap<String, Cursor>,
+    pub(crate) by_name: BTreeMap<String, Cursor>,
     /// The number of active savepoints in the transaction block.
     savepoints: usize,
     /// The numbers of cursors that have been opened, and of the names that were generated for them.
     opened: u64,
     unnamed: u64,
+    /// The value of `opened` at the start of the latest client statement that runs routines.
+    pub(crate) statement_mark: u64,
 }
 
-/// The maximum number of cursors in a session beyond which routines cannot open more.
-const ROUTINE_CURSORS_MAX: usize = 10_000;
-
-fn duplicate(name: &str, problem: &str) -> SqlError {
+pub(crate) fn duplicate(name: &str, problem: &str) -> SqlError {
     SqlError::new(SqlState::DuplicateCursor, format!("cursor \"{name}\" {problem}"))
-}
-
-/// Moves the cursor `name` among `cursors`. Returns the number of rows passed, and the first of
-/// them.
-///
-/// # Errors
-/// `34000` if it does not exist, or `55000` if it cannot move backward.
-pub async fn fetch_first(
-    cursors: &RefCell<Cursors>,
-    name: &str,
-    fetch: Fetch,
-) -> SqlResult<(u64, Option<Vec<Datum>>)> {
-    let (name, mut cursor) =
-        cursors.borrow_mut().by_name.remove_entry(name).ok_or_else(|| no_cursor(name))?;
-    let fetched = async {
-        let Some((first, last)) = cursor.advance(fetch)? else { return Ok((0, None)) };
-        let row =
-            cursor.rows.row(first, cursor.prepared.columns.as_deref().unwrap_or_default()).await?;
-        Ok((first.abs_diff(last) as u64 + 1, Some(row)))
-    }
-    .await;
-    cursors.borrow_mut().by_name.insert(name, cursor);
-    fetched
 }
 
 /// Returns the error (SQLSTATE 34000) for a cursor that does not exist.
@@ -157,35 +168,23 @@ pub fn no_cursor(name: &str) -> SqlError {
 }
 
 impl Cursors {
-    /// Adds a cursor under `name`, or under a generated name for `None`. Returns the name.
-    ///
-    /// # Errors
-    /// `42P03` if the name is in use, or `54000` if there are too many cursors.
-    pub fn open(&mut self, name: Option<&str>, cursor: RoutineCursor) -> SqlResult<String> {
-        let name = match name {
-            Some(name) if self.contains(name) => return Err(duplicate(name, "already in use")),
-            Some(name) => name.to_owned(),
-            None => self.generate_name(),
-        };
-        if self.by_name.len() >= ROUTINE_CURSORS_MAX {
-            return Err(crate::portal::too_many("cursors", ROUTINE_CURSORS_MAX));
+    /// Fails with SQLSTATE 42P03 if `name` is in use, or 53400 if `limit` cursors are open.
+    pub(crate) fn check_new(&self, name: Option<&str>, limit: usize) -> SqlResult<()> {
+        match name {
+            Some(name) if self.contains(name) => Err(duplicate(name, "already in use")),
+            _ if self.by_name.len() >= limit => Err(crate::portal::too_many("cursors", limit)),
+            _ => Ok(()),
         }
-        let RoutineCursor { query, rows, memory, scroll, is_pinned, created_at } = cursor;
-        let cursor = Cursor {
-            text: query.text.clone(),
-            prepared: query,
-            options: CursorOptions { scroll, is_binary: false, with_hold: false },
-            rows: CursorRows::Values { rows, _memory: memory },
-            position: 0,
-            is_committed: false,
-            savepoints: self.savepoints,
-            created_at,
-            serial: self.opened,
-            is_pinned,
-        };
+    }
+
+    /// Adds a cursor under the unused `name`, or under a generated name for `None`. Returns the name.
+    pub(crate) fn add(&mut self, name: Option<&str>, cursor: Cursor) -> String {
+        let name = name.map_or_else(|| self.generate_name(), str::to_owned);
+        let cursor = Cursor { savepoints: self.savepoints, serial: self.opened, ..cursor };
         self.opened += 1;
-        self.by_name.insert(name.clone(), cursor);
-        Ok(name)
+        let replaced = self.by_name.insert(name.clone(), cursor);
+        assert!(replaced.is_none(), "the cursor's name was checked");
+        name
     }
 
     fn generate_name(&mut self) -> String {
@@ -219,11 +218,6 @@ impl Cursors {
 
     pub fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
-    }
-
-    /// Closes a cursor and returns whether it existed.
-    pub fn remove(&mut self, name: &str) -> bool {
-        self.by_name.remove(name).is_some()
     }
 
     pub fn clear(&mut self) {
@@ -275,12 +269,42 @@ impl Cursors {
 }
 
 impl Cursor {
+    /// Creates a cursor before the first of `rows`, at `created_at` microseconds since 2000-01-01.
+    pub(crate) fn new(definition: CursorDefinition, rows: CursorRows, created_at: i64) -> Cursor {
+        let CursorDefinition { query, text, options, is_pinned } = definition;
+        Cursor {
+            prepared: query,
+            text,
+            options,
+            rows,
+            deferred: None,
+            has_failed: false,
+            position: 0,
+            is_committed: false,
+            savepoints: 0,
+            created_at,
+            serial: 0,
+            is_pinned,
+        }
+    }
+
+    /// Returns the number of leading rows that must have been computed for `fetch`.
+    pub(crate) fn rows_needed(&self, fetch: Fetch) -> usize {
+        match fetch {
+            Fetch::Forward(rows) | Fetch::Relative(rows) => {
+                self.position.saturating_add(usize::try_from(rows).unwrap_or(0))
+            }
+            // A negative position counts from the last row.
+            Fetch::Absolute(row) => usize::try_from(row).unwrap_or(usize::MAX),
+        }
+    }
+
     /// Moves the cursor. Returns the numbers of the first and last row to fetch, in fetch order, or
     /// `None` if there are none.
     ///
     /// # Errors
     /// Fails with SQLSTATE 55000 if a `NO SCROLL` cursor would move backward.
-    fn advance(&mut self, fetch: Fetch) -> SqlResult<Option<(usize, usize)>> {
+    pub(crate) fn advance(&mut self, fetch: Fetch) -> SqlResult<Option<(usize, usize)>> {
         let (at, count) = (self.position as i64, self.rows.count() as i64);
         let (first, target) = match fetch {
             Fetch::Forward(0) => (at, at),
@@ -327,161 +351,33 @@ impl<E: Engine> Session<E> {
         let run = execution::run(&mut self.client, &*self.engine, execution, to).await;
         self.client.encoding = own;
         run?;
-        self.queue_channel_actions(None).await.map(|()| rows)
-    }
-
-    /// Executes `DECLARE`, creating the cursor `name` for the SQL text `query`. `declared` is the
-    /// `DECLARE` statement itself, which supplies the types of the parameter values `params`.
-    pub(super) async fn declare(
-        &mut self,
-        name: &str,
-        options: CursorOptions,
-        query: &str,
-        declared: &Prepared,
-        params: &[Datum],
-    ) -> SqlResult<Tag> {
-        if self.cursors().contains(name) || self.portals.get_mut(name).is_ok() {
-            return Err(duplicate(name, "already exists"));
-        }
-        let limit = self.client.sessions.limits.portals;
-        if self.cursors().by_name.len() >= limit {
-            return Err(crate::portal::too_many("cursors", limit));
-        }
-        let prepared = self.plan(query, &declared.declared_params).await?;
-        if prepared.access.locks_rows.is_some() && options.with_hold {
-            let message = "DECLARE CURSOR WITH HOLD ... FOR UPDATE is not supported";
-            return Err(SqlError::new(SqlState::FeatureNotSupported, message)
-                .with_detail("Holdable cursors must be READ ONLY."));
-        }
-        if !prepared.access.direct_writes.is_empty() {
-            let message = "DECLARE CURSOR must not contain data-modifying statements in WITH";
-            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
-        }
-        self.check_may_run(&prepared)?;
-        let rows = self.materialize(&prepared, params, BINARY, usize::MAX).await?;
-        let is_committed = self.block.is_none();
-        if is_committed {
-            self.wait_for_commit().await?;
-        }
-        let cursor = Cursor {
-            prepared,
-            text: declared.text.clone(),
-            options,
-            rows: CursorRows::Spooled(rows),
-            position: 0,
-            is_committed,
-            savepoints: self.savepoint_count(),
-            created_at: self.engine.wall(),
-            serial: self.cursors().opened,
-            is_pinned: false,
-        };
-        self.cursors().opened += 1;
-        self.cursors().by_name.insert(name.to_owned(), cursor);
-        Ok(Tag { command: "DECLARE CURSOR", rows: None })
-    }
-
-    /// Moves the cursor `name` by the direction and count in `fetch`, and sends the rows in
-    /// `formats` (`FETCH`), or only counts them if `moves` is set (`MOVE`). Returns the command tag
-    /// with the row count.
-    pub(super) async fn fetch(
-        &mut self,
-        name: &str,
-        fetch: Fetch,
-        moves: bool,
-        formats: &ResultFormats,
-    ) -> SqlResult<Tag> {
-        let is_cursor = self.cursors().contains(name);
-        if let (false, Fetch::Forward(count @ 0..), true) = (is_cursor, fetch, moves)
-            && self.portals.get_mut(name).is_ok()
-        {
-            return self.move_portal(name, usize::try_from(count).unwrap_or(usize::MAX)).await;
-        }
-        let mut cursor = self.cursors().by_name.remove(name).ok_or_else(|| no_cursor(name))?;
-        let passed = cursor.advance(fetch);
-        let sent = match &passed {
-            Ok(Some((first, last))) if !moves => {
-                self.send_cursor_rows(&mut cursor, *first, *last, formats).await
-            }
-            _ => Ok(()),
-        };
-        self.cursors().by_name.insert(name.to_owned(), cursor);
-        sent?;
-        let count = passed?.map_or(0, |(first, last)| first.abs_diff(last) + 1);
-        Ok(Tag { command: if moves { "MOVE" } else { "FETCH" }, rows: Some(count as u64) })
+        self.queue_channel_actions().await.map(|()| rows)
     }
 
     /// Executes `MOVE` on a portal created by `Bind`: skips up to `count` rows, so that the next
     /// `Execute` starts after them. Returns the command tag with the number of rows skipped.
-    async fn move_portal(&mut self, name: &str, count: usize) -> SqlResult<Tag> {
+    pub(crate) async fn move_portal(&mut self, name: &str, count: usize) -> SqlResult<Tag> {
         let portal = self.portals.get_mut(name)?;
         if let (PortalState::Fresh, Some(prepared)) = (&portal.state, portal.prepared.clone()) {
             if prepared.columns.is_none() {
                 return Err(SqlError::unsupported("MOVE in a portal without rows"));
             }
-            self.suspend_portal(name, &prepared).await?;
+            self.suspend_portal(name, &prepared, count).await?;
         }
         let mut passed = 0;
-        while let PortalState::Suspended { rows, .. } = &mut self.portals.get_mut(name)?.state
-            && passed < count
-            && !rows.is_exhausted()
-        {
+        while passed < count {
+            self.compute_portal_rows(name, count - passed).await?;
+            let PortalState::Suspended { rows, .. } = &mut self.portals.get_mut(name)?.state else {
+                break;
+            };
+            if rows.is_exhausted() {
+                break;
+            }
             let (messages, found) = rows.take(count - passed).await?;
             passed += found;
             self.yield_if_needed(messages.len() / SKIP_TO_PARSE_COST_RATIO).await?;
         }
         Ok(Tag { command: "MOVE", rows: Some(passed as u64) })
-    }
-
-    async fn send_cursor_rows(
-        &mut self,
-        cursor: &mut Cursor,
-        first: usize,
-        last: usize,
-        formats: &ResultFormats,
-    ) -> SqlResult<()> {
-        let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
-        let count = first.abs_diff(last) + 1;
-        let number = |nth: usize| if first <= last { first + nth } else { first - nth };
-        let mut sent = 0;
-        while sent < count {
-            if sent > 0 {
-                self.yield_if_needed(0).await?;
-            }
-            let (style, encoding) = (&self.context.values.style, self.client.encoding);
-            let presentation = ResultEncoding { formats, style, encoding };
-            let limit = self.client.sessions.limits.result_bytes;
-            let out = &mut self.client.out;
-            let mut rows =
-                RowWriter::new(&mut out.bytes, columns, presentation, limit, &out.memory);
-            let (end, mut bytes) = (count.min(sent + CHUNK_ROWS), 0);
-            while sent < end && bytes < CHUNK_BYTES {
-                let values = cursor.rows.row(number(sent), columns).await?;
-                rows.row(&values)?;
-                bytes += values.iter().map(Datum::memory_bytes).sum::<usize>();
-                sent += 1;
-            }
-        }
-        Ok(())
-    }
-
-    /// Evaluates the SQL expression `text` and casts the result to `ty`.
-    pub(super) async fn evaluate_expression(
-        &mut self,
-        text: &str,
-        ty: SqlType,
-    ) -> SqlResult<Datum> {
-        let ty_name = basalt_types::stored_name::type_name(ty, -1);
-        let prepared = self.plan(&format!("SELECT CAST(({text}) AS {ty_name})"), &[]).await?;
-        if prepared.hosted.is_some() {
-            // User code can write, so it must run in the transaction of the enclosing statement.
-            self.begin_implicit();
-        }
-        let mut rows = self.materialize(&prepared, &[], BINARY, usize::MAX).await?;
-        if rows.count() == 0 {
-            return Ok(Datum::Null);
-        }
-        let row = rows.row(1, prepared.columns.as_deref().unwrap_or_default()).await?;
-        Ok(row.into_iter().next().unwrap_or(Datum::Null))
     }
 }
 
@@ -513,18 +409,14 @@ mod tests {
             analyze: None,
             hosted: None,
         };
-        Cursor {
-            prepared: Arc::new(prepared),
+        let options = CursorOptions { scroll, is_binary: false, with_hold: false };
+        let definition = CursorDefinition {
+            query: Arc::new(prepared),
             text: "".into(),
-            options: CursorOptions { scroll, is_binary: false, with_hold: false },
-            rows: CursorRows::Spooled(rows),
-            position: 0,
-            is_committed: false,
-            savepoints: 0,
-            created_at: 0,
-            serial: 0,
+            options,
             is_pinned: false,
-        }
+        };
+        Cursor::new(definition, CursorRows::Spooled(rows), 0)
     }
 
     /// Checks that a scroll cursor returns the same rows as PostgreSQL 15 when it moves forward and

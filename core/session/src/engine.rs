@@ -18,7 +18,7 @@ use basalt_catalog::access::Required;
 use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::replication_command::Command;
-use basalt_plan::Prepared;
+use basalt_plan::{Copy, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::{Datum, SqlType};
@@ -26,6 +26,7 @@ use basalt_types::{Datum, SqlType};
 use crate::context::SessionContext;
 use crate::listen_notify::{Channels, Notification};
 use crate::login::{Authenticator, Role};
+use crate::message_loop::Session;
 use crate::output_queue::CommitBarrier;
 use crate::replication_client::ReplicationClient;
 use crate::transaction::Transaction;
@@ -49,9 +50,15 @@ pub trait Engine: Authenticator + 'static {
     }
 
     /// Returns the name of a role, or `None` if it does not exist.
-    fn role_name(&self, id: UserId) -> Option<String> {
-        let _ = id;
+    fn role_name(&self, context: &SessionContext, id: UserId) -> Option<String> {
+        let _ = (context, id);
         None
+    }
+
+    /// Returns whether the routine `oid` is declared `VOLATILE`.
+    fn is_volatile(&self, context: &SessionContext, oid: u32) -> bool {
+        let _ = (context, oid);
+        false
     }
 
     /// Removes the values that `user` may not read from the `error` of a statement that has the

@@ -1,12 +1,13 @@
 //! Executes one statement, synchronously if possible and as a future otherwise.
 
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::SqlResult;
 use basalt_exec::RowSink;
 use basalt_pgwire::backend;
-use basalt_plan::{AnalyzeOptions, Plan, Prepared};
+use basalt_plan::{AnalyzeOptions, Copy, Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::{ClientStream, drive};
@@ -15,7 +16,9 @@ use super::handle::SessionShared;
 use super::sessions::Sessions;
 use crate::context::SessionContext;
 use crate::output_queue::{OutputSegment, outcome_unknown};
+use crate::portal::Portal;
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::runner;
 use crate::spooled_rows::SpooledRows;
 use crate::transaction::Transaction;
 
@@ -98,13 +101,7 @@ async fn run_into<E: Engine>(
     // All output after this offset depends on the statement's outcome.
     let mut mark = client.out.bytes.len();
 
-    if let Some(transaction) = &context.transaction {
-        let settings = &mut *context.settings.borrow_mut();
-        transaction.enter_statement(settings.is_read_committed());
-        if !matches!(prepared.plan, Plan::Session(_)) {
-            settings.record_query();
-        }
-    }
+    enter_statement(context, prepared);
     // EXPLAIN ANALYZE must wait, because the clock only advances in the next turn.
     let must_wait = client.is_in_doubt() || prepared.analyze.is_some();
     let OutputSegment { bytes, memory, .. } = &mut client.out;
@@ -144,29 +141,48 @@ async fn run_into<E: Engine>(
     }
     match &context.transaction {
         None => client.count_transaction(outcome.result.is_ok()),
-        Some(transaction) if outcome.result.is_ok() && prepared.access.locks_any_rows() => {
-            transaction.record_row_locks();
-        }
         Some(transaction) if transaction.is_read_committed() && is_plain_query(prepared) => {
             transaction.forget_new_participants();
         }
         Some(_) => {}
     }
-    let required = &prepared.access.required;
-    outcome.result = outcome.result.map_err(|error| {
-        engine.redact(
-            context.user,
-            context.database,
-            context.transaction.as_deref(),
-            required,
-            error,
-        )
-    });
-    let result = apply_outcome(client, outcome, mark);
-    if result.is_err() {
-        context.routines.notices.take().iter().for_each(|notice| client.notice(notice));
+    runner::record_result(engine, context, prepared, &mut outcome.result);
+    apply_outcome(client, outcome, mark).inspect_err(|_| send_routine_notices(client, context))
+}
+
+/// Runs a query of a transaction block like [`run`], but passes its rows to `rows` as values.
+pub(super) async fn collect<E: Engine>(
+    client: &mut ClientStream,
+    engine: &E,
+    execution: Execution<'_>,
+    rows: &mut dyn RowSink,
+) -> SqlResult<Tag> {
+    let Execution { prepared, params, context, timeout, .. } = execution;
+    enter_statement(context, prepared);
+    client.submit_output();
+    let call = Call { prepared, params, context, interrupt: &client.shared.interrupt };
+    let mut outcome =
+        wait(engine, &client.shared, &client.sessions, timeout, engine.execute(&call, rows)).await;
+    runner::record_result(engine, context, prepared, &mut outcome.result);
+    let mark = client.out.bytes.len();
+    apply_outcome(client, outcome, mark).inspect_err(|_| send_routine_notices(client, context))
+}
+
+/// Gives the transaction of `context` the isolation level of its settings, which a query fixes.
+#[inline]
+fn enter_statement(context: &SessionContext, prepared: &Prepared) {
+    if let Some(transaction) = &context.transaction {
+        let settings = &mut *context.settings.borrow_mut();
+        transaction.enter_statement(settings.is_read_committed());
+        if !matches!(prepared.plan, Plan::Session(_)) {
+            settings.record_query();
+        }
     }
-    result
+}
+
+/// Sends the notices that the routines of a failed statement have raised.
+fn send_routine_notices(client: &mut ClientStream, context: &SessionContext) {
+    context.routines.notices.take().iter().for_each(|notice| client.notice(notice));
 }
 
 /// Returns whether `prepared` is a query that neither writes nor locks rows.

@@ -3,23 +3,26 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_pgwire::backend::{self, Field};
 use basalt_pgwire::frontend::{Oids, Parameters, utf8};
 use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
 use basalt_plan::{Plan, Prepared};
 use basalt_types::{Datum, SqlType, TextContext, binary_format, text_format};
 
-use super::client_stream::ClientStream;
 use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
 use super::planning::ReplanDeadline;
 use super::spooled_rows::SpooledRows;
+use crate::client_frontend::{ClientFrontend, needs_finishing};
+use crate::deferred_rows::{calls_per_row, premature_effects, with_limit};
+use crate::engine::Tag;
 use crate::message_loop::{Session, execution};
-use crate::portal::{Portal, PortalState};
-use crate::query_text;
+use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::result_rows::{ResultFormats, may_have_text};
-use crate::{statement_metadata, utility};
+use crate::runner;
+use crate::transaction_block::in_failed_block;
+use crate::{query_text, statement_metadata};
 
 impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
@@ -27,7 +30,7 @@ impl<E: Engine> Session<E> {
         self.yield_if_needed(sql.len()).await?;
         let types: Vec<SqlType> = types.iter().map(parameter_type).collect::<SqlResult<_>>()?;
         if name.is_empty() {
-            self.statements.remove("");
+            self.statements().remove("");
         }
         let prepared = match query_text::only_statement(sql)? {
             None => None,
@@ -48,7 +51,7 @@ impl<E: Engine> Session<E> {
         let described =
             prepared.as_ref().filter(|_| self.settings.borrow().routing().sends_metadata);
         let metadata = described.map(|prepared| statement_metadata::notice(sql, prepared));
-        self.statements.insert(name, prepared, limit, self.engine.wall())?;
+        self.statements().insert(name, prepared, limit, self.engine.wall())?;
         self.client.begin_preamble();
         if let Some(metadata) = &metadata {
             self.client.notice(metadata);
@@ -157,16 +160,13 @@ impl<E: Engine> Session<E> {
         self.client.shared.status.begin_query(&prepared.text, self.engine.wall());
         match &mut portal.state {
             PortalState::Finished if prepared.columns.is_some() => {
-                let tag = utility::exhausted_portal_tag(&prepared.plan);
+                let tag = exhausted_portal_tag(&prepared.plan);
                 complete(&mut self.client, tag);
                 Ok(())
             }
-            PortalState::Finished => {
-                let message = format!("portal \"{name}\" cannot be run");
-                Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
-            }
+            PortalState::Finished | PortalState::Failed => Err(cannot_run(name)),
             PortalState::Suspended { .. } => {
-                send_rows(&mut self.client, portal, max_rows, false).await
+                Box::pin(self.send_portal_rows(name, max_rows, false)).await
             }
             PortalState::Fresh => self.run_portal(name, max_rows).await,
         }
@@ -238,67 +238,122 @@ impl<E: Engine> Session<E> {
             let result =
                 execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
                     .await;
-            let tag = self.finish_statement(prepared, result?).await?;
+            let mut tag = result?;
+            if needs_finishing(&self.context, prepared) {
+                let params = params.clone();
+                tag = Box::pin(self.finish_statement(prepared, &params, tag)).await?;
+            }
             complete(&mut self.client, tag);
             return Ok(());
         }
-        self.suspend_portal(name, prepared).await?;
+        Box::pin(self.suspend_portal(name, prepared, max_rows as usize)).await?;
         let is_committed = execution::has_committed(&self.context, prepared);
-        send_rows(&mut self.client, self.portals.get_mut(name)?, max_rows, is_committed).await
+        Box::pin(self.send_portal_rows(name, max_rows, is_committed)).await
     }
 
-    /// Runs `prepared`, the query of the portal `name`, and buffers all its rows in the portal,
-    /// from which later `Execute` messages fetch them.
+    /// Runs `prepared`, the query of the portal `name`, and keeps its rows in the portal, from which
+    /// `Execute` messages fetch them. The first of those messages asks for `wanted` rows.
     pub(super) async fn suspend_portal(
         &mut self,
         name: &str,
         prepared: &Arc<Prepared>,
+        wanted: usize,
     ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
-        let Portal { params, formats, state, .. } = self.portals.get_mut(name)?;
         let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
+        let is_per_row =
+            calls_per_row(prepared, &|oid| self.engine.is_volatile(&self.context, oid));
+        let mut prepared = prepared.clone();
+        if is_per_row && self.block.is_none() {
+            // The portal ends with this statement's transaction.
+            prepared = with_limit(&prepared, wanted);
+        } else if is_per_row {
+            let params = self.portals.get_mut(name)?.params.clone();
+            let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
+            let deferred = Box::pin(runner::defer_rows(&mut frontend, &prepared, &params)).await?;
+            if deferred.is_some() {
+                let tag = Tag { command: "SELECT", rows: None };
+                self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };
+                return Ok(());
+            }
+        }
+        let effects_before = self.context.routines.side_effects.get();
+        let Portal { params, formats, state, .. } = self.portals.get_mut(name)?;
         let to = RowDestination::Portal(&mut rows);
-        let execution = execution(&self.context, &self.settings, prepared, params, formats);
+        let execution = execution(&self.context, &self.settings, &prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
+        let has_effects = self.context.routines.side_effects.get() != effects_before;
+        if is_per_row && has_effects && rows.count() > wanted as u64 {
+            return Err(premature_effects());
+        }
         self.client.statement_rows = tag.rows.unwrap_or(0);
-        *state = PortalState::Suspended { rows, tag };
-        self.queue_channel_actions(None).await
+        *state = PortalState::Suspended { rows, deferred: None, tag };
+        self.queue_channel_actions().await
+    }
+
+    /// Computes up to `wanted` deferred rows of the portal `name`, unless it has rows ready.
+    pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
+        let Portal { formats, state, .. } = self.portals.get_mut(name)?;
+        let PortalState::Suspended { rows, deferred: Some(deferred), .. } = state else {
+            return Ok(());
+        };
+        if self.context.transaction.is_none() {
+            return Err(in_failed_block());
+        }
+        let Some(batch) = deferred.next_batch(if rows.is_exhausted() { wanted } else { 0 }) else {
+            return Ok(());
+        };
+        **rows = SpooledRows::new(&self.client.sessions.spools);
+        let execution = execution(&self.context, &self.settings, &batch, &[], formats);
+        let to = RowDestination::Portal(rows);
+        if let Err(error) = execution::run(&mut self.client, &*self.engine, execution, to).await {
+            *state = PortalState::Failed;
+            // Earlier rows may have been sent, so the statement must not be repeated.
+            return Err(SqlError { retry_reason: None, ..error });
+        }
+        self.queue_channel_actions().await
+    }
+
+    /// Sends the next `max_rows` rows of the suspended portal `name`, or all of them if `max_rows` is
+    /// 0. As in PostgreSQL, the portal stays suspended if the limit is reached exactly at the last row.
+    async fn send_portal_rows(
+        &mut self,
+        name: &str,
+        max_rows: u32,
+        is_committed: bool,
+    ) -> SqlResult<()> {
+        if self.applied_settings_version != self.settings.borrow().version() {
+            self.apply_settings();
+        }
+        let wanted = if max_rows == 0 { usize::MAX } else { max_rows as usize };
+        let mut count = 0;
+        while count < wanted {
+            self.compute_portal_rows(name, wanted - count).await?;
+            let state = &mut self.portals.get_mut(name)?.state;
+            let PortalState::Suspended { rows, tag, .. } = state else { return Ok(()) };
+            if rows.is_exhausted() {
+                let rows = if tag.command == "SELECT" { Some(count as u64) } else { tag.rows };
+                complete(&mut self.client, Tag { rows, ..*tag });
+                *state = PortalState::Finished;
+                return Ok(());
+            }
+            count += execution::send_result(&mut self.client, rows, wanted - count, is_committed)
+                .await?;
+        }
+        backend::portal_suspended(&mut self.client.out.bytes);
+        self.client.end_reply();
+        Ok(())
     }
 
     /// Handles a `Close` message. Closing a nonexistent statement or portal is not an error.
     pub(super) fn close(&mut self, target: Target<'_>) {
         match target {
-            Target::Statement(name) => self.statements.remove(name),
+            Target::Statement(name) => self.statements().remove(name),
             Target::Portal(name) => self.portals.remove(name),
         };
         self.client.begin_preamble();
         backend::close_complete(&mut self.client.out.bytes);
     }
-}
-
-/// Sends the next `max_rows` rows of a suspended portal, or all of them if `max_rows` is 0. As in
-/// PostgreSQL, the portal stays suspended if the limit is reached exactly at the last row.
-async fn send_rows(
-    client: &mut ClientStream,
-    portal: &mut Portal,
-    max_rows: u32,
-    is_committed: bool,
-) -> SqlResult<()> {
-    let PortalState::Suspended { rows, tag } = &mut portal.state else { return Ok(()) };
-    let wanted = if max_rows == 0 { usize::MAX } else { max_rows as usize };
-    let count = execution::send_result(client, rows, wanted, is_committed).await?;
-    if count == wanted {
-        backend::portal_suspended(&mut client.out.bytes);
-        client.end_reply();
-        return Ok(());
-    }
-    let mut tag = *tag;
-    if tag.command == "SELECT" {
-        tag.rows = Some(count as u64);
-    }
-    portal.state = PortalState::Finished;
-    complete(client, tag);
-    Ok(())
 }
 
 /// Returns the type for a parameter OID declared by the client. User-defined types are treated as

@@ -24,14 +24,15 @@
 //! | [`sessions`], [`handle`] | the instance's interface to its sessions |
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
-//! | `portal`, `prepare_cursor`, `cursors` | prepared statements, portals and cursors |
+//! | `portal`, `cursors`, `deferred_rows` | prepared statements, portals and cursors |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
 //! | `statement_timing` | the reporting of statements for statistics and the slow statement log |
 //! | `transaction_block` | transaction blocks and savepoints |
 //! | [`follower_reads`] | the followers that a session and its transactions use |
-//! | `utility`, [`settings`] | utility statements and run-time parameters |
+//! | [`runner`], `client_frontend` | the statement rules and utility statements of all callers, and their use by clients |
+//! | [`settings`] | run-time parameters |
 //! | `identity` | the session user and the current user |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
@@ -55,10 +56,12 @@
 
 mod activity;
 pub mod audit;
+mod client_frontend;
 mod client_stream;
 mod context;
 mod copy;
 pub mod cursors;
+mod deferred_rows;
 pub mod engine;
 mod execution;
 mod exported_snapshot;
@@ -70,19 +73,18 @@ pub mod handle;
 mod identity;
 mod lifecycle;
 pub mod listen_notify;
-mod lock_table;
 mod login;
 mod message_loop;
 pub mod output_queue;
 pub mod pid;
 mod planning;
 mod portal;
-mod prepare_cursor;
 mod query_text;
 mod replication;
 mod replication_client;
 pub mod result_rows;
 pub mod routines;
+pub mod runner;
 pub mod sequences;
 pub mod session_changes;
 pub mod sessions;
@@ -96,7 +98,6 @@ pub mod temporary_tables;
 mod tests;
 mod transaction;
 mod transaction_block;
-mod utility;
 
 pub use context::{SessionContext, session_values};
 pub use engine::{
@@ -109,13 +110,12 @@ pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
 pub use login::{Authenticator, Credentials, Role, SessionDatabase};
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
-pub use planning::{check_populated, check_row_security};
 pub use replication_client::{ReplicationClient, StreamInput};
 pub use result_rows::{ResultFormats, RowWriter};
+pub use runner::write_command;
 pub use sequences::SessionSequences;
 pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
 pub use statement_timing::FinishedStatement;
 pub use transaction::{RoutineState, Transaction, ViolatedKey};
-pub use utility::{check_changes_view, check_follower_snapshot, check_read_only, write_command};

@@ -66,27 +66,30 @@ impl ChannelAction {
     }
 }
 
-/// The deduplicated channel actions of the functions called by one statement, in order of first
-/// occurrence.
+/// The channel actions of one statement and its functions, in order, without repeated notifications.
 #[derive(Debug, Default)]
 pub struct ChannelActionSet {
-    positions: BTreeMap<ChannelAction, usize>,
+    /// The position of each action. A `LISTEN` or `UNLISTEN` also has it in its key, because repeating
+    /// one matters if the other came between.
+    positions: BTreeMap<(ChannelAction, Option<usize>), usize>,
     bytes: usize,
 }
 
 impl ChannelActionSet {
-    /// Adds an action unless it is already present.
+    /// Adds an action, unless it is a notification that is already present.
     ///
     /// # Errors
     /// Fails with SQLSTATE 54000 if the actions exceed the size limit.
     pub fn add(&mut self, action: ChannelAction) -> SqlResult<()> {
         let (position, bytes) = (self.positions.len(), action.bytes());
-        if self.positions.contains_key(&action) {
+        let is_repeatable = !matches!(action, ChannelAction::Notify { .. });
+        let key = (action, is_repeatable.then_some(position));
+        if self.positions.contains_key(&key) {
             return Ok(());
         }
         check_bytes(self.bytes + bytes)?;
         self.bytes += bytes;
-        self.positions.insert(action, position);
+        self.positions.insert(key, position);
         Ok(())
     }
 
@@ -98,7 +101,7 @@ impl ChannelActionSet {
     /// Discards all but the first `count` actions.
     pub fn truncate(&mut self, count: usize) {
         self.positions.retain(|_, position| *position < count);
-        self.bytes = self.positions.keys().map(ChannelAction::bytes).sum();
+        self.bytes = self.positions.keys().map(|(action, _)| action.bytes()).sum();
     }
 
     pub fn clear(&mut self) {
@@ -107,10 +110,9 @@ impl ChannelActionSet {
 
     /// Removes and returns all actions, in the order in which they were first added.
     pub fn take(&mut self) -> Vec<ChannelAction> {
-        let mut all: Vec<(ChannelAction, usize)> =
-            std::mem::take(self).positions.into_iter().collect();
+        let mut all: Vec<_> = std::mem::take(self).positions.into_iter().collect();
         all.sort_unstable_by_key(|(_, position)| *position);
-        all.into_iter().map(|(action, _)| action).collect()
+        all.into_iter().map(|((action, _), _)| action).collect()
     }
 }
 
@@ -208,26 +210,10 @@ pub fn notify(channel: &str, payload: &str) -> SqlResult<ChannelAction> {
 }
 
 impl<E: Engine> Session<E> {
-    /// Executes `NOTIFY`.
-    pub(super) async fn notify(&mut self, channel: &str, payload: &str) -> SqlResult<()> {
-        let action = notify(channel, payload)?;
-        if !self.context.channels.may_notify() {
-            let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
-            let channels = self.context.channels.clone();
-            self.wait_for(engine.admit_sender(&channels, &shared.interrupt)).await?;
-        }
-        self.queue_channel_actions(Some(action)).await
-    }
-
-    /// Adds the channel actions of a successful statement to its transaction block: first the ones
-    /// from its `pg_notify` calls, then `action` if the statement is itself a `LISTEN`, `UNLISTEN`
-    /// or `NOTIFY`. Outside a block, applies them as soon as the commit is durable.
-    pub(super) async fn queue_channel_actions(
-        &mut self,
-        action: Option<ChannelAction>,
-    ) -> SqlResult<()> {
-        let mut all = self.context.channels.statement_actions.borrow_mut().take();
-        all.extend(action);
+    /// Adds the channel actions of a successful statement to its transaction block. Outside a block,
+    /// applies them as soon as the commit is durable.
+    pub(super) async fn queue_channel_actions(&mut self) -> SqlResult<()> {
+        let all = self.context.channels.statement_actions.borrow_mut().take();
         if all.is_empty() {
             return Ok(());
         }

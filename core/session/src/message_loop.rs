@@ -9,6 +9,7 @@
 //! case no implicit block is needed. Portals are closed when their transaction ends.
 
 use std::cell::{RefCell, RefMut};
+use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,16 +17,14 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_cluster::activity::BackendState;
 use basalt_expr::SessionValues;
 use basalt_pgwire::{CancelKey, ConnectionEvent, Frame, Message, backend};
-use basalt_plan::Prepared;
+use basalt_plan::{Plan, Prepared};
 use basalt_runtime::Mono;
-use basalt_sysviews::virtual_table::{SESSION_TABLE_OIDS, SessionObjects};
 use basalt_types::{Datum, FormatSettings, TextContext};
 
 use super::client_stream::{ClientStream, drive};
 use super::cursors::Cursors;
 use super::engine::{Engine, Notice};
 use super::execution::Execution;
-use super::planning::{check_populated, check_row_security};
 use super::settings::{LoginInfo, Settings};
 use crate::context::{SessionContext, session_values};
 use crate::fairness::TurnQuota;
@@ -33,10 +32,10 @@ use crate::lifecycle::AuthenticatedClient;
 use crate::login::{Role, SessionDatabase};
 use crate::portal::{Portals, Statements};
 use crate::result_rows::ResultFormats;
+use crate::runner::{self, Caller};
 use crate::temporary_tables::TempTables;
 use crate::transaction::Transaction;
 use crate::transaction_block::TransactionBlock;
-use crate::utility;
 
 /// The state of an authenticated session, owned by its task.
 pub(super) struct Session<E> {
@@ -50,7 +49,6 @@ pub(super) struct Session<E> {
     pub(super) applied_settings_version: u64,
     /// The value of the settings' change counter when they were last reported to the client.
     reported_settings_version: u64,
-    pub(super) statements: Statements,
     pub(super) portals: Portals,
     share: TurnQuota,
     /// The defaults from `ALTER DATABASE … SET` and `ALTER ROLE … SET`, until they are applied.
@@ -117,7 +115,6 @@ impl<E: Engine> Session<E> {
             settings,
             applied_settings_version: 0,
             reported_settings_version: 0,
-            statements: Statements::default(),
             portals: Portals::default(),
             share: TurnQuota::default(),
             role_settings: database.settings,
@@ -162,6 +159,10 @@ impl<E: Engine> Session<E> {
         true
     }
 
+    pub(super) fn statements(&self) -> RefMut<'_, Statements> {
+        self.context.routines.statements.borrow_mut()
+    }
+
     pub(super) fn cursors(&self) -> RefMut<'_, Cursors> {
         self.context.routines.cursors.borrow_mut()
     }
@@ -171,7 +172,13 @@ impl<E: Engine> Session<E> {
     }
 
     fn set_startup(&self, name: &str, value: &str) -> SqlResult<Option<SqlError>> {
-        self.check_identity_setting(name, value)?;
+        runner::check_identity_setting(
+            &*self.engine,
+            &self.context,
+            self.session_role.id,
+            name,
+            value,
+        )?;
         self.settings.borrow_mut().set_startup(name, value)
     }
 
@@ -367,29 +374,23 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Checks that a statement may run now, and records the tables that it uses in the transaction
-    /// block. Fails with SQLSTATE 42809 if it modifies a materialized view, or with any error of
-    /// [`Session::check_writable`], such as a write in a read-only transaction.
+    /// Checks that a statement that the client has written may run now. Unlike a generated one, it
+    /// may not modify a materialized view.
     pub(super) fn check_may_run(&mut self, prepared: &Prepared) -> SqlResult<()> {
-        utility::check_changes_view(prepared)?;
-        self.check_writable(prepared)
+        runner::check_changes_view(prepared)?;
+        self.check_statement(prepared)
     }
 
-    /// Checks that a statement is allowed in the current transaction block and reads no unpopulated
-    /// materialized view, and records the tables that it uses. Also fails with SQLSTATE 25006 if it
-    /// writes or locks rows in a read-only transaction.
-    pub(super) fn check_writable(&mut self, prepared: &Prepared) -> SqlResult<()> {
+    /// Checks that the transaction block and the [runner](runner::check) allow a statement.
+    pub(super) fn check_statement(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
-        check_populated(prepared)?;
-        check_row_security(prepared, &self.context.settings)?;
-        if prepared.access.reads.iter().any(|table| SESSION_TABLE_OIDS.contains(&table.0)) {
-            let statements = self.statements.rows();
-            let cursors = self.portals.rows().into_iter().chain(self.cursors().rows()).collect();
-            self.context.objects = Rc::new(SessionObjects { statements, cursors });
+        let runs_routines = prepared.hosted.is_some() || matches!(prepared.plan, Plan::Call(_));
+        if runs_routines || runner::reads_session_views(prepared) {
+            self.context.routines.portals.replace(self.portals.rows());
+            let mut cursors = self.cursors();
+            cursors.statement_mark = cursors.mark();
         }
-        let is_temporary = prepared.access.changes_only_temporary_tables;
-        utility::check_read_only(prepared, self.settings.borrow().forbids_write(is_temporary))?;
-        utility::check_follower_snapshot(prepared, self.context.transaction.as_deref())
+        runner::check(Caller::Client, &mut self.context, prepared)
     }
 
     /// Awaits a future as part of the current statement, subject to the statement timeout and

@@ -1,28 +1,30 @@
 //! A session's prepared statements and portals, by name.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_plan::Prepared;
+use basalt_plan::{Plan, Prepared};
 use basalt_sysviews::virtual_table::{CursorRow, PreparedRow};
 use basalt_types::Datum;
 
 use super::engine::Tag;
+use crate::deferred_rows::DeferredRows;
 use crate::result_rows::ResultFormats;
 use crate::spooled_rows::SpooledRows;
 
 /// A prepared statement. `None` is the empty statement.
 type Statement = Option<Arc<Prepared>>;
 
-/// The prepared statements of a session.
-#[derive(Debug, Default)]
-pub(super) struct Statements {
+/// The prepared statements of a session. A clone shares them until either copy changes.
+#[derive(Clone, Debug, Default)]
+pub struct Statements {
     unnamed: Option<Statement>,
-    named: BTreeMap<String, NamedStatement>,
+    named: Rc<BTreeMap<String, NamedStatement>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct NamedStatement {
     statement: Statement,
     /// The time of preparation, in microseconds since 2000-01-01.
@@ -51,7 +53,8 @@ impl Statements {
         if self.named.len() >= limit {
             return Err(too_many("prepared statements", limit));
         }
-        self.named.insert(name.to_owned(), NamedStatement { statement, prepared_at: now });
+        Rc::make_mut(&mut self.named)
+            .insert(name.to_owned(), NamedStatement { statement, prepared_at: now });
         Ok(())
     }
 
@@ -68,7 +71,7 @@ impl Statements {
         let found = if name.is_empty() {
             self.unnamed.as_mut()
         } else {
-            self.named.get_mut(name).map(|named| &mut named.statement)
+            Rc::make_mut(&mut self.named).get_mut(name).map(|named| &mut named.statement)
         };
         found.ok_or_else(|| no_statement(name))
     }
@@ -89,12 +92,13 @@ impl Statements {
         if name.is_empty() {
             self.unnamed.take().is_some()
         } else {
-            self.named.remove(name).is_some()
+            Rc::make_mut(&mut self.named).remove(name).is_some()
         }
     }
 
-    pub fn clear(&mut self) {
-        *self = Statements::default();
+    /// Removes all statements except the unnamed one.
+    pub fn remove_named(&mut self) {
+        self.named = Rc::default();
     }
 }
 
@@ -133,9 +137,13 @@ pub(super) enum PortalState {
     /// The statement has run, and the rest of its `rows` are waiting for the next `Execute`.
     Suspended {
         rows: Box<SpooledRows>,
+        /// The rows after `rows`, if they are computed on demand.
+        deferred: Option<Box<DeferredRows>>,
         tag: Tag,
     },
     Finished,
+    /// Computing a deferred row has failed.
+    Failed,
 }
 
 /// The portals of a session. The unnamed portal's buffers are reused by the next `Bind`.
@@ -214,4 +222,27 @@ impl Portals {
         }
         self.named.clear();
     }
+}
+
+/// Returns the error (SQLSTATE 55000) for a portal or cursor that has failed or cannot run again.
+pub(super) fn cannot_run(name: &str) -> SqlError {
+    SqlError::new(
+        SqlState::ObjectNotInPrerequisiteState,
+        format!("portal \"{name}\" cannot be run"),
+    )
+}
+
+/// Returns the command tag for an `Execute` of a portal that has already returned all its rows.
+pub(super) fn exhausted_portal_tag(plan: &Plan) -> Tag {
+    let (command, rows) = match plan {
+        Plan::Insert(_) => ("INSERT 0", Some(0)),
+        Plan::Update(_) => ("UPDATE", Some(0)),
+        Plan::Delete(_) => ("DELETE", Some(0)),
+        Plan::Merge(_) => ("MERGE", Some(0)),
+        Plan::Explain(_) => ("EXPLAIN", None),
+        Plan::Call(_) => ("CALL", None),
+        Plan::Session(_) => ("SHOW", None),
+        _ => ("SELECT", Some(0)),
+    };
+    Tag { command, rows }
 }

@@ -1,16 +1,20 @@
 //! The parts of a session and its transaction that functions, procedures and triggers use.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
 use basalt_base::SqlResult;
 use basalt_exec::hosted::{DeferredTrigger, StatementEvents};
 use basalt_exec::{ConstraintModes, Memory};
+use basalt_plan::Prepared;
+use basalt_sysviews::virtual_table::{CursorRow, SessionObjects};
 use basalt_types::schema::Deferral;
 
 use crate::cursors::Cursors;
 use crate::engine::{Engine, Notice};
 use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
+use crate::portal::Statements;
 use crate::result_rows::ResultFormats;
 use crate::temporary_tables::TempTables;
 use crate::transaction::RoutineState;
@@ -20,12 +24,33 @@ use crate::transaction::RoutineState;
 pub struct SessionRoutines {
     /// The notices of a statement that has failed, which are sent before its error.
     pub notices: RefCell<Vec<Notice>>,
+    pub statements: RefCell<Statements>,
     pub cursors: RefCell<Cursors>,
+    /// The portals of the extended protocol, as of the start of the client's statement.
+    pub portals: RefCell<Vec<CursorRow>>,
+    /// The number of statements with effects other than their results that routines have run.
+    pub side_effects: Cell<u64>,
     pub temporary: RefCell<TempTables>,
     /// The state of a `COPY FROM` that fires triggers, between its `INSERT` statements.
     pub copy: RefCell<Option<CopyEvents>>,
     /// Whether the routines of the latest statement have committed changes.
     pub has_committed: Cell<bool>,
+}
+
+impl SessionRoutines {
+    /// Returns the stored plan of the prepared statement `name`, or `None` for an empty statement.
+    /// Fails with SQLSTATE 26000 if it does not exist.
+    #[inline]
+    pub fn statement(&self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
+        self.statements.borrow().get(name).cloned()
+    }
+
+    /// Returns the rows of `pg_prepared_statements` and `pg_cursors`.
+    pub(crate) fn objects(&self) -> SessionObjects {
+        let mut cursors = self.portals.borrow().clone();
+        cursors.extend(self.cursors.borrow().rows());
+        SessionObjects { statements: self.statements.borrow().rows(), cursors }
+    }
 }
 
 /// The changes of a `COPY FROM`, whose `INSERT` statements fire triggers as if they were one.
@@ -142,7 +167,7 @@ impl<E: Engine> Session<E> {
             let execution = execution(&self.context, &self.settings, &prepared, &[], &formats);
             execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
                 .await?;
-            self.queue_channel_actions(None).await
+            self.queue_channel_actions().await
         })
         .await
     }

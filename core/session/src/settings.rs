@@ -16,6 +16,7 @@
 
 mod definitions;
 mod ignored;
+mod modes;
 mod replicas;
 mod routines;
 mod system_view;
@@ -370,9 +371,9 @@ impl Settings {
         self.has_queried
     }
 
-    /// Records whether the current transaction has a savepoint.
-    pub fn set_has_savepoint(&mut self, has_savepoint: bool) {
-        self.has_savepoint = has_savepoint;
+    /// Records whether the current transaction has a savepoint, and returns whether it had one.
+    pub fn set_has_savepoint(&mut self, has_savepoint: bool) -> bool {
+        std::mem::replace(&mut self.has_savepoint, has_savepoint)
     }
 
     /// Allows `SET ROLE role` until another role is allowed. The caller must have checked that the

@@ -4,13 +4,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_pgwire::backend;
-use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_parser::SessionStmt;
+use basalt_pgwire::{Format, backend};
+use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination, complete};
 use super::planning::ReplanDeadline;
+use crate::client_frontend::needs_finishing;
 use crate::message_loop::{Session, execution};
 use crate::query_text::{self, QueryStatements};
 use crate::result_rows::ResultFormats;
@@ -18,7 +20,7 @@ use crate::result_rows::ResultFormats;
 impl<E: Engine> Session<E> {
     pub(super) async fn query(&mut self, sql: &str) {
         self.client.shared.status.begin_query(sql, self.engine.wall());
-        self.statements.remove("");
+        self.statements().remove("");
         self.portals.remove("");
         // Any pending preamble belongs to an earlier message, not to this query.
         self.client.end_reply();
@@ -154,41 +156,22 @@ impl<E: Engine> Session<E> {
         let execution = execution(&self.context, &self.settings, prepared, constants, &formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
             .await?;
-        self.finish_statement(prepared, tag).await
-    }
-
-    /// Records a completed statement's side effects, then populates the table of `CREATE TABLE AS`
-    /// or a materialized view. Returns `tag`, or `SELECT` with the row count if a new table was
-    /// populated.
-    pub(super) async fn finish_statement(
-        &mut self,
-        prepared: &Prepared,
-        tag: Tag,
-    ) -> SqlResult<Tag> {
-        self.queue_channel_actions(None).await?;
-        self.temporary().register(prepared, self.block.is_some());
-        if let Plan::Ddl(Ddl { revoke: Some(revoke), .. }, _) = &prepared.plan {
-            self.run_generated_sql_as(None, revoke).await?;
-        }
-        let Plan::Ddl(Ddl { populate: Some(filling), .. }, _) = &prepared.plan else {
+        if !needs_finishing(&self.context, prepared) {
             return Ok(tag);
-        };
-        if let Some(clear) = &filling.clear {
-            self.run_generated_sql_as(filling.owner, clear).await?;
         }
-        let Tag { rows, .. } = self.run_generated_sql_as(filling.owner, &filling.insert).await?;
-        Ok(if filling.clear.is_some() { tag } else { Tag { command: "SELECT", rows } })
+        Box::pin(self.finish_statement(prepared, constants, tag)).await
     }
 
-    /// Executes internally generated SQL on the client's behalf, in its transaction and with its
-    /// privileges.
-    pub(super) async fn run_generated_sql(&mut self, sql: &str) -> SqlResult<Tag> {
-        let formats = ResultFormats::default();
-        let prepared = self.plan(sql, &[]).await?;
-        self.check_writable(&prepared)?;
-        let execution = execution(&self.context, &self.settings, &prepared, &[], &formats);
-        let tag = execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
-            .await?;
-        self.queue_channel_actions(None).await.map(|()| tag)
+    /// Returns the result formats for a statement in the simple protocol: text, except for `FETCH`
+    /// from a binary cursor.
+    fn simple_query_formats(&self, plan: &Plan) -> ResultFormats {
+        match plan {
+            Plan::Session(SessionStmt::Fetch { name, .. })
+                if self.cursors().query(name).is_ok_and(|(_, format)| format == Format::Binary) =>
+            {
+                ResultFormats::all(Format::Binary)
+            }
+            _ => ResultFormats::default(),
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use basalt_base::{SqlResult, SqlState, UserId};
 use basalt_cluster::statistics::StatementKey;
 use basalt_parser::SessionStmt;
-use basalt_plan::{Plan, Prepared};
+use basalt_plan::{Copy, Plan, Prepared};
 use basalt_runtime::Mono;
 
 use crate::engine::Engine;
@@ -59,10 +59,12 @@ impl<E: Engine> Session<E> {
         result: &SqlResult<()>,
     ) {
         // As in PostgreSQL, `EXECUTE` counts as the statement that it names, and `PREPARE` not at all.
+        let named;
         let (prepared, text) = match &prepared.plan {
             Plan::Session(SessionStmt::Execute { name, explain: None, .. }) => {
-                let Ok(Some(named)) = self.statements.get(name) else { return };
-                (&**named, &*named.text)
+                let Ok(Some(found)) = self.context.routines.statement(name) else { return };
+                named = found;
+                (&*named, &*named.text)
             }
             _ => (prepared, text),
         };

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use basalt_base::SqlResult;
 use basalt_catalog::ddl::DdlRequest;
-use basalt_catalog::roles::ADMIN;
 use basalt_exec::Memory;
 use basalt_pgwire::{Encoding, backend};
 use basalt_plan::{OnCommit, Plan, Prepared};
@@ -169,17 +168,6 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Drops the temporary schema as part of the client's transaction, which can roll it back.
-    pub(super) async fn drop_temp_schema_in_transaction(&mut self) -> SqlResult<()> {
-        let Some(sql) = self.temporary().schema().map(drop_schema) else { return Ok(()) };
-        let context = SessionContext {
-            transaction: self.context.transaction.clone(),
-            ..self.internal_context()
-        };
-        let prepared = self.engine.prepare(&context, &sql, &[])?;
-        self.run_prepared_internal(&context, &prepared).await.map(drop)
-    }
-
     /// Runs an internal query with [`Session::run_internal`] and returns its first value as
     /// text, or `None` for NULL or no rows.
     pub(super) async fn query_internal(&self, sql: &str) -> SqlResult<Option<String>> {
@@ -191,22 +179,10 @@ impl<E: Engine> Session<E> {
     /// Runs an internal statement as the superuser, outside the client's transaction, and returns
     /// its rows as `DataRow` messages. The client sees no output and cannot interrupt it.
     pub(super) async fn run_internal(&self, sql: &str) -> SqlResult<Vec<u8>> {
-        let context = self.internal_context();
+        let context = self.context.internal();
         let prepared =
             plan_without_triggers(sql, &mut |sql| self.engine.prepare(&context, sql, &[]))?;
         self.run_prepared_internal(&context, &prepared).await
-    }
-
-    /// Returns the context for internal statements. They run with superuser privileges, so only
-    /// `pg_catalog` is searched, because the client could create objects in other schemas.
-    pub(super) fn internal_context(&self) -> SessionContext {
-        SessionContext {
-            user: ADMIN,
-            superuser: true,
-            search_path: Arc::new([]),
-            transaction: None,
-            ..self.context.clone()
-        }
     }
 
     pub(super) async fn run_prepared_internal(

@@ -20,28 +20,26 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Memory;
-use basalt_parser::{
-    DiscardTarget, Isolation, Maintenance, SessionStmt, SetScope, Stmt, TransactionModes,
-};
-use basalt_plan::{Plan, Prepared};
+use basalt_parser::{SessionStmt, SetScope, Stmt, TransactionModes};
+use basalt_plan::{Copy, Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::IdleLimit;
 use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag};
-use super::execution::{self, RowDestination};
+use super::execution;
 use super::settings::SettingOverrides;
+use crate::exported_snapshot;
 use crate::listen_notify::ChannelAction;
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
+use crate::runner::{self, only_in_block, standalone_command};
 use crate::transaction::Transaction;
-use crate::{exported_snapshot, utility};
 
 /// The state of a session's current transaction block.
 #[derive(Debug)]
 pub(super) struct TransactionBlock {
     transaction: Rc<Transaction>,
     pub(super) state: BlockState,
-    modes: TransactionModes,
     savepoints: Vec<Savepoint>,
     /// The values assigned with `SET` before the block began, which a rollback restores.
     settings: SettingOverrides,
@@ -121,7 +119,6 @@ impl<E: Engine> Session<E> {
         self.block = Some(TransactionBlock {
             transaction,
             state,
-            modes: TransactionModes::default(),
             savepoints: Vec::new(),
             settings,
             channel_actions: Vec::new(),
@@ -174,12 +171,10 @@ impl<E: Engine> Session<E> {
     /// Rolls back and ends the current block.
     pub(super) fn roll_back(&mut self) {
         let Some(block) = self.take_block() else { return };
-        self.cursors().roll_back(0);
         self.engine.roll_back(&block.transaction);
-        self.temporary().end_transaction(false);
         self.client.shared.status.set_transaction(None);
         self.client.count_transaction(false);
-        self.settings.borrow_mut().roll_back(block.settings);
+        runner::end_transaction(&self.context, block.settings, false);
     }
 
     fn take_block(&mut self) -> Option<TransactionBlock> {
@@ -216,20 +211,8 @@ impl<E: Engine> Session<E> {
             committed = self.wait_for_commit().await.map(|()| tag);
         }
         self.client.shared.status.set_transaction(None);
-        self.temporary().end_transaction(committed.is_ok());
+        runner::end_transaction(&self.context, block.settings, committed.is_ok());
         self.run_temp_table_actions().await;
-        match committed {
-            Ok(_) => {
-                if !basalt_runtime::canary!(KeepLocalSetting) {
-                    self.settings.borrow_mut().end_transaction();
-                }
-                self.cursors().commit();
-            }
-            Err(_) => {
-                self.settings.borrow_mut().roll_back(block.settings);
-                self.cursors().roll_back(0);
-            }
-        }
         committed
     }
 
@@ -318,17 +301,18 @@ impl<E: Engine> Session<E> {
         if standalone_command(&prepared.plan).is_some() {
             return self.commit_implicit_keeping_portals().await;
         }
-        // `EXECUTE` needs the transaction of the statement that it names.
-        let prepared = match &prepared.plan {
-            Plan::Session(SessionStmt::Execute { name, .. }) => match self.statements.get(name) {
-                Ok(Some(named)) => &**named,
-                _ => prepared,
-            },
-            _ => prepared,
-        };
-        let is_compound = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound());
         // The end of the block undoes a local setting.
-        let needs_block = is_compound || prepared.access.sets_locally;
+        let needs_block = |prepared: &Prepared| {
+            prepared.access.sets_locally
+                || matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound())
+        };
+        let needs_block = match &prepared.plan {
+            // `EXECUTE` needs the transaction of the statement that it names.
+            Plan::Session(SessionStmt::Execute { name, .. }) => {
+                matches!(self.statements().get(name), Ok(Some(named)) if needs_block(named))
+            }
+            _ => needs_block(prepared),
+        };
         if needs_block || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
             self.begin_implicit();
         }
@@ -339,18 +323,11 @@ impl<E: Engine> Session<E> {
     pub(super) async fn session_statement(
         &mut self,
         stmt: &SessionStmt,
-        prepared: &Prepared,
+        prepared: &Arc<Prepared>,
         params: &[Datum],
         formats: &ResultFormats,
     ) -> SqlResult<Tag> {
         match stmt {
-            SessionStmt::Prepare { .. }
-            | SessionStmt::Execute { .. }
-            | SessionStmt::Declare { .. }
-            | SessionStmt::Fetch { .. }
-            | SessionStmt::Lock { .. } => {
-                self.run_named_statement(stmt, prepared, params, formats).await
-            }
             SessionStmt::Begin { modes, start } => {
                 self.begin(*modes)?;
                 Ok(tag(if *start { "START TRANSACTION" } else { "BEGIN" }))
@@ -380,7 +357,9 @@ impl<E: Engine> Session<E> {
             }
             SessionStmt::Release { savepoint } => {
                 let (block, at) = self.find_savepoint(savepoint, "RELEASE SAVEPOINT")?;
+                let settings = block.savepoints[at].settings.clone();
                 block.savepoints.truncate(at);
+                self.settings.borrow_mut().release_savepoint(&settings);
                 self.settings.borrow_mut().set_has_savepoint(at > 0);
                 self.cursors().set_savepoints(at);
                 Ok(tag("RELEASE"))
@@ -413,53 +392,8 @@ impl<E: Engine> Session<E> {
                     .await;
                 Ok(tag("ROLLBACK"))
             }
-            SessionStmt::Discard(DiscardTarget::Temp) if self.block.is_some() => {
-                self.drop_temp_schema_in_transaction().await?;
-                utility::run(self, stmt, prepared, formats)
-            }
-            SessionStmt::Discard(DiscardTarget::All | DiscardTarget::Temp) => {
-                let tag = utility::run(self, stmt, prepared, formats)?;
-                if *stmt == SessionStmt::Discard(DiscardTarget::All) {
-                    self.queue_channel_actions(Some(ChannelAction::Unlisten(None))).await?;
-                    let pid = self.context.values.backend_pid;
-                    self.engine.release_locks(pid, LockReleaseScope::Discarded).await;
-                }
-                self.drop_temp_schema().await;
-                self.apply_settings();
-                Ok(tag)
-            }
-            SessionStmt::SetConstraints { names, is_deferred } if self.block.is_some() => {
-                let prepared = Arc::new(prepared.clone());
-                let (context, settings) = (&self.context, &self.settings);
-                let execution = execution(context, settings, &prepared, &[], formats);
-                let to = RowDestination::Reply;
-                let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
-                self.context
-                    .transaction
-                    .iter()
-                    .for_each(|own| own.set_constraints(names, *is_deferred));
-                self.fire_deferred_triggers(false).await.map(|()| tag)
-            }
-            SessionStmt::SetTransaction { modes, session: false } if self.block.is_some() => {
-                self.set_modes(*modes)?;
-                Ok(tag("SET"))
-            }
             SessionStmt::SetSnapshot { id } => self.import_snapshot(id).await.map(|()| tag("SET")),
-            SessionStmt::Listen { channel } => {
-                self.settings.borrow().check_not_standby("LISTEN")?;
-                self.queue_channel_actions(Some(ChannelAction::Listen(channel.clone()))).await?;
-                Ok(tag("LISTEN"))
-            }
-            SessionStmt::Unlisten { channel } => {
-                self.queue_channel_actions(Some(ChannelAction::Unlisten(channel.clone()))).await?;
-                Ok(tag("UNLISTEN"))
-            }
-            SessionStmt::Notify { channel, payload } => {
-                self.settings.borrow().check_not_standby("NOTIFY")?;
-                self.notify(channel, payload).await?;
-                Ok(tag("NOTIFY"))
-            }
-            _ => utility::run(self, stmt, prepared, formats),
+            _ => Box::pin(self.run_utility(stmt, prepared, params, formats)).await,
         }
     }
 
@@ -473,7 +407,7 @@ impl<E: Engine> Session<E> {
             }
             None => self.start_block(BlockState::Open),
         }
-        self.set_modes(modes)
+        self.settings.borrow_mut().set_modes(SetScope::Local, modes)
     }
 
     /// Executes `SET TRANSACTION SNAPSHOT`.
@@ -490,19 +424,6 @@ impl<E: Engine> Session<E> {
             true => Ok(()),
             false => Err(exported_snapshot::invalid_identifier(identifier)),
         }
-    }
-
-    /// Sets the isolation level, access mode and deferrable mode of the current transaction.
-    fn set_modes(&mut self, modes: TransactionModes) -> SqlResult<()> {
-        if let Some(block) = &mut self.block {
-            block.modes = modes.or(block.modes);
-        }
-        let mut settings = self.settings.borrow_mut();
-        for (name, value) in transaction_mode_settings(modes) {
-            let name = format!("transaction_{name}");
-            settings.set_for(SetScope::Local, &name, &[value.to_owned()])?;
-        }
-        Ok(())
     }
 
     /// Ends the transaction block with the command `words`, which is `COMMIT` or `ROLLBACK`, and
@@ -522,7 +443,7 @@ impl<E: Engine> Session<E> {
             let warning = SqlError::new(SqlState::NoActiveSqlTransaction, message);
             self.client.notice(&Notice::warning(warning));
         }
-        let modes = self.block.as_ref().map_or_else(Default::default, |block| block.modes);
+        let modes = chain.then(|| self.settings.borrow().modes());
         let ended = if words == "COMMIT" && state != Some(BlockState::Failed) {
             self.commit().await?
         } else {
@@ -532,9 +453,10 @@ impl<E: Engine> Session<E> {
         // Release the locks now, because the next statement in the query string may start a
         // transaction.
         self.release_transaction_locks().await;
-        if chain {
+        if let Some(modes) = modes {
             self.wait_for_commit().await?;
-            self.begin(modes)?;
+            self.start_block(BlockState::Open);
+            self.settings.borrow_mut().chain_modes(modes)?;
         }
         Ok(ended)
     }
@@ -596,52 +518,9 @@ impl<E: Engine> Session<E> {
     }
 }
 
-/// Returns the settings that correspond to `modes`, as name-value pairs. Each name must be prefixed
-/// with `transaction_` or `default_transaction_`.
-pub(super) fn transaction_mode_settings(
-    modes: TransactionModes,
-) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let on_off = |on: bool| if on { "on" } else { "off" };
-    let level = modes.isolation.map(|isolation| match isolation {
-        Isolation::ReadUncommitted => "read uncommitted",
-        Isolation::ReadCommitted => "read committed",
-        Isolation::RepeatableRead => "repeatable read",
-        Isolation::Serializable => "serializable",
-    });
-    let values = [
-        ("isolation", level),
-        ("read_only", modes.read_only.map(on_off)),
-        ("deferrable", modes.deferrable.map(on_off)),
-    ];
-    values.into_iter().filter_map(|(name, value)| Some((name, value?)))
-}
-
-/// Returns the command name of a statement that cannot run inside a transaction block, and `None`
-/// for any other statement.
-fn standalone_command(plan: &Plan) -> Option<&'static str> {
-    match plan {
-        Plan::AlterSystem(_) => Some("ALTER SYSTEM"),
-        Plan::Ddl(ddl, options) if options.is_concurrent => Some(match ddl.tag {
-            "CREATE INDEX" => "CREATE INDEX CONCURRENTLY",
-            _ => "DROP INDEX CONCURRENTLY",
-        }),
-        Plan::Ddl(ddl, _) if ddl.is_standalone() => Some(ddl.tag),
-        Plan::Plugin(stmt) => Some(stmt.tag()),
-        Plan::Session(SessionStmt::Maintenance(Maintenance::Vacuum, _)) => Some("VACUUM"),
-        Plan::Session(SessionStmt::Discard(DiscardTarget::All)) => Some("DISCARD ALL"),
-        _ => None,
-    }
-}
-
 pub(super) fn in_failed_block() -> SqlError {
     let message = "current transaction is aborted, commands ignored until end of transaction block";
     SqlError::new(SqlState::InFailedSqlTransaction, message)
-}
-
-/// Returns the error (SQLSTATE 25P01) for a command that requires a transaction block.
-pub(super) fn only_in_block(command: &str) -> SqlError {
-    let message = format!("{command} can only be used in transaction blocks");
-    SqlError::new(SqlState::NoActiveSqlTransaction, message)
 }
 
 fn tag(command: &'static str) -> Tag {

@@ -17,6 +17,7 @@ use basalt_catalog::replication::SubscriptionDef;
 use basalt_exec::{Host, NullSink};
 use basalt_pgwire::connection_string::ConnectionString;
 use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_session::runner::Caller;
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, SessionContext, pid, session_values};
 use basalt_types::schema::TableDef;
@@ -71,6 +72,7 @@ pub async fn run<T>(
         interrupt,
         SessionContext { superuser: true, database, ..context },
         |host| {
+            host.set_caller(Caller::Subscription);
             let result = body(host);
             match host.context.transaction {
                 None => result,

@@ -16,6 +16,7 @@ use basalt_catalog::plugins::role_name;
 use basalt_exec::Host;
 use basalt_plugin_abi::protocol::{Callback, HostCall, Input, Output, Reply, Route};
 use basalt_runtime::Mono;
+use basalt_session::runner::Caller;
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, InterruptReason, SessionContext, session_values};
 
@@ -108,6 +109,7 @@ pub async fn run_detached(
     let interrupt = Interrupt::default();
     let version = context.settings.borrow().version();
     let mut fiber = pin!(SqlHost::run(instance, &interrupt, context, |host| {
+        host.set_caller(Caller::Plugin);
         let result = run(host, &service.module, service, &callback);
         return_context(&service.module, host.context.clone(), version);
         result

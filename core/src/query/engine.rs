@@ -25,6 +25,7 @@ use basalt_session::{
     ReplicationCall, ReplicationClient, Role, SessionContext, SessionDatabase, Tag, Transaction,
 };
 use basalt_types::SqlType;
+use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
 
 use super::attempt::StatementResult;
@@ -122,8 +123,17 @@ impl Engine for InstanceEngine {
         boxed(|| walsender::execute(&self.instance, call, client)).await
     }
 
-    fn role_name(&self, id: UserId) -> Option<String> {
-        Some(self.instance.borrow().ring.as_ref()?.state.catalog.users.get(id)?.name.clone())
+    fn role_name(&self, context: &SessionContext, id: UserId) -> Option<String> {
+        Some(self.instance.borrow().ring_for(context).ok()?.catalog.users.get(id)?.name.clone())
+    }
+
+    fn is_volatile(&self, context: &SessionContext, oid: u32) -> bool {
+        self.instance.borrow().ring_for(context).is_ok_and(|ring| {
+            ring.catalog
+                .functions
+                .callable(oid)
+                .is_some_and(|def| def.volatility == FunctionVolatility::Volatile)
+        })
     }
 
     fn redact(

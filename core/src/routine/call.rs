@@ -220,6 +220,8 @@ fn run_transaction<T>(
     work: Work<'_, T>,
 ) -> SqlResult<(T, Option<CommitBarrier>)> {
     let mut retries = Retries::default();
+    // A rollback keeps prepared statements, but a repeated `PREPARE` must not find its own.
+    let statements = host.context.routines.statements.borrow().clone();
     // A plugin has settings of its own, and is always serializable.
     let is_plugin =
         matches!(&prepared.plan, Plan::Call(plan) if plan.procedure.body == FunctionBody::Plugin);
@@ -227,7 +229,9 @@ fn run_transaction<T>(
         if is_plugin {
             host.begin(false)
         } else {
-            host.begin_for_session()
+            host.begin_for_session();
+            // The statement itself is the first query of its transaction.
+            host.context.settings.borrow_mut().record_query();
         }
         let done = work(host)
             .and_then(|output| Ok((output, host.commit()?)))
@@ -245,6 +249,7 @@ fn run_transaction<T>(
         }
         host.retry(error.clone(), &mut retries)?;
         host.notices.clear();
+        host.context.routines.statements.replace(statements.clone());
         if error.is_table_changed() && prepared.hosted.is_some() && !host.is_current(prepared) {
             return Err(error);
         }
@@ -259,6 +264,7 @@ fn run_as_statement<T>(host: &mut SqlHost<'_>, work: Work<'_, T>) -> SqlResult<T
     let cursors = host.context.routines.cursors.borrow().mark();
     let settings = host.context.settings.borrow().overrides();
     let lasting_calls = transaction.lasting_calls.get();
+    let statements = host.context.routines.statements.borrow().clone();
     let output = work(host);
     host.settle().and(output).map_err(|error| {
         transaction.roll_back_to(done);
@@ -270,6 +276,7 @@ fn run_as_statement<T>(host: &mut SqlHost<'_>, work: Work<'_, T>) -> SqlResult<T
                 return not_retried();
             }
             // The session repeats the statement.
+            host.context.routines.statements.replace(statements);
             host.notices.clear();
             host.context.settings.borrow_mut().rollback_to_savepoint(settings);
         }

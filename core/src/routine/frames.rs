@@ -5,6 +5,7 @@ use std::rc::Rc;
 use basalt_exec::hosted::PendingWrites;
 use basalt_plpgsql::Trace;
 use basalt_session::SessionContext;
+use basalt_session::runner::Caller;
 use basalt_session::settings::SettingOverrides;
 use basalt_types::schema::TableRef;
 
@@ -12,6 +13,8 @@ use basalt_types::schema::TableRef;
 #[derive(Default)]
 pub struct Frames {
     pub current: Frame,
+    /// The kind of code that issues the outermost statements.
+    pub caller: Caller,
     /// The innermost routine that the interpreter is running.
     pub trace: Option<Rc<Trace>>,
     /// The changes that hosted statements have not written yet, oldest first, each with the call
@@ -52,6 +55,8 @@ pub struct Savepoint {
     pub completed_statements: u64,
     pub channel_actions: usize,
     pub settings: SettingOverrides,
+    /// Whether the transaction already had a savepoint.
+    pub is_nested: bool,
     /// The positions in the order of advisory locks and of cursors.
     pub locks: u64,
     pub cursors: u64,

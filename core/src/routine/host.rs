@@ -19,19 +19,20 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Host, NullSink, RowSink};
 use basalt_fiber::{Fiber, Suspender};
 use basalt_parser::SessionStmt;
-use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::listen_notify::ChannelAction;
+use basalt_session::runner::{self, Caller};
 use basalt_session::temporary_tables::on_commit_action;
 use basalt_session::{
     BarrierState, Call, CommitBarrier, Engine, FastPathResult, Interrupt, Notice, Notification,
-    Outcome, RoutineState, SessionContext, Transaction, depends_on_schema,
+    Outcome, RoutineState, SessionContext, Transaction,
 };
 use basalt_shard::transactions::transaction_lost;
-use basalt_sysviews::virtual_table::PG_CURSORS;
 use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, SqlType};
 
+use super::body;
 use super::frames::Frames;
 use crate::errors::{not_retried, outcome_unknown};
 use crate::query::engine::InstanceEngine;
@@ -62,7 +63,7 @@ pub struct SqlHost<'a> {
     pub notices: Vec<Notice>,
     pub(super) frames: Frames,
     engine: InstanceEngine,
-    suspender: Suspender<'a>,
+    pub(super) suspender: Suspender<'a>,
     /// An address near the start of the fiber's stack.
     stack_start: usize,
     /// The commits on which the results so far depend.
@@ -247,8 +248,8 @@ impl SqlHost<'_> {
         &self.engine
     }
 
-    /// Runs `body` with the role and settings of `context`, in the current transaction and on
-    /// behalf of the current session.
+    /// Runs a plugin's `body` with the role and settings of `context`, in the current transaction
+    /// and on behalf of the current session.
     pub fn run_as<T>(
         &mut self,
         context: &mut SessionContext,
@@ -263,7 +264,9 @@ impl SqlHost<'_> {
             swap(&mut own.values.backend_pid, &mut other.values.backend_pid);
         };
         exchange(&mut self.context, context);
+        let caller = std::mem::replace(&mut self.frames.caller, Caller::Plugin);
         let output = body(self);
+        self.frames.caller = caller;
         exchange(&mut self.context, context);
         output
     }
@@ -444,75 +447,14 @@ impl SqlHost<'_> {
         !self.barriers.iter().all(|barrier| is_safe(barrier.state()))
     }
 
-    /// Fails with 42501 if `prepared` would leave state in the session of a client for which another
-    /// role's code is running, as in `REFRESH MATERIALIZED VIEW`. A temporary view could otherwise
-    /// shadow a table, and later run that role's code with the client's privileges.
-    fn check_not_restricted(&self, prepared: &Prepared) -> SqlResult<()> {
-        let action = match prepared.plan {
-            Plan::Session(SessionStmt::Listen { .. }) => "execute LISTEN",
-            Plan::Session(SessionStmt::Unlisten { .. }) => "execute UNLISTEN",
-            _ if on_commit_action(prepared).is_some() => "create temporary table",
-            _ => return Ok(()),
-        };
-        if self.context.settings.borrow().is_restricted() && self.context.values.backend_pid != 0 {
-            let message = format!("cannot {action} within security-restricted operation");
-            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
-        }
-        Ok(())
+    /// Returns the kind of code that issues the next statement.
+    pub(super) fn caller(&self) -> Caller {
+        if self.frames.trace.is_some() { Caller::Routine } else { self.frames.caller }
     }
 
-    /// Checks that a routine may run `prepared`.
-    fn check_statement(&self, prepared: &Prepared) -> SqlResult<()> {
-        self.check_not_restricted(prepared)?;
-        if let Plan::Ddl(ddl, _) = &prepared.plan
-            && ddl.is_standalone()
-        {
-            let message = format!("{} cannot be executed from a function", ddl.tag);
-            return Err(SqlError::new(SqlState::ActiveSqlTransaction, message));
-        }
-        let is_temporary = on_commit_action(prepared).is_some();
-        // Only PL/pgSQL and functions act on behalf of a session.
-        let lacks_session = self.frames.trace.is_none() || self.context.values.backend_pid == 0;
-        let is_refused = match prepared.plan {
-            Plan::Copy(_) | Plan::AlterSystem(_) | Plan::Plugin(_) => true,
-            // Constraint modes belong to the transaction.
-            Plan::Session(SessionStmt::SetConstraints { .. })
-                if self.context.transaction.is_some() =>
-            {
-                false
-            }
-            Plan::Session(_) => self.frames.trace.is_none(),
-            _ => is_temporary && lacks_session,
-        };
-        if is_refused {
-            let command = prepared.text.split_whitespace().next().unwrap_or_default();
-            let command = if is_temporary { "CREATE TEMPORARY" } else { command }.to_uppercase();
-            let place =
-                if self.frames.trace.is_some() { "function" } else { "procedure or plugin" };
-            return Err(SqlError::unsupported(format_args!("{command} in a {place}")));
-        }
-        if prepared.access.may_wait && self.context.values.backend_pid == 0 {
-            let feature =
-                "a function that waits, signals or takes advisory locks, outside a session,";
-            return Err(SqlError::unsupported(feature));
-        }
-        let changes_catalog = matches!(prepared.plan, Plan::Ddl(..) | Plan::Access(_));
-        if self.context.is_remote && (prepared.access.may_wait || changes_catalog) {
-            return Err(SqlError::bucket_not_owned());
-        }
-        let routines = self.context.transaction.as_ref().map(|own| own.routines.get());
-        basalt_session::check_populated(prepared)?;
-        basalt_session::check_row_security(prepared, &self.context.settings)?;
-        basalt_session::check_follower_snapshot(prepared, self.context.transaction.as_deref())?;
-        let is_forbidden = self
-            .context
-            .settings
-            .borrow()
-            .forbids_write(prepared.access.changes_only_temporary_tables);
-        basalt_session::check_read_only(
-            prepared,
-            is_forbidden || routines.is_some_and(|own| own.is_read_only),
-        )
+    /// Sets the kind of code that issues statements while no routine is running.
+    pub fn set_caller(&mut self, caller: Caller) {
+        self.frames.caller = caller;
     }
 
     fn run_statement(
@@ -521,13 +463,16 @@ impl SqlHost<'_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
-        self.check_statement(prepared)?;
+        runner::check(self.caller(), &mut self.context, prepared)?;
+        if self.frames.settings_before.is_some() && !matches!(prepared.plan, Plan::Session(_)) {
+            self.fix_isolation_level()?;
+        }
         let version = self.context.settings.borrow().version();
         let count = match (&prepared.plan, self.context.transaction.clone()) {
             (_, Some(_)) if prepared.hosted.is_some() => {
                 self.run_hosted(prepared, params, rows, None).map(|tag| tag.rows.unwrap_or(0))
             }
-            (Plan::Session(stmt), _) => self.run_utility(stmt, prepared, rows),
+            (Plan::Session(stmt), _) => self.run_utility(stmt, prepared, params, rows),
             (Plan::Call(_), Some(transaction)) => {
                 let (outer, frame) = (transaction.routines.get(), self.frames.current);
                 transaction.routines.set(RoutineState {
@@ -560,7 +505,7 @@ impl SqlHost<'_> {
             true => FastPathResult::MustWait,
             false => self.engine.try_execute(&call, rows),
         };
-        let Outcome { result, barrier } = match attempt {
+        let Outcome { mut result, barrier } = match attempt {
             FastPathResult::Done(outcome) => outcome,
             FastPathResult::MustWait => {
                 rows.restart();
@@ -576,6 +521,7 @@ impl SqlHost<'_> {
             self.barriers.retain(|known| known.state() != BarrierState::Open);
             self.barriers.push(barrier);
         }
+        runner::record_result(&self.engine, &self.context, prepared, &mut result);
         match result {
             Ok(done) => {
                 done.notices.into_iter().for_each(|notice| self.add_notice(notice));
@@ -588,14 +534,7 @@ impl SqlHost<'_> {
                     .take()
                     .into_iter()
                     .for_each(|notice| self.add_notice(notice));
-                let SessionContext { user, database, transaction, .. } = &self.context;
-                Err(self.engine.redact(
-                    *user,
-                    *database,
-                    transaction.as_deref(),
-                    &prepared.access.required,
-                    error,
-                ))
+                Err(error)
             }
         }
     }
@@ -612,7 +551,7 @@ impl SqlHost<'_> {
     }
 
     /// Runs a statement in `transaction`, and rolls it back if it fails.
-    fn run_atomically(
+    pub(super) fn run_atomically(
         &mut self,
         transaction: &Transaction,
         prepared: &Arc<Prepared>,
@@ -648,27 +587,35 @@ impl SqlHost<'_> {
         if prepared.access.may_wait {
             transaction.routines.update(|state| RoutineState { has_side_effects: true, ..state });
         }
-        let mut count = self.run_statement(prepared, params, rows)?;
-        if prepared.access.locks_any_rows() {
-            transaction.record_row_locks();
-        }
+        let count = self.run_statement(prepared, params, rows)?;
         if self.context.is_remote && !self.is_on_own_replicaset(transaction) {
             return Err(SqlError::bucket_not_owned());
         }
-        let Plan::Ddl(Ddl { revoke, populate, .. }, _) = &prepared.plan else { return Ok(count) };
-        self.context.routines.temporary.borrow_mut().register(prepared, true);
-        if populate.iter().filter_map(|fill| fill.owner).any(|owner| owner != self.context.user) {
-            return Err(SqlError::unsupported(
-                "refreshing another role's view in a procedure or plugin",
-            ));
+        if matches!(prepared.plan, Plan::Ddl(..)) {
+            self.finish_ddl(prepared, params)
+        } else {
+            Ok(count)
         }
-        let filling = populate.iter().flat_map(|fill| fill.clear.iter().chain([&fill.insert]));
-        for sql in revoke.iter().chain(filling) {
-            let generated = self.prepare(sql, &prepared.params)?;
-            let params = params.get(..generated.params.len()).unwrap_or(params);
-            count = self.run_statement(&generated, params, &mut NullSink)?;
-        }
-        Ok(count)
+    }
+
+    /// Runs a PL/pgSQL procedure or a `DO` block for another routine.
+    fn run_nested_call(
+        &mut self,
+        prepared: &Prepared,
+        plan: &CallPlan,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<()> {
+        let arguments = match &plan.arguments {
+            CallArguments::Pure(exprs) => self.evaluate_all(prepared, exprs, params)?,
+            CallArguments::Query(query) => {
+                let mut rows: Vec<Vec<Datum>> = Vec::new();
+                self.execute(query, params, &mut rows)?;
+                rows.pop().unwrap_or_default()
+            }
+        };
+        let outputs = self.call_procedure(&plan.procedure, &arguments)?;
+        if outputs.is_empty() { Ok(()) } else { rows.row(&outputs) }
     }
 
     fn is_on_own_replicaset(&self, transaction: &Transaction) -> bool {
@@ -676,7 +623,7 @@ impl SqlHost<'_> {
             && transaction.involves_only(self.instance.borrow().own_group())
     }
 
-    /// Runs a statement that consists of several in a transaction of its own.
+    /// Runs DDL that expands to several statements, such as `CREATE TABLE AS`, in a new transaction.
     fn run_compound(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<u64> {
         self.begin(false);
         let done = self.execute(prepared, params, &mut NullSink);
@@ -692,40 +639,45 @@ fn has_side_effects(transaction: &Transaction) -> bool {
 
 impl Host for SqlHost<'_> {
     fn prepare(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        let prepared = match self.engine.prepare(&self.context, sql, types) {
-            Err(error) if depends_on_schema(&error) => {
-                let refreshed = self.block_on(self.engine.refresh_catalog(&error, self.interrupt));
-                refreshed.inspect_err(|error| {
-                    // An exception handler must not mistake this for a missing object.
-                    self.doomed =
-                        self.frames.trace.as_ref().map(|_| error.clone()).or(self.doomed.take());
-                })?;
-                self.engine.prepare(&self.context, sql, types)
-            }
-            planned => planned,
+        let mut planned = self.engine.prepare(&self.context, sql, types);
+        if let Some(doubt) = runner::catalog_doubt(&planned) {
+            let refreshed = self.block_on(self.engine.refresh_catalog(&doubt, self.interrupt));
+            refreshed.inspect_err(|error| {
+                // An exception handler must not mistake this for a missing object.
+                self.doomed =
+                    self.frames.trace.as_ref().map(|_| error.clone()).or(self.doomed.take());
+            })?;
+            planned = self.engine.prepare(&self.context, sql, types);
         }
-        .inspect_err(|error| self.engine.planning_failed(&self.context, sql, error))?;
+        let prepared =
+            planned.inspect_err(|error| self.engine.planning_failed(&self.context, sql, error))?;
+        if matches!(
+            prepared.plan,
+            Plan::Session(SessionStmt::Execute { .. } | SessionStmt::Fetch { .. })
+        ) {
+            self.require_session()?;
+        }
         let (temporary, pid) = (&self.context.routines.temporary, self.context.values.backend_pid);
         let needs_schema =
             on_commit_action(&prepared).is_some() && temporary.borrow().schema().is_none();
-        if needs_schema && self.frames.trace.is_some() && pid != 0 && !self.context.is_remote {
-            self.check_not_restricted(&prepared)?;
+        if needs_schema && !self.context.is_remote {
+            runner::check_caller(self.caller(), &self.context, &prepared)?;
             temporary.borrow_mut().assign_schema(pid);
             self.context.settings.borrow_mut().mark_changed();
             self.apply_settings();
             return self.engine.prepare(&self.context, sql, types);
         }
-        Ok(SqlHost::describe_utility(prepared))
+        runner::describe(&self.engine, &self.context, prepared)
     }
 
     fn is_current(&self, prepared: &Prepared) -> bool {
         // The plan of a schema change can depend on the session.
         !(matches!(prepared.plan, Plan::Ddl(..)) && self.frames.trace.is_some())
-            && prepared.catalog_version == self.engine.catalog_version(&self.context)
-            && prepared.search_path == self.context.search_path
-            && prepared.access.is_replica_session
-                == self.context.settings.borrow().is_replica_session()
-            && prepared.style == self.context.values.style
+            && runner::is_current(
+                prepared,
+                self.engine.catalog_version(&self.context),
+                &self.context,
+            )
     }
 
     fn execute(
@@ -735,12 +687,8 @@ impl Host for SqlHost<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         self.check_transaction()?;
-        basalt_session::check_changes_view(prepared)?;
+        runner::check_changes_view(prepared)?;
         self.check_tables_not_in_use(prepared)?;
-        if prepared.access.reads.contains(&basalt_base::TableId(PG_CURSORS)) {
-            let cursors = self.context.routines.cursors.borrow().rows().collect();
-            Rc::make_mut(&mut self.context.objects).cursors = cursors;
-        }
         let Some(transaction) = self.context.transaction.clone() else {
             if matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound()) {
                 return self.run_compound(prepared, params);

@@ -13,7 +13,8 @@
 //! | `frames` | the routines that are running on a host |
 //! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
 //! | `hosted` | statements that call functions or fire triggers, and deferred triggers |
-//! | `services`, `utility` | subtransactions, cursors and utility statements for PL/pgSQL |
+//! | `frontend` | a host's use of the [statement runner](basalt_session::runner) |
+//! | `services` | subtransactions, cursors and messages for PL/pgSQL |
 //! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
 //! | [`body`] | one execution of a procedure |
 //! | [`call`] | the statements that need a host, as the engine sees them |
@@ -25,11 +26,11 @@
 mod body;
 pub mod call;
 mod frames;
+mod frontend;
 mod function;
 pub mod host;
 mod hosted;
 mod own_transaction;
 pub mod routed;
 mod services;
-mod utility;
 mod vector_trigger;

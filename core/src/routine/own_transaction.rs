@@ -3,6 +3,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Host, NullSink};
+use basalt_session::runner;
 use basalt_session::temporary_tables::plan_without_triggers;
 use basalt_session::{Engine, LockReleaseScope};
 
@@ -20,20 +21,23 @@ impl SqlHost<'_> {
         self.begin(is_read_committed);
     }
 
+    /// Gives the transaction of [`SqlHost::begin_for_session`] the isolation level of the settings,
+    /// which `SET TRANSACTION` can then no longer change.
+    pub(super) fn fix_isolation_level(&self) -> SqlResult<()> {
+        let mut settings = self.context.settings.borrow_mut();
+        if !settings.has_queried() {
+            settings.record_query();
+            self.transaction()?.enter_statement(settings.is_read_committed());
+        }
+        Ok(())
+    }
+
     /// Updates the session after the transaction of [`SqlHost::begin_for_session`] has ended.
     pub(super) fn end_for_session(&mut self, is_committed: bool) {
         let Some(before) = self.frames.settings_before.take() else { return };
-        let (settings, routines) = (self.context.settings.clone(), self.context.routines.clone());
-        let version = settings.borrow().version();
-        if is_committed {
-            settings.borrow_mut().end_transaction();
-            routines.cursors.borrow_mut().commit();
-        } else {
-            settings.borrow_mut().roll_back(before);
-            routines.cursors.borrow_mut().roll_back(0);
-        }
-        routines.temporary.borrow_mut().end_transaction(is_committed);
-        if settings.borrow().version() != version {
+        let version = self.context.settings.borrow().version();
+        runner::end_transaction(&self.context, before, is_committed);
+        if self.context.settings.borrow().version() != version {
             self.apply_settings();
         }
     }

@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId, UserId};
-use basalt_exec::Memory;
-use basalt_parser::Fetch;
+use basalt_exec::{Memory, NullSink};
+use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
-use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace};
-use basalt_session::cursors::{RoutineCursor, fetch_first, no_cursor};
+use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace, TransactionEnd};
+use basalt_session::cursors::{CursorDefinition, no_cursor};
+use basalt_session::runner;
 use basalt_session::{Engine, Notice};
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, TextContext, stored_name};
@@ -70,7 +71,9 @@ impl RoutineHost for SqlHost<'_> {
     fn begin_subtransaction(&mut self) -> SqlResult<()> {
         // These changes belong to callers, and must survive a rollback to this savepoint.
         self.write_pending(None)?;
+        let is_nested = self.context.settings.borrow_mut().set_has_savepoint(true);
         let savepoint = Savepoint {
+            is_nested,
             completed_statements: self.transaction()?.completed_statements(),
             channel_actions: self.context.channels.statement_actions.borrow().count(),
             settings: self.context.settings.borrow().overrides(),
@@ -82,7 +85,10 @@ impl RoutineHost for SqlHost<'_> {
     }
 
     fn commit_subtransaction(&mut self) {
-        self.frames.savepoints.pop();
+        let savepoint = self.frames.savepoints.pop().expect("a subtransaction has begun");
+        let mut settings = self.context.settings.borrow_mut();
+        settings.release_savepoint(&savepoint.settings);
+        settings.set_has_savepoint(savepoint.is_nested);
     }
 
     fn roll_back_subtransaction(&mut self) -> SqlResult<()> {
@@ -91,6 +97,7 @@ impl RoutineHost for SqlHost<'_> {
             .savepoints
             .pop()
             .ok_or_else(|| SqlError::internal("there is no savepoint"))?;
+        self.context.settings.borrow_mut().set_has_savepoint(savepoint.is_nested);
         self.check_transaction().and(self.interrupt.check())?;
         let transaction = self.transaction()?;
         if transaction.completed_statements() > savepoint.completed_statements
@@ -109,34 +116,32 @@ impl RoutineHost for SqlHost<'_> {
         Ok(())
     }
 
-    fn restart_transaction(&mut self, commits: bool) -> SqlResult<()> {
-        self.end_and_begin(commits)
+    fn restart_transaction(&mut self, end: TransactionEnd) -> SqlResult<()> {
+        let modes = end.chains.then(|| self.context.settings.borrow().modes());
+        self.end_and_begin(end.commits)?;
+        modes.map_or(Ok(()), |modes| self.context.settings.borrow_mut().chain_modes(modes))
     }
 
     fn open_cursor(&mut self, cursor: OpenCursor) -> SqlResult<Arc<str>> {
-        let OpenCursor { name, query, rows, memory, scroll, is_pinned } = cursor;
-        let cursor = RoutineCursor {
-            query,
-            rows,
-            memory,
-            scroll,
-            is_pinned,
-            created_at: self.engine().wall(),
-        };
-        Ok(self.context.routines.cursors.borrow_mut().open(name.as_deref(), cursor)?.into())
+        let OpenCursor { name, query, params, scroll, is_pinned } = cursor;
+        let options = CursorOptions { scroll, is_binary: false, with_hold: false };
+        let definition = CursorDefinition { text: query.text.clone(), query, options, is_pinned };
+        self.with_runner(&mut NullSink, async |frontend| {
+            runner::open_cursor(frontend, name.as_deref(), definition, &params).await.map(Arc::from)
+        })
     }
 
     fn fetch_cursor(&mut self, name: &str, fetch: Fetch) -> SqlResult<Fetched> {
         self.require_cursor(name)?;
-        let cursors = &self.context.routines.cursors;
-        let (query, _) = cursors.borrow().query(name)?;
-        let (count, row) = self.block_on(fetch_first(cursors, name, fetch))?;
+        let (query, _) = self.context.routines.cursors.borrow().query(name)?;
+        let (count, row) = self.with_runner(&mut NullSink, async |frontend| {
+            runner::fetch_first(frontend, name, fetch).await
+        })?;
         Ok(Fetched { query, count, row })
     }
 
     fn close_cursor(&mut self, name: &str) -> SqlResult<()> {
         self.require_cursor(name)?;
-        self.context.routines.cursors.borrow_mut().remove(name);
-        Ok(())
+        runner::close_cursor(&self.context, name)
     }
 }

@@ -9,6 +9,7 @@ use crate::ast::{
     Block, Handlers, LabelId, LoopKind, Query, Slot, Sql, Statement, StatementKind, Target,
 };
 use crate::conditions;
+use crate::host::TransactionEnd;
 use crate::trace::Location;
 use crate::value::Value;
 
@@ -148,7 +149,10 @@ impl Interpreter<'_> {
             StatementKind::Close(cursor) => {
                 self.cursor_name(*cursor).and_then(|name| self.host.close_cursor(&name))?;
             }
-            StatementKind::EndTransaction { commits } => self.host.restart_transaction(*commits)?,
+            StatementKind::EndTransaction { commits, chains } => {
+                self.host
+                    .restart_transaction(TransactionEnd { commits: *commits, chains: *chains })?;
+            }
             StatementKind::Null => {}
         }
         Ok(Flow::Next)

@@ -310,13 +310,19 @@ impl Interpreter<'_> {
         if plan.is_expression {
             return rows.row(&[self.host.evaluate(&plan.prepared, params)?]).map(|()| 1);
         }
+        self.check_volatility(&plan.prepared)?;
+        self.host.execute(&plan.prepared, params, rows)
+    }
+
+    /// Fails with SQLSTATE 0A000 if only a volatile routine may run `prepared`, and this is not one.
+    pub(super) fn check_volatility(&self, prepared: &Prepared) -> SqlResult<()> {
         if self.program.options.is_read_only
-            && let Some(command) = volatile_command(&plan.prepared)
+            && let Some(command) = volatile_command(prepared)
         {
             let message = format!("{command} is not allowed in a non-volatile function");
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
-        self.host.execute(&plan.prepared, params, rows)
+        Ok(())
     }
 }
 

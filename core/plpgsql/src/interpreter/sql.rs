@@ -11,7 +11,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::{Datum, SqlType};
 
 use super::Interpreter;
-use super::plans::FirstRow;
+use super::plans::{Bound, FirstRow};
 use crate::ast::{
     CachedPlan, Count, CursorSource, Direction, DirectionKind, IntoClause, Query, Slot, Sql, Target,
 };
@@ -68,11 +68,7 @@ impl Interpreter<'_> {
         using: &[Sql],
         rows: &mut dyn RowSink,
     ) -> SqlResult<Executed> {
-        let Datum::Text(text) = self.evaluate_as(text, SqlType::Text)? else {
-            let message = "query string argument of EXECUTE is null";
-            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
-        };
-        let using = using.iter().map(|value| self.evaluate(value)).collect::<SqlResult<_>>()?;
+        let (text, using) = self.evaluate_dynamic(text, using)?;
         self.quoting("SQL statement", &Rc::from(&*text), |this| {
             let mut executed = Executed { plan: None, count: 0, using };
             for span in split_statements(&text)? {
@@ -86,20 +82,30 @@ impl Interpreter<'_> {
         })
     }
 
+    /// Evaluates the query string and the parameters of `EXECUTE`.
+    fn evaluate_dynamic(&mut self, text: &Sql, using: &[Sql]) -> SqlResult<(Arc<str>, Vec<Value>)> {
+        let Datum::Text(text) = self.evaluate_as(text, SqlType::Text)? else {
+            let message = "query string argument of EXECUTE is null";
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        };
+        let using = using.iter().map(|value| self.evaluate(value)).collect::<SqlResult<_>>()?;
+        Ok((text, using))
+    }
+
     /// Runs a query to its end, and returns its plan and rows.
     pub(super) fn buffer(&mut self, query: &Query) -> SqlResult<(Rc<CachedPlan>, RowBuffer)> {
         match query {
             Query::Static(sql) => self.buffer_static(sql),
             Query::Dynamic { text, using } => {
                 let mut buffer = RowBuffer { rows: Vec::new(), memory: self.host.memory() };
-                Ok((query_plan(self.run_dynamic(text, using, &mut buffer)?)?, buffer))
+                Ok((query_plan(self.run_dynamic(text, using, &mut buffer)?.plan)?, buffer))
             }
         }
     }
 
     pub(super) fn buffer_static(&mut self, sql: &Sql) -> SqlResult<(Rc<CachedPlan>, RowBuffer)> {
         let mut buffer = RowBuffer { rows: Vec::new(), memory: self.host.memory() };
-        Ok((query_plan(self.run_static(sql, None, &mut buffer)?)?, buffer))
+        Ok((query_plan(self.run_static(sql, None, &mut buffer)?.plan)?, buffer))
     }
 
     pub(super) fn perform(&mut self, sql: &Sql) -> SqlResult<()> {
@@ -234,9 +240,25 @@ impl Interpreter<'_> {
     pub(super) fn open(&mut self, cursor: Slot, source: &CursorSource) -> SqlResult<()> {
         match source {
             CursorSource::Bound(arguments) => self.open_bound(cursor, arguments, false),
-            CursorSource::Query { query, scroll } => {
-                let (plan, buffer) = self.buffer(query)?;
-                self.register(cursor, OpenCursor { scroll: *scroll, ..new_cursor(&plan, buffer) })
+            CursorSource::Query { query: Query::Static(sql), scroll } => {
+                let bound = self.quoting(sql.kind, &sql.source, |this| this.bind(sql, None))?;
+                self.register(cursor, new_cursor(bound, *scroll)?)
+            }
+            CursorSource::Query { query: Query::Dynamic { text, using }, scroll } => {
+                let (text, using) = self.evaluate_dynamic(text, using)?;
+                let bound =
+                    self.quoting(
+                        "SQL statement",
+                        &Rc::from(&*text),
+                        |this| match &Vec::from_iter(split_statements(&text)?.take(2))[..] {
+                            [span] => this.bind_dynamic(&text[span.range.clone()], &using),
+                            _ => Err(SqlError::new(
+                                SqlState::InvalidCursorDefinition,
+                                "cannot open multi-query plan as cursor",
+                            )),
+                        },
+                    )?;
+                self.register(cursor, new_cursor(bound, *scroll)?)
             }
         }
     }
@@ -255,11 +277,9 @@ impl Interpreter<'_> {
             self.reset_variable(*slot)?;
             self.evaluate(argument).and_then(|value| self.assign_variable(*slot, value))?;
         }
-        let (plan, buffer) = self.buffer_static(&bound.query)?;
-        self.register(
-            cursor,
-            OpenCursor { scroll: bound.scroll, is_pinned, ..new_cursor(&plan, buffer) },
-        )
+        let sql = &bound.query;
+        let query = self.quoting(sql.kind, &sql.source, |this| this.bind(sql, None))?;
+        self.register(cursor, OpenCursor { is_pinned, ..new_cursor(query, bound.scroll)? })
     }
 
     /// Registers `cursor` under the name in its variable, which gets a generated name if it is
@@ -269,6 +289,7 @@ impl Interpreter<'_> {
         if name.is_none() {
             self.check_not_constant(slot)?;
         }
+        self.check_volatility(&cursor.query)?;
         let name = self.host.open_cursor(OpenCursor { name, ..cursor })?;
         self.values[slot] = Value::Plain(SqlType::Refcursor, Datum::Text(name));
         Ok(())
@@ -313,14 +334,14 @@ impl Interpreter<'_> {
     }
 }
 
-fn new_cursor(plan: &CachedPlan, buffer: RowBuffer) -> OpenCursor {
-    let (RowBuffer { rows, memory }, query) = (buffer, plan.prepared.clone());
-    OpenCursor { name: None, query, rows, memory, scroll: None, is_pinned: false }
+fn new_cursor(bound: Bound, scroll: Option<bool>) -> SqlResult<OpenCursor> {
+    let query = query_plan(Some(bound.plan))?.prepared.clone();
+    Ok(OpenCursor { name: None, query, params: bound.params, scroll, is_pinned: false })
 }
 
 /// Returns the plan of a statement that was expected to return rows.
-fn query_plan(executed: Executed) -> SqlResult<Rc<CachedPlan>> {
-    let command = match executed.plan {
+fn query_plan(plan: Option<Rc<CachedPlan>>) -> SqlResult<Rc<CachedPlan>> {
+    let command = match plan {
         Some(plan) if plan.prepared.columns.is_some() => return Ok(plan),
         Some(plan) => super::plans::volatile_command(&plan.prepared).unwrap_or_default(),
         None => "empty".to_owned(),

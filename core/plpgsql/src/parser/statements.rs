@@ -203,14 +203,14 @@ impl Parser<'_> {
         target
     }
 
-    /// Parses the rest of `COMMIT` or `ROLLBACK`. `AND CHAIN` changes nothing, because a routine
-    /// cannot change the modes of its transactions.
+    /// Parses the rest of `COMMIT` or `ROLLBACK`.
     fn end_transaction(&mut self, commits: bool) -> SqlResult<StatementKind> {
+        let mut chains = false;
         if self.consume("and") {
-            self.consume("no");
+            chains = !self.consume("no");
             self.expect("chain")?;
         }
-        Ok(StatementKind::EndTransaction { commits })
+        Ok(StatementKind::EndTransaction { commits, chains })
     }
 
     fn assert(&mut self) -> SqlResult<StatementKind> {

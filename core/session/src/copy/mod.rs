@@ -205,7 +205,7 @@ impl<E: Engine> Session<E> {
             let ending = self.revalidate(&ending).await.map_err(without_replan)?;
             self.run_insert(&ending, &[]).await?;
         }
-        self.queue_channel_actions(None).await?;
+        self.queue_channel_actions().await?;
         Ok(loader.inserted)
     }
 

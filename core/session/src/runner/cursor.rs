@@ -1,0 +1,240 @@
+//! Opening, fetching and closing [cursors](crate::cursors), in SQL and in PL/pgSQL.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::{CursorOptions, Fetch};
+use basalt_plan::Prepared;
+use basalt_types::Datum;
+
+use super::checks::{Caller, only_in_block};
+use super::frontend::Frontend;
+use crate::context::SessionContext;
+use crate::cursors::{Cursor, CursorDefinition, CursorRows, ValueRows, duplicate, no_cursor};
+use crate::deferred_rows::{DeferredRows, calls_per_row, premature_effects};
+use crate::engine::{Engine, Tag};
+use crate::portal::cannot_run;
+
+/// The number of rows sent before yielding to other sessions.
+const CHUNK_ROWS: usize = 256;
+/// The size of the rows, in bytes, after which a chunk ends early.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Executes `DECLARE`, which creates the cursor `name` for the query `sql`. `declared` is the
+/// `DECLARE` statement itself, which supplies the types of `params`.
+pub(super) async fn declare(
+    frontend: &mut impl Frontend,
+    name: &str,
+    options: CursorOptions,
+    sql: &str,
+    declared: &Prepared,
+    params: &[Datum],
+) -> SqlResult<()> {
+    if !options.with_hold && frontend.context().transaction.is_none() {
+        return Err(only_in_block("DECLARE CURSOR"));
+    }
+    if frontend.context().routines.cursors.borrow().contains(name) {
+        return Err(duplicate(name, "already exists"));
+    }
+    let query = frontend.plan(sql, &declared.declared_params).await?;
+    if query.access.locks_rows.is_some() && options.with_hold {
+        let message = "DECLARE CURSOR WITH HOLD ... FOR UPDATE is not supported";
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message)
+            .with_detail("Holdable cursors must be READ ONLY."));
+    }
+    if !query.access.direct_writes.is_empty() {
+        let message = "DECLARE CURSOR must not contain data-modifying statements in WITH";
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+    }
+    let definition =
+        CursorDefinition { query, text: declared.text.clone(), options, is_pinned: false };
+    open_cursor(frontend, Some(name), definition, params).await.map(drop)
+}
+
+/// Opens a cursor under `name`, or under a generated name for `None`. Returns the name.
+///
+/// # Errors
+/// The errors of the query, 42P03 if the name is in use, or 53400 if there are too many cursors.
+pub async fn open_cursor(
+    frontend: &mut impl Frontend,
+    name: Option<&str>,
+    definition: CursorDefinition,
+    params: &[Datum],
+) -> SqlResult<String> {
+    let (routines, limit) = (frontend.context().routines.clone(), frontend.cursors_max());
+    routines.cursors.borrow().check_new(name, limit)?;
+    // PostgreSQL too computes all rows of a holdable cursor, when its transaction commits.
+    let (query, is_complete) = (&definition.query, definition.options.with_hold);
+    let deferred = if is_complete { None } else { defer_rows(frontend, query, params).await? };
+    let effects_before = routines.side_effects.get();
+    let rows = match deferred {
+        Some(_) => CursorRows::Values(ValueRows::new(frontend.memory())),
+        None => frontend.materialize(query, params).await?,
+    };
+    if !is_complete
+        && routines.side_effects.get() != effects_before
+        && calls_per_row(query, &volatility(frontend))
+    {
+        return Err(premature_effects());
+    }
+    let is_committed = frontend.context().transaction.is_none();
+    let cursor = Cursor {
+        deferred,
+        is_committed,
+        ..Cursor::new(definition, rows, frontend.engine().wall())
+    };
+    let mut cursors = routines.cursors.borrow_mut();
+    // The query's functions may have opened cursors too.
+    cursors.check_new(name, limit)?;
+    Ok(cursors.add(name, cursor))
+}
+
+/// Runs `query` without the volatile calls of its select list, which the result makes on demand.
+/// Returns `None`, and runs nothing, if there are no such calls.
+pub(crate) async fn defer_rows(
+    frontend: &mut impl Frontend,
+    query: &Arc<Prepared>,
+    params: &[Datum],
+) -> SqlResult<Option<Box<DeferredRows>>> {
+    let Some((source, mut deferred)) =
+        DeferredRows::split(query, &volatility(frontend), frontend.memory())
+    else {
+        return Ok(None);
+    };
+    let effects_before = frontend.context().routines.side_effects.get();
+    frontend.collect(&source, params, &mut deferred.inputs).await?;
+    if frontend.context().routines.side_effects.get() != effects_before
+        && calls_per_row(&source, &volatility(frontend))
+    {
+        return Err(premature_effects());
+    }
+    Ok(Some(Box::new(deferred)))
+}
+
+fn volatility(frontend: &impl Frontend) -> impl Fn(u32) -> bool {
+    |oid| frontend.engine().is_volatile(frontend.context(), oid)
+}
+
+/// Executes `FETCH`, or `MOVE` if `is_move` is set, and returns the command tag with the row count.
+pub(super) async fn fetch_rows(
+    frontend: &mut impl Frontend,
+    name: &str,
+    fetch: Fetch,
+    is_move: bool,
+) -> SqlResult<Tag> {
+    let (name, mut cursor) = take(frontend.context(), name)?;
+    let count: SqlResult<u64> = async {
+        let Some((first, last)) = advance(frontend, &name, &mut cursor, fetch).await? else {
+            return Ok(0);
+        };
+        if !is_move {
+            send(frontend, &mut cursor, first, last).await?;
+        }
+        Ok(first.abs_diff(last) as u64 + 1)
+    }
+    .await;
+    frontend.context().routines.cursors.borrow_mut().by_name.insert(name, cursor);
+    Ok(Tag { command: if is_move { "MOVE" } else { "FETCH" }, rows: Some(count?) })
+}
+
+/// Moves the cursor `name`. Returns the number of rows passed, and the first of them.
+///
+/// # Errors
+/// 34000 if it does not exist, 55000 if it cannot move backward, and the errors of its functions.
+pub async fn fetch_first(
+    frontend: &mut impl Frontend,
+    name: &str,
+    fetch: Fetch,
+) -> SqlResult<(u64, Option<Vec<Datum>>)> {
+    let (name, mut cursor) = take(frontend.context(), name)?;
+    let fetched = async {
+        let Some((first, last)) = advance(frontend, &name, &mut cursor, fetch).await? else {
+            return Ok((0, None));
+        };
+        let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
+        Ok((first.abs_diff(last) as u64 + 1, Some(cursor.rows.row(first, columns).await?)))
+    }
+    .await;
+    frontend.context().routines.cursors.borrow_mut().by_name.insert(name, cursor);
+    fetched
+}
+
+/// Closes the cursor `name`. Fails with SQLSTATE 34000 if it does not exist.
+pub fn close_cursor(context: &SessionContext, name: &str) -> SqlResult<()> {
+    take(context, name).map(drop)
+}
+
+/// Executes `CLOSE ALL`. Fails with SQLSTATE 24000 if a loop is reading a cursor.
+pub(super) fn close_all(context: &SessionContext) -> SqlResult<()> {
+    let mut names = Vec::new();
+    for (name, cursor) in &context.routines.cursors.borrow().by_name {
+        if cursor.is_pinned {
+            let message = format!("cannot drop pinned portal \"{name}\"");
+            return Err(SqlError::new(SqlState::InvalidCursorState, message));
+        }
+        names.push(name.clone());
+    }
+    names.iter().try_for_each(|name| close_cursor(context, name))
+}
+
+/// Removes the cursor `name` from its session, to move or close it.
+fn take(context: &SessionContext, name: &str) -> SqlResult<(String, Cursor)> {
+    let mut cursors = context.routines.cursors.borrow_mut();
+    let (name, cursor) = cursors.by_name.remove_entry(name).ok_or_else(|| no_cursor(name))?;
+    if cursor.serial < cursors.statement_mark {
+        // A rollback does not restore the cursor, so a retry of the statement would skip rows.
+        context.count_lasting_calls(1);
+    }
+    Ok((name, cursor))
+}
+
+/// Computes the rows that `fetch` passes, and then moves `cursor` as [`Cursor::advance`] does.
+async fn advance(
+    frontend: &mut impl Frontend,
+    name: &str,
+    cursor: &mut Cursor,
+    fetch: Fetch,
+) -> SqlResult<Option<(usize, usize)>> {
+    if cursor.has_failed {
+        return Err(cannot_run(name));
+    }
+    let needed = cursor.rows_needed(fetch);
+    while let (Some(deferred), CursorRows::Values(values)) =
+        (&mut cursor.deferred, &mut cursor.rows)
+        && let Some(batch) = deferred.next_batch(needed.saturating_sub(values.rows.len()))
+    {
+        values.keep();
+        if let Err(error) = frontend.collect(&batch, &[], values).await {
+            // The batch has used up its inputs, so no later fetch could return the right rows.
+            cursor.has_failed = true;
+            // A routine that is repeated opens its cursor again, but a client's `FETCH` cannot.
+            let retry_reason = error.retry_reason.filter(|_| frontend.caller() != Caller::Client);
+            return Err(SqlError { retry_reason, ..error });
+        }
+    }
+    cursor.advance(fetch)
+}
+
+/// Delivers the rows of `cursor` from number `first` to number `last`, in either direction.
+async fn send(
+    frontend: &mut impl Frontend,
+    cursor: &mut Cursor,
+    first: usize,
+    last: usize,
+) -> SqlResult<()> {
+    let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    for nth in 0..=first.abs_diff(last) {
+        if chunk.len() >= CHUNK_ROWS || bytes >= CHUNK_BYTES {
+            frontend.send_rows(columns, &chunk)?;
+            chunk.clear();
+            bytes = 0;
+            frontend.yield_if_needed().await?;
+        }
+        let number = if first <= last { first + nth } else { first - nth };
+        let row = cursor.rows.row(number, columns).await?;
+        bytes += row.iter().map(Datum::memory_bytes).sum::<usize>();
+        chunk.push(row);
+    }
+    frontend.send_rows(columns, &chunk)
+}

@@ -1,0 +1,77 @@
+//! Schema changes that expand to several statements, such as `CREATE TABLE AS`.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlResult, UserId};
+use basalt_catalog::roles::ADMIN;
+use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_types::{Datum, SqlType};
+
+use super::frontend::Frontend;
+use crate::context::SessionContext;
+use crate::engine::{Engine, Tag};
+
+/// Completes the schema change `prepared`, which the engine has applied with the result `tag`.
+/// Registers a temporary table, and runs the statements that revoke privileges or fill a table.
+/// Returns `tag`, or `SELECT` with the row count if a new table was filled.
+pub async fn finish_ddl(
+    frontend: &mut impl Frontend,
+    prepared: &Prepared,
+    params: &[Datum],
+    tag: Tag,
+) -> SqlResult<Tag> {
+    let Plan::Ddl(Ddl { revoke, populate, .. }, _) = &prepared.plan else { return Ok(tag) };
+    let context = frontend.context();
+    context.routines.temporary.borrow_mut().register(prepared, context.transaction.is_some());
+    if let Some(revoke) = revoke {
+        run_generated(frontend, None, revoke, &[], &[]).await?;
+    }
+    let Some(populate) = populate else { return Ok(tag) };
+    if let Some(clear) = &populate.clear {
+        run_generated(frontend, populate.owner, clear, &[], &[]).await?;
+    }
+    let Tag { rows, .. } =
+        run_generated(frontend, populate.owner, &populate.insert, &prepared.params, params).await?;
+    Ok(if populate.clear.is_some() { tag } else { Tag { command: "SELECT", rows } })
+}
+
+/// Runs generated `sql` in the caller's transaction as `owner`, or as the current user for `None`.
+/// Code that `owner` controls can then neither use the caller's privileges nor change its settings.
+async fn run_generated(
+    frontend: &mut impl Frontend,
+    owner: Option<UserId>,
+    sql: &str,
+    types: &[SqlType],
+    params: &[Datum],
+) -> SqlResult<Tag> {
+    let saved = owner.map(|owner| become_owner(frontend, owner)).transpose()?;
+    let result = async {
+        let generated = frontend.plan(sql, types).await?;
+        frontend.execute(&generated, params.get(..generated.params.len()).unwrap_or(params)).await
+    }
+    .await;
+    if let Some(saved) = saved {
+        let context = frontend.context_mut();
+        *context = SessionContext { transaction: context.transaction.take(), ..saved };
+    }
+    result
+}
+
+/// Makes `owner` the current user, with restricted settings. Returns the previous context.
+fn become_owner(frontend: &mut impl Frontend, owner: UserId) -> SqlResult<SessionContext> {
+    // Pending changes of the settings would otherwise restore the user during planning.
+    frontend.apply_settings();
+    let (engine, saved) = (frontend.engine(), frontend.context().clone());
+    let name = engine.role_name(&saved, owner);
+    let name = name.ok_or_else(|| SqlError::internal(format!("role {owner} does not exist")))?;
+    let superuser = engine.role(&saved, ADMIN, &name).is_ok_and(|role| role.superuser);
+    let settings = saved.settings.borrow().restricted(superuser);
+    let context = frontend.context_mut();
+    context.search_path =
+        settings.expanded_search_path(&name, saved.routines.temporary.borrow().schema()).into();
+    context.settings = Rc::new(RefCell::new(settings));
+    context.values.current_user = name.into();
+    (context.user, context.superuser) = (owner, false);
+    Ok(saved)
+}

@@ -1,0 +1,31 @@
+//! The statement runner, which gives a statement the same meaning whether a client, a routine, a
+//! plugin or a subscription issues it.
+//!
+//! ```text
+//!   plan ─► describe ─► check ─┬► run_utility                  SET, PREPARE, FETCH, LOCK, …
+//!                              └► the engine ─► record_result ─► finish_ddl
+//! ```
+//!
+//! A [`Caller`] determines which statements are allowed. A [`Frontend`] supplies the two things that
+//! callers do differently: waiting, and delivering results. A client's session is a task that holds
+//! encoded replies behind commit barriers, whereas a routine blocks its fiber and receives values.
+//! The runner knows nothing of the wire protocol.
+
+mod checks;
+mod cursor;
+mod ddl;
+mod frontend;
+mod lifecycle;
+mod prepared;
+mod utility;
+
+pub use checks::{Caller, check, check_caller, check_changes_view, write_command};
+pub(crate) use checks::{only_in_block, reads_session_views, standalone_command};
+pub(crate) use cursor::defer_rows;
+pub use cursor::{close_cursor, fetch_first, open_cursor};
+pub use ddl::finish_ddl;
+pub use frontend::Frontend;
+pub use lifecycle::{catalog_doubt, end_transaction, is_current, record_result};
+pub use prepared::{check_same_shape, describe};
+pub(crate) use utility::check_identity_setting;
+pub use utility::run_utility;

@@ -1,0 +1,172 @@
+//! The [statement runner](runner)'s view of a routine, a plugin or a subscription.
+//!
+//! The methods of this frontend wait by suspending the host's fiber, not by returning `Pending`.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlResult, UserId};
+use basalt_catalog::roles::ADMIN;
+use basalt_exec::{Host, Memory, NullSink, RowSink};
+use basalt_parser::SessionStmt;
+use basalt_plan::{Plan, Prepared, ResultColumn};
+use basalt_session::runner::{self, Caller, Frontend};
+use basalt_session::{Engine, Interrupt, Notice, Role, SessionContext, SessionLimits, Tag};
+use basalt_types::{Datum, SqlType};
+
+use super::host::SqlHost;
+use crate::query::engine::InstanceEngine;
+
+/// The maximum number of cursors in a session beyond which routines cannot open more.
+const CURSORS_MAX: usize = 10_000;
+
+/// A host, with the destination of its current statement's rows.
+pub(super) struct HostFrontend<'a, 'h> {
+    host: &'a mut SqlHost<'h>,
+    rows: &'a mut dyn RowSink,
+    /// The number of rows that the runner has produced itself.
+    sent: u64,
+}
+
+impl<'h> SqlHost<'h> {
+    /// Runs an `operation` of the runner to its end, and sends any result to `rows`.
+    pub(super) fn with_runner<T>(
+        &mut self,
+        rows: &mut dyn RowSink,
+        operation: impl AsyncFnOnce(&mut HostFrontend<'_, 'h>) -> T,
+    ) -> T {
+        let suspender = self.suspender;
+        suspender.wait(operation(&mut HostFrontend { host: self, rows, sent: 0 }))
+    }
+
+    /// Runs the utility statement `stmt`, whose plan is `prepared`, and returns its row count.
+    pub(super) fn run_utility(
+        &mut self,
+        stmt: &SessionStmt,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<u64> {
+        self.with_runner(rows, async |frontend| {
+            let tag = runner::run_utility(frontend, stmt, prepared, params).await?;
+            Ok(tag.rows.unwrap_or(frontend.sent))
+        })
+    }
+
+    /// Completes the schema change `prepared`, and returns the number of rows in a new table.
+    pub(super) fn finish_ddl(&mut self, prepared: &Prepared, params: &[Datum]) -> SqlResult<u64> {
+        self.with_runner(&mut NullSink, async |frontend| {
+            let tag = runner::finish_ddl(frontend, prepared, params, Tag::default()).await?;
+            Ok(tag.rows.unwrap_or(0))
+        })
+    }
+}
+
+impl Frontend for HostFrontend<'_, '_> {
+    type Engine = InstanceEngine;
+
+    fn caller(&self) -> Caller {
+        self.host.caller()
+    }
+
+    fn engine(&self) -> &InstanceEngine {
+        self.host.engine()
+    }
+
+    fn context(&self) -> &SessionContext {
+        &self.host.context
+    }
+
+    fn context_mut(&mut self) -> &mut SessionContext {
+        &mut self.host.context
+    }
+
+    fn session_user(&self) -> UserId {
+        let context = self.context();
+        self.engine()
+            .role(context, ADMIN, &context.values.session_user)
+            .unwrap_or(Role::UNPRIVILEGED)
+            .id
+    }
+
+    fn statements_max(&self) -> usize {
+        SessionLimits::default().statements
+    }
+
+    fn cursors_max(&self) -> usize {
+        CURSORS_MAX
+    }
+
+    fn memory(&self) -> Memory {
+        self.host.instance.borrow().statement_memory()
+    }
+
+    fn apply_settings(&mut self) {
+        self.host.apply_settings();
+    }
+
+    fn notice(&mut self, notice: Notice) {
+        self.host.add_notice(notice);
+    }
+
+    fn send_rows(&mut self, _: &[ResultColumn], rows: &[Vec<Datum>]) -> SqlResult<()> {
+        self.sent += rows.len() as u64;
+        self.host.instance.borrow().query.scheduler.rows_this_turn.update(|used| used + rows.len());
+        self.host.count_steps(rows.len());
+        rows.iter().try_for_each(|row| self.rows.row(row))
+    }
+
+    async fn yield_if_needed(&mut self) -> SqlResult<()> {
+        self.host.charge()
+    }
+
+    async fn settle(&mut self) -> SqlResult<()> {
+        self.host.settle()
+    }
+
+    async fn wait<T>(
+        &mut self,
+        operation: impl AsyncFnOnce(&InstanceEngine, &SessionContext, &Interrupt) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        self.host.settle()?;
+        self.host.block_on(operation(self.engine(), self.context(), self.host.interrupt))
+    }
+
+    async fn plan(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
+        self.host.prepare(sql, types)
+    }
+
+    async fn named_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
+        let Some(stored) = self.context().routines.statement(name)? else { return Ok(None) };
+        // The stored plan may be another role's. The new one stays private for the same reason.
+        let own = self.host.prepare(&stored.text, &stored.params)?;
+        runner::check_same_shape(&stored, &own).map(|()| Some(own))
+    }
+
+    async fn execute(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Tag> {
+        let HostFrontend { host, rows, .. } = self;
+        host.check_tables_not_in_use(prepared)?;
+        let transaction = host.transaction()?;
+        let count = match prepared.plan {
+            Plan::Session(_) => host.run_in_engine(prepared, params, *rows)?,
+            _ => host.run_atomically(&transaction, prepared, params, *rows)?,
+        };
+        Ok(Tag { rows: Some(count), ..Tag::default() })
+    }
+
+    async fn collect(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<()> {
+        self.host.execute(prepared, params, rows).map(drop)
+    }
+
+    fn require_transaction(&mut self) -> SqlResult<()> {
+        self.host.transaction().map(drop)
+    }
+
+    async fn fire_immediate_triggers(&mut self) -> SqlResult<()> {
+        self.host.fire_deferred(false)
+    }
+}
