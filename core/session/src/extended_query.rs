@@ -12,7 +12,6 @@ use basalt_types::{Datum, SqlType, TextContext, binary_format, text_format};
 
 use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
-use super::planning::ReplanDeadline;
 use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
 use crate::deferred_rows::{calls_per_row, premature_effects, with_limit};
@@ -20,9 +19,9 @@ use crate::engine::Tag;
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::result_rows::{ResultFormats, may_have_text};
-use crate::runner;
+use crate::retry::{RetryPolicy, RetryScope};
 use crate::transaction_block::in_failed_block;
-use crate::{query_text, statement_metadata};
+use crate::{query_text, runner, statement_metadata};
 
 impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
@@ -211,12 +210,11 @@ impl<E: Engine> Session<E> {
             return Ok(());
         }
         let start = self.statement_start();
-        let mut retry = ReplanDeadline::default();
-        let timeout = self.settings.borrow().timeouts().statement;
+        let mut retry = RetryPolicy::new(RetryScope::Plan);
         loop {
             let prepared = self.revalidate(prepared).await?;
             match self.run_plan(name, &prepared, max_rows).await {
-                Err(error) if retry.should_retry(&error, self.engine.now(), timeout) => {
+                Err(error) if self.may_replan(&mut retry, &error) => {
                     self.roll_back_completed_parts(start);
                     self.refresh_catalog(&error).await?;
                 }

@@ -32,6 +32,7 @@
 //! | `transaction_block` | transaction blocks and savepoints |
 //! | [`follower_reads`] | the followers that a session and its transactions use |
 //! | [`runner`], `client_frontend` | the statement rules and utility statements of all callers, and their use by clients |
+//! | [`retry`] | the failures after which a statement or transaction runs again |
 //! | [`settings`] | run-time parameters |
 //! | `identity` | the session user and the current user |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
@@ -83,6 +84,7 @@ mod query_text;
 mod replication;
 mod replication_client;
 pub mod result_rows;
+pub mod retry;
 pub mod routines;
 pub mod runner;
 pub mod sequences;

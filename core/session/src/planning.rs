@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::Prepared;
-use basalt_runtime::Mono;
 use basalt_types::{Datum, SqlType};
 
 use super::engine::Engine;
 use crate::message_loop::Session;
-use crate::runner;
-use crate::{statement_metadata, temporary_tables};
+use crate::retry::RetryPolicy;
+use crate::{runner, statement_metadata, temporary_tables};
 
 impl<E: Engine> Session<E> {
     /// Auto-parameterizes `sql`. Returns the plan shared by all statements that differ only in
@@ -53,6 +52,12 @@ impl<E: Engine> Session<E> {
         let Some(doubt) = runner::catalog_doubt(&planned) else { return planned };
         self.refresh_catalog(&doubt).await?;
         self.plan_now(sql, types)
+    }
+
+    /// Returns whether `retry` lets a statement that has failed with `error` be planned again.
+    pub(super) fn may_replan(&self, retry: &mut RetryPolicy, error: &SqlError) -> bool {
+        let timeout = self.settings.borrow().timeouts().statement.unwrap_or(REPLAN_TIMEOUT);
+        retry.allows_within(error, self.engine.now(), timeout.min(REPLAN_TIMEOUT))
     }
 
     pub(super) async fn refresh_catalog(&mut self, error: &SqlError) -> SqlResult<()> {
@@ -112,24 +117,3 @@ impl<E: Engine> Session<E> {
 /// The time limit for replanning a statement whose tables are being altered. It covers the delay
 /// between a catalog change and its application to the stored rows.
 const REPLAN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The retry deadline for a statement that fails because its tables changed.
-#[derive(Default)]
-pub(super) struct ReplanDeadline {
-    until: Option<Mono>,
-}
-
-impl ReplanDeadline {
-    /// Returns whether a statement that failed with `error` should be replanned and retried: one of
-    /// its tables has changed, and the retry deadline has not passed at `now`. The first such
-    /// failure sets the deadline, which the statement timeout `timeout` may shorten.
-    pub(super) fn should_retry(
-        &mut self,
-        error: &SqlError,
-        now: Mono,
-        timeout: Option<Duration>,
-    ) -> bool {
-        let limit = timeout.map_or(REPLAN_TIMEOUT, |timeout| timeout.min(REPLAN_TIMEOUT));
-        error.is_table_changed() && now < *self.until.get_or_insert(now + limit)
-    }
-}

@@ -11,11 +11,11 @@ use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination, complete};
-use super::planning::ReplanDeadline;
 use crate::client_frontend::needs_finishing;
 use crate::message_loop::{Session, execution};
 use crate::query_text::{self, QueryStatements};
 use crate::result_rows::ResultFormats;
+use crate::retry::{RetryPolicy, RetryScope};
 
 impl<E: Engine> Session<E> {
     pub(super) async fn query(&mut self, sql: &str) {
@@ -115,10 +115,9 @@ impl<E: Engine> Session<E> {
             }
             error
         });
-        let mut retry = ReplanDeadline::default();
-        let timeout = self.settings.borrow().timeouts().statement;
+        let mut retry = RetryPolicy::new(RetryScope::Plan);
         while let Err(doubt) = &done
-            && retry.should_retry(doubt, self.engine.now(), timeout)
+            && self.may_replan(&mut retry, doubt)
         {
             self.client.discard_preamble();
             self.roll_back_completed_parts(start);

@@ -19,6 +19,7 @@ use basalt_expr::context::NoRow;
 use basalt_parser::SessionStmt;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
+use basalt_session::retry::{RetryPolicy, RetryScope};
 use basalt_session::{
     Call, CommandCompletion, LockWait, Notice, SessionContext, Tag, Transaction, write_command,
 };
@@ -44,9 +45,6 @@ use crate::rpc::broadcast;
 use crate::state::{InstanceHandle, State};
 use crate::txn;
 use crate::wait::{self, unless_interrupted};
-
-/// The maximum number of times that an autocommit statement is retried after a conflict.
-const RETRIES_MAX: u32 = 20;
 
 /// Executes `ALTER SYSTEM`, which is not transactional.
 pub async fn alter_system(
@@ -172,7 +170,7 @@ async fn apply_and_commit(
     deadline: Mono,
 ) -> SqlResult<Vec<SqlError>> {
     let wait = if let Plan::Ddl(_, options) = &call.prepared.plan { options.wait } else { None };
-    let mut retries = 0;
+    let mut retry = RetryPolicy::new(RetryScope::Transaction);
     loop {
         let transaction = {
             let state = &mut *instance.borrow_mut();
@@ -192,12 +190,8 @@ async fn apply_and_commit(
                 applied
             }
         };
-        let is_conflict = |error: &SqlError| {
-            matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected)
-                && !error.is_table_changed()
-        };
         match done {
-            Err(error) if is_conflict(&error) && retries < RETRIES_MAX => retries += 1,
+            Err(error) if retry.allows(&error, true) => {}
             done => return done,
         }
         basalt_runtime::sometimes!("schema: an autocommit change is retried");

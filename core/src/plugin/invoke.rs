@@ -16,6 +16,7 @@ use basalt_catalog::plugins::role_name;
 use basalt_exec::Host;
 use basalt_plugin_abi::protocol::{Callback, HostCall, Input, Output, Reply, Route};
 use basalt_runtime::Mono;
+use basalt_session::retry::RetryPolicy;
 use basalt_session::runner::Caller;
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, InterruptReason, SessionContext, session_values};
@@ -25,7 +26,7 @@ use super::state::{Counters, Module, Service, ServicePhase};
 use super::values::{to_error, to_failure};
 use super::{host_calls, network, queries, rpc, tables};
 use crate::errors::starting;
-use crate::routine::host::{Retries, SqlHost};
+use crate::routine::host::SqlHost;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -214,7 +215,7 @@ struct Invocation<'a, 'h> {
     module: &'a Module,
     service: &'a Rc<Service>,
     /// The attempts of the transaction that the plugin itself has begun, if there is one.
-    own_transaction: Option<Retries>,
+    own_transaction: Option<RetryPolicy>,
     /// Whether the plugin has been told to unwind.
     is_cancelled: bool,
 }
@@ -317,7 +318,7 @@ impl Invocation<'_, '_> {
         let is_new = self.host.context.transaction.is_none();
         if is_new {
             self.host.begin(false);
-            self.own_transaction = Some(Retries::default());
+            self.own_transaction = Some(self.host.retry_policy());
         }
         is_new
     }

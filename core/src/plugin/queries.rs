@@ -6,6 +6,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Host, Memory, RowSink};
 use basalt_plan::{Plan, Prepared, ResultColumn};
 use basalt_plugin_abi::protocol::{Reply, Value};
+use basalt_session::retry::RetryPolicy;
 use basalt_types::function_def::FunctionBody;
 use basalt_types::row::RowRef;
 use basalt_types::schema::ColumnIndex;
@@ -14,7 +15,7 @@ use basalt_types::{Datum, SqlType};
 use super::dialect;
 use super::state::{Module, PlannedStatement};
 use super::values::{natural_type, to_datums, to_value};
-use crate::routine::host::{Retries, SqlHost};
+use crate::routine::host::SqlHost;
 use crate::state::InstanceHandle;
 
 /// The maximum number of plans that a module keeps.
@@ -104,7 +105,7 @@ pub fn run(
     mut params: Vec<Value>,
     plan: impl Fn(&mut SqlHost<'_>, &[Value]) -> SqlResult<Arc<Prepared>>,
 ) -> SqlResult<(Arc<Prepared>, u64, Vec<Value>)> {
-    let mut retries = Retries::default();
+    let mut retries = host.retry_policy();
     loop {
         let prepared = plan(host, &params)?;
         let datums = to_datums(&prepared.params, params)?;
@@ -150,7 +151,7 @@ pub fn try_read(host: &SqlHost<'_>, prepared: &Prepared, key: &[Datum]) -> Optio
 pub fn end_transaction(
     host: &mut SqlHost<'_>,
     commit: bool,
-    retries: &mut Retries,
+    retries: &mut RetryPolicy,
 ) -> SqlResult<bool> {
     let rolled_back = || SqlError::new(SqlState::RaiseException, "the transaction was rolled back");
     let result = if commit { host.commit_durably() } else { Err(rolled_back()) };

@@ -24,7 +24,7 @@ use super::procedure::{self, plugin_of, service_tiers};
 use super::{invoke, rpc};
 use crate::errors::{outcome_unknown, starting};
 use crate::membership::readiness;
-use crate::routine::host::{Retries, SqlHost};
+use crate::routine::host::SqlHost;
 use crate::routine::routed::{decode, encode};
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
@@ -149,7 +149,7 @@ pub async fn serve(
     };
     let routines = RoutineState { is_read_only: request.is_read_only, ..RoutineState::default() };
     SqlHost::run(instance, interrupt, context, |host| {
-        let mut retries = Retries::default();
+        let mut retries = host.retry_policy();
         loop {
             host.begin(false);
             host.transaction()?.routines.set(routines);

@@ -29,7 +29,7 @@ use super::state::{Module, config_json};
 use super::{invoke, modules, rpc};
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
-use crate::routine::host::{Retries, SqlHost};
+use crate::routine::host::SqlHost;
 use crate::rpc::broadcast;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
@@ -54,7 +54,7 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
         .check(call.context.user, Access::Administer)?;
     definition::check_name(&stmt.name)?;
     let notices = SqlHost::run(instance, call.interrupt, call.context.clone(), |host| {
-        let mut retries = Retries::default();
+        let mut retries = host.retry_policy();
         while let Err(error) = Change::new(host, call.prepared, stmt).and_then(Change::commit) {
             let error = host.abort(error);
             host.notices.clear();

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{
-    CatalogVersion, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
-    UserId,
+    CatalogVersion, DatabaseId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
 };
 use basalt_catalog::access::Required;
-use basalt_exec::{CommandTag, RowSink};
+use basalt_exec::RowSink;
 use basalt_pgwire::CancelKey;
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
@@ -29,32 +28,27 @@ use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
 
 use super::attempt::StatementResult;
-use super::call_context::{CallContext, CallMode};
-use super::distributed::coordinator;
+use super::dispatch::Outcome::{PointDeclined, Routed};
+use super::dispatch::{Attempts, Placement, Step, next_step};
 use super::planning::{needs_host, reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
-use super::shared_resources::WaitReason;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
-use super::{batched, forward, local, login, sequence_prefetch};
+use super::steps::{self, ExecutionResult, as_notices, statement_of};
+use super::{batched, local, login};
 use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
-use crate::errors::{failed, no_leader, outcome_unknown};
-use crate::follower::routing::{FollowerOutcome, FollowerRouter};
+use crate::errors::failed;
 use crate::logical::session_slots::check_replication_role;
 use crate::logical::walsender;
 use crate::monitor::signals;
-use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
-use crate::rpc::message::ResponseKind;
-use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::stream_reader::read_result;
 use crate::rpc::{client, notifications};
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, deferred_fk, exported_snapshot, forwarded_write, table_admission};
-use crate::wait::{self, boxed, unless_interrupted};
+use crate::txn::{commit, deferred_fk, exported_snapshot, table_admission};
+use crate::wait::{self, boxed};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
 ///
@@ -404,20 +398,6 @@ impl State {
         (!self.membership.caught_up).then(|| Notice::warning(warning))
     }
 
-    /// Returns the barrier for the reply to a local statement. Call it before any further wait,
-    /// because the statement's log index can name another entry in a later term.
-    fn barrier_for(
-        &mut self,
-        (result, wait): &StatementResult,
-        call: &Call<'_>,
-    ) -> Option<CommitBarrier> {
-        let index = (*wait)?;
-        let writes = !call.prepared.access.writes.is_empty();
-        let commits = writes && result.is_ok() && call.context.transaction.is_none();
-        let reason = if commits { WaitReason::Commit } else { WaitReason::Read };
-        Some(self.commit_barrier_at(index, reason))
-    }
-
     fn outcome(
         &mut self,
         (result, wait): StatementResult,
@@ -435,6 +415,32 @@ impl State {
     }
 }
 
+/// Returns whether `statement`, which `call` has requested, is [ready](Placement::Ready): it is routed
+/// to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait.
+#[inline]
+fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
+    let (prepared, transaction) = (call.prepared, call.context.transaction.as_ref());
+    state.can_run_locally(prepared)
+        && state.write_delay(prepared).is_none()
+        && exported_snapshot::pending_export(call).is_none()
+        && !needs_admission(call)
+        && state
+            .blocked_table(
+                transaction.map(|own| own.id()),
+                table_admission::uses_of(&prepared.access),
+            )
+            .is_none()
+        && !transaction.is_some_and(|own| {
+            own.needs_validation_after(state.own_group()) && depends_on_rows(prepared)
+        })
+        && state.may_be_local(statement)
+}
+
+/// Returns whether the statement's result could contradict the earlier reads of its transaction.
+fn depends_on_rows(prepared: &Prepared) -> bool {
+    !reads_ring_only(prepared) && !only_appends(prepared)
+}
+
 /// Executes a statement within the current turn, if it needs no other instance and no wait.
 fn try_execute_on_leader(
     state: &mut State,
@@ -447,32 +453,25 @@ fn try_execute_on_leader(
     {
         return FastPathResult::Done(state.explain(call, plan, rows));
     }
-    if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
+    let statement = statement_of(call, effects);
+    if !is_ready(state, call, &statement) {
         return FastPathResult::MustWait;
     }
-    if exported_snapshot::pending_export(call).is_some() || needs_admission(call) {
-        return FastPathResult::MustWait;
-    }
-    let transaction = call.context.transaction.as_ref();
-    let uses = table_admission::uses_of(&call.prepared.access);
-    if state.blocked_table(transaction.map(|own| own.id()), uses).is_some() {
-        return FastPathResult::MustWait;
-    }
-    if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
-        && !reads_ring_only(call.prepared)
-        && !only_appends(call.prepared)
-    {
-        return FastPathResult::MustWait;
-    }
-    if !state.may_be_local(&statement_of(call, effects)) {
-        return FastPathResult::MustWait;
-    }
-    let local_result = match state.try_point(call, rows) {
-        Some(local_result) => local_result,
-        None => match local::try_run(state, statement_of(call, effects), rows) {
-            Poll::Ready(local_result) => local_result,
-            Poll::Pending => return FastPathResult::MustWait,
-        },
+    let attempts =
+        Attempts { is_point: matches!(call.prepared.plan, Plan::Point(_)), ..Attempts::default() };
+    let mut step = next_step(&attempts, Routed(Placement::Ready));
+    let local_result = loop {
+        match step {
+            Step::Point => match state.try_point(call, rows) {
+                Some(local_result) => break local_result,
+                None => step = next_step(&attempts, PointDeclined),
+            },
+            Step::Local => match local::try_run(state, statement, rows) {
+                Poll::Ready(local_result) => break local_result,
+                Poll::Pending => return FastPathResult::MustWait,
+            },
+            _ => return FastPathResult::MustWait,
+        }
     };
     let needs_other_path = |error: &SqlError| {
         error.is_bucket_not_owned() || batched::plan_after(call, error).is_some()
@@ -584,47 +583,7 @@ fn needs_admission(call: &Call<'_>) -> bool {
     call.prepared.access.notifies && !call.context.channels.may_notify()
 }
 
-fn as_notices(warnings: Vec<SqlError>) -> Vec<Notice> {
-    warnings.into_iter().map(Notice::warning).collect()
-}
-
-/// The result of a statement, by where it was executed.
-enum ExecutionResult {
-    Local(StatementResult, Option<CommitBarrier>),
-    Remote(Outcome),
-}
-
-impl ExecutionResult {
-    /// Returns the `result` of a statement that involved other instances, with the warnings that
-    /// `effects` has collected.
-    fn remote(result: SqlResult<CommandTag>, effects: &SideEffects) -> ExecutionResult {
-        let notices = as_notices(effects.take_warnings());
-        let result = result.map(|tag| CommandCompletion { tag: tag.into(), notices });
-        ExecutionResult::Remote(Outcome { result, barrier: None })
-    }
-
-    /// Returns whether this is the result of a write that affected at least one row.
-    fn has_changed_rows(&self) -> bool {
-        let tag: Tag = match self {
-            ExecutionResult::Local((Ok(tag), _), _) => (*tag).into(),
-            ExecutionResult::Remote(Outcome { result: Ok(done), .. }) => done.tag,
-            _ => return false,
-        };
-        matches!(tag.command, "INSERT 0" | "UPDATE" | "DELETE" | "MERGE") && tag.rows > Some(0)
-    }
-
-    /// Returns whether the result may reveal the contents of stored rows to the client. This is
-    /// true of a success and of an error caused by the data, such as a constraint violation.
-    fn reveals_rows(&self) -> bool {
-        let error = match self {
-            ExecutionResult::Local((result, _), _) => result.as_ref().err(),
-            ExecutionResult::Remote(outcome) => outcome.result.as_ref().err(),
-        };
-        error.is_none_or(|error| error.state.is_data_error())
-    }
-}
-
-/// Runs the statement of `call` [on the leader](execute_on_leader), records its side
+/// Runs the statement of `call` [wherever its rows are](steps::run), records its side
 /// `effects`, and sends its result to `rows`. Afterward, an autocommit statement releases its
 /// transaction-level advisory locks. A statement in a transaction
 /// [validates](coordinator::validate_reads) the transaction's reads, and returns an error instead
@@ -648,7 +607,8 @@ async fn run_and_finish(
             return ExecutionResult::Remote(failed(error));
         }
     }
-    let mut ended = execute_on_leader(instance, call, effects, remote_route, rows).await;
+    let ended = steps::run(instance, call, effects, remote_route, rows).await;
+    let mut ended = ended.unwrap_or_else(|error| ExecutionResult::Remote(failed(error)));
     if let ExecutionResult::Local((Err(error), _), _)
     | ExecutionResult::Remote(Outcome { result: Err(error), .. }) = &mut ended
     {
@@ -660,7 +620,7 @@ async fn run_and_finish(
             .await;
         return ended;
     };
-    if !ended.reveals_rows() || reads_ring_only(call.prepared) || only_appends(call.prepared) {
+    if !ended.reveals_rows() || !depends_on_rows(call.prepared) {
         return ended;
     }
     // A statement that only reads may have used an old snapshot, but a leader buffers writes only
@@ -674,275 +634,5 @@ async fn run_and_finish(
             rows.restart();
             ExecutionResult::Remote(failed(error))
         }
-    }
-}
-
-/// The number of leadership losses during a statement after which its leader wait timeout is no
-/// longer reset.
-const ATTEMPTS_MAX: u32 = 5;
-
-/// Routes a statement and executes it locally, on a remote leader, or as a distributed statement,
-/// unless a follower serves it. Retries across leader changes and bucket migrations until the leader
-/// wait timeout expires. Sets `remote_route` to the route of the last attempt, or to `None` if that
-/// was local.
-async fn execute_on_leader(
-    instance: &InstanceHandle,
-    call: &Call<'_>,
-    effects: &SideEffects,
-    remote_route: &Cell<Option<Route>>,
-    rows: &mut dyn RowSink,
-) -> ExecutionResult {
-    let failed = |error| ExecutionResult::Remote(failed(error));
-    if let Some(transaction) = call.context.transaction.as_deref().filter(|own| own.has_draft()) {
-        let owners = Owners { instance, transaction, interrupt: call.interrupt };
-        if let Err(error) = boxed(|| ddl::statement::prepare_for(owners, call.prepared)).await {
-            return failed(error);
-        }
-    }
-    if call.prepared.access.uses_sequences {
-        let prefetch =
-            || sequence_prefetch::run(instance, statement_of(call, effects), call.interrupt);
-        if let Err(error) = boxed(prefetch).await {
-            return failed(error);
-        }
-    }
-    let timeout = instance.borrow().config.times.leader_wait_timeout;
-    let mut deadline = instance.borrow().now.mono + timeout;
-    // This starts when a bucket is first missed, which can be at the end of a long execution.
-    let mut reroute_deadline = None;
-    // A lost message must leave time for a retry. The retry itself may take until the deadline, in
-    // case the leader or the network is merely slow.
-    let mut response_timeout = KEEPALIVE_TIMEOUT;
-    let mut attempts = 0;
-    let writes = !call.prepared.access.writes.is_empty();
-    // Set once execution finds that the statement needs rows of several replica sets.
-    let mut is_distributed = false;
-    // Only an autocommit write is unsafe to retry. Writes inside a transaction are buffered until
-    // it commits.
-    let commits = writes && call.context.transaction.is_none();
-    let mut followers = FollowerRouter::new(instance, call, statement_of(call, effects));
-    loop {
-        if let Err(error) = call.interrupt.check() {
-            return failed(error);
-        }
-        let route = match is_distributed {
-            true => Route::Several,
-            false => instance.borrow().route(&statement_of(call, effects)),
-        };
-        if let Err(error) = instance.borrow().check_forwarding(call, route) {
-            return failed(error);
-        }
-        remote_route.set(Some(route));
-        if let Some(followers) = &mut followers {
-            match boxed(|| followers.execute(route, rows)).await {
-                FollowerOutcome::Done { target, result } => {
-                    if target.follower == instance.borrow().instance_id() {
-                        remote_route.set(None);
-                        return ExecutionResult::Local((result, None), None);
-                    }
-                    remote_route.set(Some(Route::One(target.group)));
-                    return ExecutionResult::remote(result, effects);
-                }
-                FollowerOutcome::Distributed => {
-                    is_distributed = true;
-                    continue;
-                }
-                FollowerOutcome::Declined { has_waited: true } => {
-                    deadline = instance.borrow().now.mono + timeout;
-                }
-                FollowerOutcome::Declined { has_waited: false } => {}
-            }
-        }
-        let Route::One(group) = route else {
-            let done = boxed(|| {
-                coordinator::run(instance, statement_of(call, effects), call.interrupt, rows)
-            })
-            .await;
-            let now = instance.borrow().now.mono;
-            if matches!(&done, Err(error) if error.is_bucket_not_owned())
-                && now < *reroute_deadline.get_or_insert(now + timeout)
-            {
-                // A bucket is migrating. Retry after a short delay.
-                rows.restart();
-                wait::pause(instance).await;
-                continue;
-            }
-            return ExecutionResult::remote(done, effects);
-        };
-        let runs_locally = {
-            let state = instance.borrow();
-            let runs_locally = state.can_run_locally(call.prepared) && group == state.own_group();
-            if !runs_locally && state.now.mono >= deadline {
-                return failed(no_leader(group));
-            }
-            runs_locally
-        };
-        // Use a new attempt number, because an earlier unanswered request may still be delivered.
-        call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
-        if runs_locally {
-            match local::run(instance, statement_of(call, effects), call.interrupt, rows).await {
-                Some((Err(error), _)) if error.is_bucket_not_owned() => {
-                    is_distributed = true;
-                    rows.restart();
-                    continue;
-                }
-                Some(local_result) => {
-                    remote_route.set(None);
-                    let barrier = instance.borrow_mut().barrier_for(&local_result, call);
-                    return ExecutionResult::Local(local_result, barrier);
-                }
-                // Leadership was lost during execution. That time does not count toward the leader
-                // wait timeout.
-                None => {
-                    rows.restart();
-                    attempts += 1;
-                    if attempts < ATTEMPTS_MAX {
-                        deadline = instance.borrow().now.mono + timeout;
-                    }
-                }
-            }
-        }
-        if let Err(error) = effects.roll_back(instance, call.context).await {
-            return failed(error);
-        }
-        if call.prepared.access.has_lasting_effects || call.prepared.access.is_internal {
-            is_distributed = true;
-            continue;
-        }
-        let request = match forward::build_request(group, call, effects) {
-            Ok(request) => request,
-            Err(error) => return failed(error),
-        };
-        // Even a statement that fails can leave row locks on the leader.
-        call.context.transaction.iter().for_each(|transaction| transaction.record_request(group));
-        let response = if commits {
-            boxed(|| forwarded_write::call(instance, group, request, deadline, call.interrupt))
-                .await
-        } else {
-            let deadline = deadline.min(instance.borrow().now.mono + response_timeout);
-            let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
-            unless_interrupted(call.interrupt, pending).await
-        };
-        let Some(mut response) = response else {
-            // The request was already sent, so a write may have been executed despite the
-            // interrupt.
-            let error = if commits { Err(outcome_unknown()) } else { call.interrupt.check() };
-            return failed(error.err().unwrap_or_else(outcome_unknown));
-        };
-        let mut delivered = Ok(());
-        if let RpcOutcome::Response(ResponseKind::Rows { types, rows: result, changes, .. }) =
-            &mut response
-        {
-            // Repeat the statement's changes to its session first, because they can affect the
-            // format of its rows.
-            let applied = {
-                let (state, statement) = (instance.borrow(), statement_of(call, effects));
-                std::mem::take(changes)
-                    .apply(&CallContext::new(CallMode::FastPath(&state), statement))
-            };
-            // A cancellation comes too late for a write that has committed.
-            let interrupt = if commits { &Interrupt::default() } else { call.interrupt };
-            delivered =
-                applied.and(boxed(|| read_result(instance, result, types, interrupt, rows)).await);
-            if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure)
-            {
-                rows.restart();
-                response = RpcOutcome::Unknown;
-                attempts += 1;
-                if attempts < ATTEMPTS_MAX {
-                    deadline = instance.borrow().now.mono + timeout;
-                }
-            }
-        }
-        match response {
-            RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
-                let result = process_response(call, effects, group, response, delivered);
-                return ExecutionResult::Remote(Outcome { result, barrier: None });
-            }
-            RpcOutcome::Response(ResponseKind::Failed(error))
-                if error.is_bucket_not_owned() || error.is_other_release() =>
-            {
-                is_distributed = true;
-            }
-            RpcOutcome::Response(ResponseKind::Failed(error)) => {
-                if error.state == SqlState::QueryCanceled
-                    && let Err(cause) = call.interrupt.check()
-                {
-                    return failed(cause);
-                }
-                // The statement planned successfully here, so the error depends on rows and counts
-                // as a read.
-                if let Some(transaction) = call.context.transaction.as_ref()
-                    && error.state.is_data_error()
-                {
-                    transaction.record_response(group);
-                }
-                return failed(error);
-            }
-            RpcOutcome::Unknown if commits => return failed(outcome_unknown()),
-            // The leader is serving and has not executed the write, so retry without a delay.
-            RpcOutcome::Response(ResponseKind::LogPosition { .. }) => {
-                attempts += 1;
-                if attempts < ATTEMPTS_MAX {
-                    deadline = instance.borrow().now.mono + timeout;
-                }
-            }
-            outcome => {
-                if matches!(outcome, RpcOutcome::Unknown) {
-                    response_timeout = timeout;
-                }
-                let leader_wait =
-                    wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
-                unless_interrupted(call.interrupt, leader_wait).await;
-            }
-        }
-    }
-}
-
-/// Processes the response of `group`'s leader to a forwarded statement: updates the transaction's
-/// progress, unless the rows could not be `delivered`.
-///
-/// # Errors
-/// `08007` if an autocommit write was executed but its result rows cannot be delivered.
-fn process_response(
-    call: &Call<'_>,
-    effects: &SideEffects,
-    group: GroupId,
-    response: ResponseKind,
-    delivered: SqlResult<()>,
-) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, warnings, sequences, .. } = response else {
-        return Err(SqlError::internal("unexpected response type"));
-    };
-    if let Some(sequences) = sequences {
-        *effects.change_sequences(call.context) = sequences;
-    }
-    let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
-        Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
-        None => Err(SqlError::internal("unknown command tag in response")),
-    });
-    let writes = !call.prepared.access.writes.is_empty();
-    let Some(transaction) = &call.context.transaction else {
-        return if writes { done.map_err(|_| outcome_unknown()) } else { done };
-    };
-    if done.is_ok() {
-        transaction.advance(group, writes);
-        if writes {
-            let rows = usize::try_from(count).unwrap_or(usize::MAX);
-            transaction.count_written(rows, call.bytes());
-        }
-    }
-    done
-}
-
-/// Combines the plan, parameters and session context of `call` with the record of its
-/// `side_effects` into an executable [`Statement`].
-fn statement_of<'a>(call: &Call<'a>, side_effects: &'a SideEffects) -> Statement<'a> {
-    Statement {
-        prepared: call.prepared,
-        params: call.params,
-        context: call.context,
-        side_effects,
-        receipt: None,
     }
 }

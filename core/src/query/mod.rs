@@ -2,7 +2,7 @@
 //! or distributed over several.
 //!
 //! [`engine`] is the entry point for sessions. After [`planning`], [`route`] predicts the replica
-//! sets that a statement needs, which selects one of four paths:
+//! sets that a statement needs. [`dispatch`] then selects one of four paths, and [`steps`] takes it:
 //!
 //! | path | used when |
 //! |---|---|
@@ -24,6 +24,7 @@ mod batched;
 mod bucket_function;
 pub mod call_context;
 pub mod catalog_view;
+mod dispatch;
 pub mod distributed;
 pub mod engine;
 pub mod eval_context;
@@ -49,4 +50,5 @@ pub mod shared_resources;
 pub mod side_effects;
 pub mod state;
 pub mod statement;
+mod steps;
 pub mod waiting_functions;

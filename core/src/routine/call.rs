@@ -16,7 +16,7 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
 
-use super::host::{Retries, SqlHost};
+use super::host::SqlHost;
 use super::{body, routed};
 use crate::errors::{failed, not_retried, outcome_unknown};
 use crate::plugin::{self, remote_call};
@@ -219,7 +219,7 @@ fn run_transaction<T>(
     prepared: &Prepared,
     work: Work<'_, T>,
 ) -> SqlResult<(T, Option<CommitBarrier>)> {
-    let mut retries = Retries::default();
+    let mut retries = host.retry_policy();
     // A rollback keeps prepared statements, but a repeated `PREPARE` must not find its own.
     let statements = host.context.routines.statements.borrow().clone();
     // A plugin has settings of its own, and is always serializable.

@@ -20,8 +20,8 @@ use basalt_exec::{Host, NullSink, RowSink};
 use basalt_fiber::{Fiber, Suspender};
 use basalt_parser::SessionStmt;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
-use basalt_runtime::Mono;
 use basalt_session::listen_notify::ChannelAction;
+use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::runner::{self, Caller};
 use basalt_session::temporary_tables::on_commit_action;
 use basalt_session::{
@@ -73,13 +73,6 @@ pub struct SqlHost<'a> {
     /// The number of pending notifications when the current transaction began.
     notifications_before: usize,
     steps: usize,
-}
-
-/// The progress of the attempts to run one transaction.
-#[derive(Default)]
-pub struct Retries {
-    count: u32,
-    deadline: Option<Mono>,
 }
 
 impl SqlHost<'_> {
@@ -374,25 +367,31 @@ impl SqlHost<'_> {
         if has_side_effects && is_conflict(&error) { not_retried() } else { error }
     }
 
+    /// Returns a new policy for [`SqlHost::retry`].
+    pub fn retry_policy(&self) -> RetryPolicy {
+        RetryPolicy::new(if self.context.is_remote {
+            RetryScope::RoutedCall
+        } else {
+            RetryScope::Routine
+        })
+    }
+
     /// Prepares to repeat work that has failed with `error` and left nothing behind.
     ///
     /// # Errors
     /// Returns `error` unless it is a conflict, and the first one is more recent than the leader
     /// wait timeout.
-    pub fn retry(&mut self, error: SqlError, retries: &mut Retries) -> SqlResult<()> {
-        let (now, deadline) = (self.engine.now(), self.instance.borrow().leader_wait_deadline());
-        let has_left = self.context.is_remote && error.is_bucket_not_owned();
-        let is_late = now >= *retries.deadline.get_or_insert(deadline);
-        if !is_conflict(&error) || has_left || is_late || error == not_retried() {
+    pub fn retry(&mut self, error: SqlError, retries: &mut RetryPolicy) -> SqlResult<()> {
+        let timeout = self.instance.borrow().config.times.leader_wait_timeout;
+        if error == not_retried() || !retries.allows_within(&error, self.engine.now(), timeout) {
             return Err(error);
         }
         basalt_runtime::sometimes!("routine: retried after a conflict");
-        retries.count += 1;
         if error.is_table_changed() {
             return self.block_on(self.engine.refresh_catalog(&error, self.interrupt));
         }
         // A random delay keeps two transactions from conflicting again and again.
-        let longest_us = BACKOFF_MAX_US.min(100 << retries.count.min(16));
+        let longest_us = BACKOFF_MAX_US.min(100 << retries.retries().min(16));
         let delay = Duration::from_micros(1 + self.instance.borrow_mut().rng.below(longest_us));
         self.wait(wait::pause_for(self.instance, delay))
     }
@@ -719,12 +718,6 @@ impl Host for SqlHost<'_> {
         }
         self.wait(wait::yield_if_slice_spent(self.instance))
     }
-}
-
-/// Returns whether work that failed with `error` may succeed if it is repeated from the start.
-pub fn is_conflict(error: &SqlError) -> bool {
-    matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected)
-        && !error.fields.is_raised
 }
 
 /// Returns whether `error` says nothing about the statement itself, so that its transaction must

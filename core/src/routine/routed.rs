@@ -8,8 +8,7 @@
 //! procedure turns out to need another one, or to change its session, the leader rolls it back and
 //! the client's instance runs it instead. The route therefore never affects the result.
 
-use basalt_base::format;
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, wire_struct};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, format, wire_struct};
 use basalt_exec::key_encoding;
 use basalt_plan::{CallPlan, Plan};
 use basalt_session::{Call, Interrupt, Notice, SessionSequences};
@@ -19,7 +18,7 @@ use basalt_types::function_def::FunctionBody;
 use bytes::Bytes;
 
 use super::body;
-use super::host::{Retries, SqlHost, is_fatal};
+use super::host::{SqlHost, is_fatal};
 use crate::errors::{no_leader, outcome_unknown};
 use crate::plugin;
 use crate::query::forward;
@@ -143,7 +142,7 @@ pub async fn serve(
         }
         SqlHost::run(instance, interrupt, context, |host| {
             host.share_statement_time();
-            let mut retries = Retries::default();
+            let mut retries = host.retry_policy();
             loop {
                 let error = match attempt(host, plan, &arguments, id) {
                     Ok(response) => return Ok(response),

@@ -18,10 +18,11 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, Prepared};
+use basalt_session::retry::{RetryPolicy, RetryScope};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::read_conflict;
 
@@ -36,9 +37,6 @@ use crate::state::InstanceHandle;
 use crate::txn::{commit, coordinator, deferred_fk, global_snapshot};
 use crate::wait::{self, next_turn};
 
-/// The maximum number of retries after serialization failures before the error is returned to the
-/// client.
-const RETRIES_MAX: u32 = 20;
 /// The number of optimistic attempts before a query takes a global snapshot.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
 
@@ -95,7 +93,7 @@ pub async fn run(
         transaction.next_statement();
         return Ok(outcome.tag);
     }
-    let mut attempts = 0;
+    let mut retry = RetryPolicy::new(RetryScope::Transaction);
     loop {
         let transaction = {
             let state = &mut *instance.borrow_mut();
@@ -105,7 +103,7 @@ pub async fn run(
         transaction.allow_followers(statement.context);
         transaction.begin_statement();
         let (is_query, is_optimistic) =
-            (is_read_only(statement.prepared), attempts < OPTIMISTIC_ATTEMPTS);
+            (is_read_only(statement.prepared), retry.retries() < OPTIMISTIC_ATTEMPTS);
         // A single query is the same at every isolation level.
         let result = if is_query && !is_optimistic {
             let tables = statement.prepared.access.tables().collect();
@@ -129,8 +127,7 @@ pub async fn run(
         commit::forget(instance, &transaction);
         let is_moving = done.as_ref().is_err_and(SqlError::is_bucket_not_owned);
         match done {
-            done if !statement.side_effects.is_reversible() => return done,
-            Err(error) if is_retryable_conflict(&error) && attempts < RETRIES_MAX => attempts += 1,
+            Err(error) if retry.allows(&error, statement.side_effects.is_reversible()) => {}
             done => return done,
         }
         interrupt.check()?;
@@ -139,7 +136,7 @@ pub async fn run(
         match is_moving {
             // Wait for the handover instead of escalating to a global snapshot.
             true => wait::pause(instance).await,
-            false => back_off(instance, attempts).await,
+            false => back_off(instance, retry.retries()).await,
         }
     }
 }
@@ -189,19 +186,17 @@ async fn run_in_transaction(
     // A query on a global snapshot cannot conflict, but it loses the rows that a failed follower
     // had yet to send. The leaders still have the snapshot.
     let is_repeatable = transaction.has_global_snapshot() && is_read_only(statement.prepared);
-    let may_retry = |error: &SqlError| match may_start_over {
-        _ if !statement.side_effects.is_reversible() => false,
-        true => is_retryable_conflict(error),
-        false if is_repeatable && error.retry_reason.is_none() => is_retryable_conflict(error),
-        false => error.is_statement_outdated(),
-    };
-    let attempts_max = if may_take_snapshot { RETRIES_MAX } else { OPTIMISTIC_ATTEMPTS };
+    let retry = RetryPolicy::new(match (may_start_over, is_repeatable) {
+        (true, _) => RetryScope::Transaction,
+        (false, true) => RetryScope::SnapshotQuery,
+        (false, false) => RetryScope::Statement,
+    });
+    let mut retry = if may_take_snapshot { retry } else { retry.at_most(OPTIMISTIC_ATTEMPTS) };
     // Once a page has been sent, a conflict with it would fail the whole `COPY`.
     let is_report =
         statement.context.settings.borrow().read_only() || statement.prepared.access.is_page;
-    let mut attempts = if may_take_snapshot && is_report { OPTIMISTIC_ATTEMPTS } else { 0 };
     loop {
-        let result = if may_take_snapshot && attempts >= OPTIMISTIC_ATTEMPTS {
+        let result = if may_take_snapshot && (is_report || retry.retries() >= OPTIMISTIC_ATTEMPTS) {
             run_on_global_snapshot(instance, statement, transaction, interrupt, Vec::new(), rows)
                 .await
         } else {
@@ -213,7 +208,7 @@ async fn run_in_transaction(
             }
         };
         match result {
-            Err(error) if may_retry(&error) && attempts < attempts_max => attempts += 1,
+            Err(error) if retry.allows(&error, statement.side_effects.is_reversible()) => {}
             Err(error) if error.is_statement_outdated() => return Err(read_conflict()),
             result => return result,
         }
@@ -231,7 +226,7 @@ async fn run_in_transaction(
 ///
 /// # Errors
 /// `40001` only if the transaction has lost its state on a participant, if a retry would repeat an
-/// irreversible side effect, or after [`RETRIES_MAX`] failures that are not conflicts.
+/// irreversible side effect, or after too many failures that are not conflicts.
 async fn run_read_committed(
     instance: &InstanceHandle,
     statement: Statement<'_>,
@@ -242,7 +237,7 @@ async fn run_read_committed(
     let is_shared = transaction.needs_shared_snapshot();
     // A writer may need one attempt just to wait for its locks.
     let optimistic_attempts = OPTIMISTIC_ATTEMPTS + u32::from(!is_read_only(statement.prepared));
-    let (mut attempts, mut failures) = (0_u32, 0);
+    let (mut attempts, mut failures) = (0_u32, RetryPolicy::new(RetryScope::ReadCommitted));
     loop {
         // Alternate, because only an optimistic attempt waits for the prepared transactions that it
         // conflicts with.
@@ -271,13 +266,9 @@ async fn run_read_committed(
             return Err(if error.is_statement_outdated() { read_conflict() } else { error });
         }
         if !error.is_statement_outdated() {
-            let is_transient = error.state == SqlState::SerializationFailure
-                && !error.is_table_changed()
-                && !error.is_bucket_not_owned();
-            if !is_transient || failures >= RETRIES_MAX {
+            if !failures.allows(&error, true) {
                 return Err(error);
             }
-            failures += 1;
             // A retry is pointless if the failure has affected earlier statements.
             coordinator::validate_participants(instance, transaction, interrupt).await?;
         }
@@ -309,17 +300,8 @@ async fn run_on_global_snapshot(
     run_once(instance, statement, transaction, interrupt, rows).await
 }
 
-/// Returns whether `error` is a serialization failure or deadlock that a retry with the same plan
-/// may avoid.
-fn is_retryable_conflict(error: &SqlError) -> bool {
-    let may_succeed =
-        matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected);
-    // A schema change requires replanning, which is up to the caller.
-    may_succeed && !error.is_table_changed()
-}
-
-/// Executes `statement` in `transaction` and sends its result to `rows`. Restarts the statement, up
-/// to [`RETRIES_MAX`] times, if its own reads were invalidated but those of earlier statements were
+/// Executes `statement` in `transaction` and sends its result to `rows`. Restarts the statement, a
+/// limited number of times, if its own reads were invalidated but those of earlier statements were
 /// not, for example after it waited for a row lock.
 async fn run_until_valid(
     instance: &InstanceHandle,
@@ -328,10 +310,11 @@ async fn run_until_valid(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    let mut attempts = 0;
+    let mut retry = RetryPolicy::new(RetryScope::Statement);
     loop {
         match run_once(instance, statement, transaction, interrupt, rows).await {
-            Err(error) if error.is_statement_outdated() && attempts < RETRIES_MAX => attempts += 1,
+            // After an irreversible effect, the next attempt fails with an error that explains it.
+            Err(error) if retry.allows(&error, true) => {}
             done => return done,
         }
         basalt_runtime::sometimes!("statement: distributed restart after stale reads");

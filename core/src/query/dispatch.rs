@@ -1,0 +1,214 @@
+//! The choice of a statement's next step, as a pure function of its attempts so far.
+//!
+//! ```text
+//!   Route ─► Follower ─┬► Point ─► Local ── deposed ──┐
+//!     ▲                ├► Forward ◄───────────────────┘
+//!     │                └► Distribute
+//!     └── Wait ◄── no leader, no response, or a bucket is moving
+//! ```
+//!
+//! A step that produces the statement's result or error ends the statement. Any other step reports
+//! an [`Outcome`]. [`steps`](super::steps) carries the steps out.
+
+use std::time::Duration;
+
+use basalt_base::GroupId;
+use basalt_runtime::Mono;
+
+/// The number of times that lost work may restart the leader wait timeout.
+const EXTENSIONS_MAX: u32 = 4;
+
+/// The location of a statement's rows relative to this instance.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Placement {
+    /// This instance can run the statement, and nothing delays it.
+    Ready,
+    /// This instance leads the replica set, but the statement may have to wait.
+    Own,
+    /// Another instance leads the replica set, or none does.
+    Remote(GroupId),
+    Several,
+}
+
+/// The result of a step that has not ended its statement.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Routed(Placement),
+    /// No follower has served the statement, which now has this placement.
+    FollowersDeclined(Placement),
+    /// The lookup needs the general executor.
+    PointDeclined,
+    /// The statement needs rows that its replica set lacks, or the leader cannot plan it.
+    NeedsCoordinator,
+    /// This instance lost the leadership during the statement.
+    Deposed(GroupId),
+    /// The receiver of the request is not a serving leader, and has not executed it.
+    NotLeader(GroupId),
+    /// The serving leader has confirmed that it has not executed the write.
+    NotExecuted,
+    /// The request may have been executed.
+    NoResponse(GroupId),
+    /// The request was executed, but the stream of its rows was lost.
+    RowsLost(GroupId),
+    /// A bucket is between two owners.
+    BucketMoving,
+    Waited,
+}
+
+/// An action toward a statement's result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Determine the statement's [`Placement`].
+    Route,
+    Follower,
+    Point,
+    Local,
+    Forward(GroupId),
+    Distribute,
+    Wait(Delay),
+    Fail(Failure),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Delay {
+    Leader(GroupId),
+    Handover,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Failure {
+    NoLeader(GroupId),
+    OutcomeUnknown,
+}
+
+/// The properties of a statement, and the history of its attempts, that determine its next step.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Attempts {
+    /// Whether the statement is a primary key lookup.
+    pub is_point: bool,
+    pub may_use_followers: bool,
+    /// Whether the statement must not be forwarded, because it has no text or has effects that a lost
+    /// response would hide.
+    pub stays_here: bool,
+    /// Whether the statement is an autocommit write. Only such a write is unsafe to repeat, because
+    /// those of a transaction are buffered until it commits.
+    pub commits: bool,
+    /// Whether an attempt has found that the statement needs the coordinator.
+    pub is_distributed: bool,
+    /// Whether a request has gone unanswered.
+    pub has_lost_response: bool,
+    /// The time of the latest outcome.
+    pub now: Mono,
+    /// The end of the wait for a leader.
+    pub deadline: Mono,
+    /// The number of times that lost work has postponed `deadline`.
+    pub extensions: u32,
+}
+
+impl Attempts {
+    /// Records an `outcome` at the time `now`. `timeout` is the leader wait timeout.
+    pub fn record(&mut self, outcome: Outcome, now: Mono, timeout: Duration) {
+        self.now = now;
+        self.is_distributed |= outcome == Outcome::NeedsCoordinator;
+        self.has_lost_response |= matches!(outcome, Outcome::NoResponse(_) | Outcome::RowsLost(_));
+        // The time of an execution that was lost does not count as waiting for a leader.
+        let was_lost =
+            matches!(outcome, Outcome::Deposed(_) | Outcome::RowsLost(_) | Outcome::NotExecuted);
+        if was_lost && self.extensions < EXTENSIONS_MAX {
+            self.extensions += 1;
+            self.deadline = now + timeout;
+        }
+    }
+}
+
+/// Returns the step that follows `outcome`, which has been [recorded](Attempts::record).
+#[inline]
+pub fn next_step(attempts: &Attempts, outcome: Outcome) -> Step {
+    let leave = |group| if attempts.stays_here { Step::Distribute } else { Step::Forward(group) };
+    match outcome {
+        Outcome::Routed(_) if attempts.may_use_followers => Step::Follower,
+        Outcome::Routed(placement) | Outcome::FollowersDeclined(placement) => match placement {
+            Placement::Ready if attempts.is_point => Step::Point,
+            Placement::Ready | Placement::Own => Step::Local,
+            Placement::Remote(group) if attempts.now >= attempts.deadline => {
+                Step::Fail(Failure::NoLeader(group))
+            }
+            Placement::Remote(group) => leave(group),
+            Placement::Several => Step::Distribute,
+        },
+        Outcome::PointDeclined => Step::Local,
+        Outcome::Deposed(group) => leave(group),
+        Outcome::NoResponse(_) | Outcome::RowsLost(_) if attempts.commits => {
+            Step::Fail(Failure::OutcomeUnknown)
+        }
+        Outcome::NoResponse(group) | Outcome::RowsLost(group) | Outcome::NotLeader(group) => {
+            Step::Wait(Delay::Leader(group))
+        }
+        Outcome::BucketMoving => Step::Wait(Delay::Handover),
+        Outcome::NeedsCoordinator | Outcome::NotExecuted | Outcome::Waited => Step::Route,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome::*;
+    use super::Placement::*;
+    use super::*;
+
+    const SET: GroupId = GroupId(2);
+
+    #[test]
+    fn next_step_follows_the_table() {
+        let read = Attempts { deadline: Mono(10), ..Attempts::default() };
+        let point = Attempts { is_point: true, ..read };
+        let replica = Attempts { may_use_followers: true, ..read };
+        let internal = Attempts { stays_here: true, ..read };
+        let write = Attempts { commits: true, ..read };
+        let late = Attempts { now: Mono(10), ..read };
+        let (wait, unknown) = (Step::Wait(Delay::Leader(SET)), Step::Fail(Failure::OutcomeUnknown));
+        for (attempts, outcome, expected) in [
+            (point, Routed(Ready), Step::Point),
+            (point, PointDeclined, Step::Local),
+            (point, Routed(Own), Step::Local),
+            (read, Routed(Ready), Step::Local),
+            (read, Routed(Remote(SET)), Step::Forward(SET)),
+            (read, Routed(Several), Step::Distribute),
+            (replica, Routed(Own), Step::Follower),
+            (replica, Routed(Several), Step::Follower),
+            (replica, FollowersDeclined(Own), Step::Local),
+            (replica, FollowersDeclined(Remote(SET)), Step::Forward(SET)),
+            (replica, FollowersDeclined(Several), Step::Distribute),
+            (internal, Routed(Own), Step::Local),
+            (internal, Routed(Remote(SET)), Step::Distribute),
+            (internal, Deposed(SET), Step::Distribute),
+            (late, Routed(Own), Step::Local),
+            (late, Routed(Remote(SET)), Step::Fail(Failure::NoLeader(SET))),
+            (read, NoResponse(SET), wait),
+            (read, RowsLost(SET), wait),
+            (write, NoResponse(SET), unknown),
+            (write, RowsLost(SET), unknown),
+            (write, NotLeader(SET), wait),
+            (write, NotExecuted, Step::Route),
+            (write, Deposed(SET), Step::Forward(SET)),
+            (write, NeedsCoordinator, Step::Route),
+            (write, BucketMoving, Step::Wait(Delay::Handover)),
+            (write, Waited, Step::Route),
+        ] {
+            assert_eq!(next_step(&attempts, outcome), expected, "{outcome:?} with {attempts:?}");
+        }
+    }
+
+    #[test]
+    fn lost_work_postpones_the_deadline_a_limited_number_of_times() {
+        let mut attempts = Attempts { deadline: Mono(10), ..Attempts::default() };
+        let mut deadline_after = |outcome, now| {
+            attempts.record(outcome, Mono(now), Duration::from_nanos(10));
+            attempts.deadline.0
+        };
+        assert_eq!(deadline_after(NotLeader(SET), 1), 10);
+        assert_eq!(
+            [2, 3, 4, 5, 6].map(|now| deadline_after(Deposed(SET), now)),
+            [12, 13, 14, 15, 15]
+        );
+    }
+}

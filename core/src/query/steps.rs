@@ -1,0 +1,399 @@
+//! The execution of the steps that [`dispatch`] chooses for a statement that may wait.
+
+use std::cell::Cell;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::time::Duration;
+
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_exec::{CommandTag, RowSink};
+use basalt_session::retry::{RetryPolicy, RetryScope};
+use basalt_session::{Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, Tag};
+
+use super::attempt::StatementResult;
+use super::call_context::{CallContext, CallMode};
+use super::dispatch::Outcome::{
+    BucketMoving, Deposed, FollowersDeclined, NeedsCoordinator, NoResponse, NotExecuted, NotLeader,
+    Routed, RowsLost, Waited,
+};
+use super::dispatch::{self, Attempts, Delay, Failure, Placement, Step, next_step};
+use super::distributed::coordinator;
+use super::route::Route;
+use super::shared_resources::WaitReason;
+use super::side_effects::SideEffects;
+use super::statement::Statement;
+use super::{forward, local, sequence_prefetch};
+use crate::ddl;
+use crate::ddl::owners::Owners;
+use crate::errors::{no_leader, outcome_unknown};
+use crate::follower::routing::{FollowerOutcome, FollowerRouter};
+use crate::rpc::client;
+use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::rpc::message::ResponseKind;
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::stream_reader::read_result;
+use crate::state::{InstanceHandle, State};
+use crate::txn::forwarded_write;
+use crate::wait::{self, boxed, unless_interrupted};
+
+/// The result of a statement, by where it was executed.
+pub(super) enum ExecutionResult {
+    Local(StatementResult, Option<CommitBarrier>),
+    Remote(Outcome),
+}
+
+impl ExecutionResult {
+    /// Returns the `result` of a statement that involved other instances, with the warnings that
+    /// `effects` has collected.
+    pub(super) fn remote(result: SqlResult<CommandTag>, effects: &SideEffects) -> ExecutionResult {
+        let notices = as_notices(effects.take_warnings());
+        let result = result.map(|tag| CommandCompletion { tag: tag.into(), notices });
+        ExecutionResult::Remote(Outcome { result, barrier: None })
+    }
+
+    /// Returns whether this is the result of a write that affected at least one row.
+    pub(super) fn has_changed_rows(&self) -> bool {
+        let tag: Tag = match self {
+            ExecutionResult::Local((Ok(tag), _), _) => (*tag).into(),
+            ExecutionResult::Remote(Outcome { result: Ok(done), .. }) => done.tag,
+            _ => return false,
+        };
+        matches!(tag.command, "INSERT 0" | "UPDATE" | "DELETE" | "MERGE") && tag.rows > Some(0)
+    }
+
+    /// Returns whether the result may reveal the contents of stored rows to the client. This is
+    /// true of a success and of an error caused by the data, such as a constraint violation.
+    pub(super) fn reveals_rows(&self) -> bool {
+        let error = match self {
+            ExecutionResult::Local((result, _), _) => result.as_ref().err(),
+            ExecutionResult::Remote(outcome) => outcome.result.as_ref().err(),
+        };
+        error.is_none_or(|error| error.state.is_data_error())
+    }
+}
+
+/// The result of a step: the statement's own, or the reason for another step.
+type Progress = SqlResult<ControlFlow<ExecutionResult, dispatch::Outcome>>;
+
+/// A statement on its way to a result.
+struct Dispatcher<'a> {
+    instance: &'a InstanceHandle,
+    call: &'a Call<'a>,
+    statement: Statement<'a>,
+    /// The route of the latest attempt, or `None` once the statement has ended on this instance.
+    route: &'a Cell<Option<Route>>,
+    followers: Option<FollowerRouter<'a>>,
+    attempts: Attempts,
+    reroutes: RetryPolicy,
+    /// The leader wait timeout.
+    timeout: Duration,
+}
+
+/// Executes a statement locally, on a follower, on a remote leader, or as a distributed statement.
+/// Retries across leader changes and bucket migrations until the leader wait timeout expires. Sets
+/// `route` to the route of the last attempt, or to `None` if that was local.
+pub(super) async fn run(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    effects: &SideEffects,
+    route: &Cell<Option<Route>>,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecutionResult> {
+    let (statement, access) = (statement_of(call, effects), &call.prepared.access);
+    if let Some(transaction) = call.context.transaction.as_deref().filter(|own| own.has_draft()) {
+        let owners = Owners { instance, transaction, interrupt: call.interrupt };
+        boxed(|| ddl::statement::prepare_for(owners, call.prepared)).await?;
+    }
+    if access.uses_sequences {
+        boxed(|| sequence_prefetch::run(instance, statement, call.interrupt)).await?;
+    }
+    let followers = FollowerRouter::new(instance, call, statement);
+    let timeout = instance.borrow().config.times.leader_wait_timeout;
+    let attempts = Attempts {
+        may_use_followers: followers.is_some(),
+        stays_here: access.has_lasting_effects || access.is_internal,
+        commits: !access.writes.is_empty() && call.context.transaction.is_none(),
+        deadline: instance.borrow().now.mono + timeout,
+        ..Attempts::default()
+    };
+    let reroutes = RetryPolicy::new(RetryScope::Route);
+    let mut dispatcher =
+        Dispatcher { instance, call, statement, route, followers, attempts, reroutes, timeout };
+    let mut step = Step::Route;
+    loop {
+        let progress = match step {
+            Step::Route => Continue(Routed(dispatcher.choose_route()?)),
+            Step::Follower => dispatcher.offer_to_followers(rows).await?,
+            Step::Point | Step::Local => dispatcher.run_locally(rows).await?,
+            Step::Forward(group) => dispatcher.forward(group, rows).await?,
+            Step::Distribute => dispatcher.distribute(rows).await?,
+            Step::Wait(delay) => dispatcher.wait(delay).await?,
+            Step::Fail(Failure::NoLeader(group)) => return Err(no_leader(group)),
+            Step::Fail(Failure::OutcomeUnknown) => return Err(outcome_unknown()),
+        };
+        let outcome = match progress {
+            Break(result) => return Ok(result),
+            Continue(outcome) => outcome,
+        };
+        dispatcher.attempts.record(outcome, instance.borrow().now.mono, timeout);
+        step = next_step(&dispatcher.attempts, outcome);
+    }
+}
+
+impl Dispatcher<'_> {
+    fn choose_route(&self) -> SqlResult<Placement> {
+        self.call.interrupt.check()?;
+        let state = self.instance.borrow();
+        let route = if self.attempts.is_distributed {
+            Route::Several
+        } else {
+            state.route(&self.statement)
+        };
+        state.check_forwarding(self.call, route)?;
+        self.route.set(Some(route));
+        Ok(self.placement(route))
+    }
+
+    fn placement(&self, route: Route) -> Placement {
+        let state = self.instance.borrow();
+        match route {
+            Route::One(group)
+                if state.can_run_locally(self.call.prepared) && group == state.own_group() =>
+            {
+                Placement::Own
+            }
+            Route::One(group) => Placement::Remote(group),
+            Route::Several => Placement::Several,
+        }
+    }
+
+    /// Takes a new attempt number, because an earlier unanswered request may still be delivered.
+    fn next_attempt(&self) {
+        if let Some(transaction) = &self.call.context.transaction {
+            transaction.next_attempt();
+        }
+    }
+
+    async fn offer_to_followers(&mut self, rows: &mut dyn RowSink) -> Progress {
+        let followers = self.followers.as_mut().expect("the statement may use followers");
+        let route = self.route.get().expect("the statement has been routed");
+        Ok(match boxed(|| followers.execute(route, rows)).await {
+            FollowerOutcome::Done { target, result }
+                if target.follower == self.instance.borrow().instance_id() =>
+            {
+                self.route.set(None);
+                Break(ExecutionResult::Local((result, None), None))
+            }
+            FollowerOutcome::Done { target, result } => {
+                self.route.set(Some(Route::One(target.group)));
+                Break(ExecutionResult::remote(result, self.statement.side_effects))
+            }
+            FollowerOutcome::Distributed => Continue(NeedsCoordinator),
+            FollowerOutcome::Declined { has_waited } => {
+                if has_waited {
+                    self.attempts.deadline = self.instance.borrow().now.mono + self.timeout;
+                }
+                Continue(FollowersDeclined(self.placement(route)))
+            }
+        })
+    }
+
+    async fn run_locally(&self, rows: &mut dyn RowSink) -> Progress {
+        let group = self.instance.borrow().own_group();
+        self.next_attempt();
+        let outcome =
+            match local::run(self.instance, self.statement, self.call.interrupt, rows).await {
+                None => Deposed(group),
+                Some((Err(error), _)) if error.is_bucket_not_owned() => NeedsCoordinator,
+                Some(result) => {
+                    self.route.set(None);
+                    let barrier = self.instance.borrow_mut().barrier_for(&result, self.call);
+                    return Ok(Break(ExecutionResult::Local(result, barrier)));
+                }
+            };
+        rows.restart();
+        Ok(Continue(outcome))
+    }
+
+    async fn distribute(&mut self, rows: &mut dyn RowSink) -> Progress {
+        let Dispatcher { instance, call, statement, .. } = *self;
+        if self.route.get() != Some(Route::Several) {
+            // The statement cannot be forwarded, so the coordinator fetches its rows instead.
+            self.attempts.is_distributed = true;
+            self.choose_route()?;
+        }
+        let result = boxed(|| coordinator::run(instance, statement, call.interrupt, rows)).await;
+        let now = instance.borrow().now.mono;
+        if result.as_ref().is_err_and(|error| self.reroutes.allows_within(error, now, self.timeout))
+        {
+            rows.restart();
+            return Ok(Continue(BucketMoving));
+        }
+        Ok(Break(ExecutionResult::remote(result, statement.side_effects)))
+    }
+
+    async fn forward(&self, group: GroupId, rows: &mut dyn RowSink) -> Progress {
+        let Dispatcher { instance, call, statement, .. } = *self;
+        let Attempts { commits, deadline, has_lost_response, .. } = self.attempts;
+        self.next_attempt();
+        statement.side_effects.roll_back(instance, call.context).await?;
+        let request = forward::build_request(group, call, statement.side_effects)?;
+        // Even a statement that fails can leave row locks on the leader.
+        call.context.transaction.iter().for_each(|transaction| transaction.record_request(group));
+        let response = if commits {
+            boxed(|| forwarded_write::call(instance, group, request, deadline, call.interrupt))
+                .await
+        } else {
+            // A lost message must leave time for a retry. The retry itself may take until the
+            // deadline, in case the leader or the network is merely slow.
+            let timeout = if has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
+            let deadline = deadline.min(instance.borrow().now.mono + timeout);
+            let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
+            unless_interrupted(call.interrupt, pending).await
+        };
+        let Some(response) = response else {
+            // The request was already sent, so a write may have been executed despite the interrupt.
+            return Err(call
+                .interrupt
+                .check()
+                .err()
+                .filter(|_| !commits)
+                .unwrap_or_else(outcome_unknown));
+        };
+        match response {
+            RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
+                self.receive_rows(group, response, rows).await
+            }
+            RpcOutcome::Response(ResponseKind::Failed(error)) => self.receive_error(group, error),
+            RpcOutcome::Response(ResponseKind::LogPosition { .. }) => Ok(Continue(NotExecuted)),
+            RpcOutcome::Unknown => Ok(Continue(NoResponse(group))),
+            _ => Ok(Continue(NotLeader(group))),
+        }
+    }
+
+    async fn receive_rows(
+        &self,
+        group: GroupId,
+        mut response: ResponseKind,
+        rows: &mut dyn RowSink,
+    ) -> Progress {
+        let Dispatcher { instance, call, statement, .. } = *self;
+        let ResponseKind::Rows { types, rows: result, changes, .. } = &mut response else {
+            return Err(SqlError::internal("unexpected response type"));
+        };
+        // Repeat the statement's changes to its session first, because they can affect the format of
+        // its rows.
+        let applied = std::mem::take(changes)
+            .apply(&CallContext::new(CallMode::FastPath(&instance.borrow()), statement));
+        // A cancellation comes too late for a write that has committed.
+        let interrupt = if self.attempts.commits { &Interrupt::default() } else { call.interrupt };
+        let delivered =
+            applied.and(boxed(|| read_result(instance, result, types, interrupt, rows)).await);
+        if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure) {
+            rows.restart();
+            return Ok(Continue(RowsLost(group)));
+        }
+        let result = process_response(call, statement.side_effects, group, response, delivered);
+        Ok(Break(ExecutionResult::Remote(Outcome { result, barrier: None })))
+    }
+
+    fn receive_error(&self, group: GroupId, error: SqlError) -> Progress {
+        if error.is_bucket_not_owned() || error.is_other_release() {
+            return Ok(Continue(NeedsCoordinator));
+        }
+        if error.state == SqlState::QueryCanceled {
+            self.call.interrupt.check()?;
+        }
+        // The statement planned successfully here, so the error depends on rows and counts as a read.
+        if let Some(transaction) = &self.call.context.transaction
+            && error.state.is_data_error()
+        {
+            transaction.record_response(group);
+        }
+        Err(error)
+    }
+
+    async fn wait(&self, delay: Delay) -> Progress {
+        match delay {
+            Delay::Handover => wait::pause(self.instance).await,
+            Delay::Leader(group) => {
+                let pause = wait::pause_for_leader(
+                    self.instance,
+                    group,
+                    wait::RETRY_DELAY,
+                    self.attempts.deadline,
+                );
+                unless_interrupted(self.call.interrupt, pause).await;
+            }
+        }
+        Ok(Continue(Waited))
+    }
+}
+
+impl State {
+    /// Returns the barrier for the reply to a local statement. Call it before any further wait,
+    /// because the statement's log index can name another entry in a later term.
+    pub(super) fn barrier_for(
+        &mut self,
+        (result, wait): &StatementResult,
+        call: &Call<'_>,
+    ) -> Option<CommitBarrier> {
+        let index = (*wait)?;
+        let writes = !call.prepared.access.writes.is_empty();
+        let commits = writes && result.is_ok() && call.context.transaction.is_none();
+        let reason = if commits { WaitReason::Commit } else { WaitReason::Read };
+        Some(self.commit_barrier_at(index, reason))
+    }
+}
+
+/// Processes the response of `group`'s leader to a forwarded statement: updates the transaction's
+/// progress, unless the rows could not be `delivered`.
+///
+/// # Errors
+/// `08007` if an autocommit write was executed but its result rows cannot be delivered.
+fn process_response(
+    call: &Call<'_>,
+    effects: &SideEffects,
+    group: GroupId,
+    response: ResponseKind,
+    delivered: SqlResult<()>,
+) -> SqlResult<CommandCompletion> {
+    let ResponseKind::Rows { tag, count, warnings, sequences, .. } = response else {
+        return Err(SqlError::internal("unexpected response type"));
+    };
+    if let Some(sequences) = sequences {
+        *effects.change_sequences(call.context) = sequences;
+    }
+    let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
+        Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
+        None => Err(SqlError::internal("unknown command tag in response")),
+    });
+    let writes = !call.prepared.access.writes.is_empty();
+    let Some(transaction) = &call.context.transaction else {
+        return if writes { done.map_err(|_| outcome_unknown()) } else { done };
+    };
+    if done.is_ok() {
+        transaction.advance(group, writes);
+        if writes {
+            let rows = usize::try_from(count).unwrap_or(usize::MAX);
+            transaction.count_written(rows, call.bytes());
+        }
+    }
+    done
+}
+
+pub(super) fn as_notices(warnings: Vec<SqlError>) -> Vec<Notice> {
+    warnings.into_iter().map(Notice::warning).collect()
+}
+
+/// Combines the plan, parameters and session context of `call` with the record of its
+/// `side_effects` into an executable [`Statement`].
+#[inline]
+pub(super) fn statement_of<'a>(call: &Call<'a>, side_effects: &'a SideEffects) -> Statement<'a> {
+    Statement {
+        prepared: call.prepared,
+        params: call.params,
+        context: call.context,
+        side_effects,
+        receipt: None,
+    }
+}
