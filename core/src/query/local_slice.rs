@@ -73,14 +73,15 @@ impl LocalSlice<'_, '_> {
             )
         };
         let (observed, conflicting_row) = (Cell::default(), RefCell::default());
-        let reader = LocalReader { fiber, attempt: self.attempt, observed, conflicting_row };
+        let store = &AttemptRows { attempt: self.attempt, observed, conflicting_row };
+        let reader = LocalReader { fiber, store };
         let calls = CallContext::new(CallMode::Local(fiber), statement);
         let advanced =
             calls.evaluate(time, &slice, |eval| execution.advance(&reader, eval, &slice, sink));
         let attempt = &mut *self.attempt.borrow_mut();
         attempt.execution = Some(execution);
-        attempt.observed = attempt.observed.max(reader.observed.get()).max(calls.observed.get());
-        attempt.conflicting_row = reader.conflicting_row.take();
+        attempt.observed = attempt.observed.max(store.observed.get()).max(calls.observed.get());
+        attempt.conflicting_row = store.conflicting_row.take();
         advanced
     }
 
@@ -114,24 +115,39 @@ impl SuspendHooks for LocalSlice<'_, '_> {
     }
 }
 
-/// A [`Reader`] of an attempt's snapshot that holds no borrow of the store between calls.
-struct LocalReader<'s, 'a> {
-    fiber: &'s StatementFiber<'s>,
+/// A snapshot of the local store that outlives borrows of the instance's state.
+pub trait StoreAccess {
+    /// Calls `read` with a reader of the snapshot, or fails if that is no longer valid. `settings`
+    /// are the rows of `pg_settings`.
+    fn with_reader<T>(
+        &self,
+        state: &State,
+        settings: &[SettingRow],
+        read: impl FnOnce(&StoreReader<'_>) -> T,
+    ) -> SqlResult<T>;
+
+    /// Returns the rows of `pg_settings`, if the statement reads that view.
+    fn setting_rows(&self) -> Vec<SettingRow> {
+        Vec::new()
+    }
+}
+
+/// The snapshot of a statement's attempt, and the record of its reads in one time slice.
+struct AttemptRows<'s, 'a> {
     attempt: &'s RefCell<StatementAttempt<'a>>,
     /// The highest log index of any row version that was read.
     observed: Cell<LogIndex>,
     conflicting_row: RefCell<Option<LockKey>>,
 }
 
-impl LocalReader<'_, '_> {
-    /// Calls `read` with a reader that borrows the store. `settings` are the rows of `pg_settings`.
-    fn with_store<T>(
+impl StoreAccess for AttemptRows<'_, '_> {
+    fn with_reader<T>(
         &self,
+        state: &State,
         settings: &[SettingRow],
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T> {
-        let (state, attempt) = (self.fiber.host.instance.borrow(), self.attempt.borrow());
-        attempt.with_reader(&state, settings, |reader| {
+        self.attempt.borrow().with_reader(state, settings, |reader| {
             let output = read(reader);
             self.observed.set(self.observed.get().max(reader.observed()));
             if let Some(row) = reader.take_conflict() {
@@ -139,6 +155,26 @@ impl LocalReader<'_, '_> {
             }
             output
         })
+    }
+
+    fn setting_rows(&self) -> Vec<SettingRow> {
+        self.attempt.borrow().statement.setting_rows()
+    }
+}
+
+/// A [`Reader`] of `store` that holds no borrow between calls, so that `fiber` can wait.
+pub struct LocalReader<'a, S> {
+    pub fiber: &'a StatementFiber<'a>,
+    pub store: &'a S,
+}
+
+impl<S: StoreAccess> LocalReader<'_, S> {
+    fn with_store<T>(
+        &self,
+        settings: &[SettingRow],
+        read: impl FnOnce(&StoreReader<'_>) -> T,
+    ) -> SqlResult<T> {
+        self.store.with_reader(&self.fiber.host.instance.borrow(), settings, read)
     }
 
     /// Calls `read` to read stored rows, at a point where the statement could wait for them.
@@ -150,7 +186,7 @@ impl LocalReader<'_, '_> {
 
 // A default method would silently bypass the store's implementation.
 #[deny(clippy::missing_trait_methods)]
-impl Reader for LocalReader<'_, '_> {
+impl<S: StoreAccess> Reader for LocalReader<'_, S> {
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         self.read(|reader| reader.get(table, bucket, key))
     }
@@ -222,7 +258,7 @@ impl Reader for LocalReader<'_, '_> {
     }
 
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
-        let settings = self.attempt.borrow().statement.setting_rows();
+        let settings = self.store.setting_rows();
         self.with_store(&settings, |reader| reader.virtual_rows(table))?
     }
 
@@ -248,7 +284,7 @@ impl Reader for LocalReader<'_, '_> {
 }
 
 /// A sink that copies borrowed rows into a sink that outlives the borrow.
-pub struct CopyingSink<'r, 's>(pub &'r mut dyn ScanSink<'s>);
+struct CopyingSink<'r, 's>(&'r mut dyn ScanSink<'s>);
 
 impl ScanSink<'_> for CopyingSink<'_, '_> {
     fn add(&mut self, row: &[u8]) {

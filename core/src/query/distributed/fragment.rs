@@ -28,13 +28,14 @@ use basalt_shard::row_locks::LockKey;
 use basalt_shard::transactions::{BucketHold, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
+use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
 use super::held_writes::HeldWrites;
-use super::waiting_reader::{StoreAccess, WaitingReader};
 use crate::follower::read_index::wait_for_writer;
 use crate::query::fiber::FiberHost;
+use crate::query::local_slice::{LocalReader, StoreAccess};
 use crate::rpc::message::{ResponseKind, WaitingSession};
 use crate::rpc::stream_reader::StreamReader;
 use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
@@ -274,7 +275,12 @@ struct FragmentRows<'a> {
 }
 
 impl StoreAccess for FragmentRows<'_> {
-    fn with_reader(&self, state: &State, read: &mut dyn FnMut(&StoreReader<'_>)) -> SqlResult<()> {
+    fn with_reader<T>(
+        &self,
+        state: &State,
+        settings: &[SettingRow],
+        read: impl FnOnce(&StoreReader<'_>) -> T,
+    ) -> SqlResult<T> {
         let FragmentRows { fragment, snapshot, inputs, reads, .. } = self;
         let shard = state.checked_shard(snapshot)?;
         let ring = &state.ring.as_ref().ok_or_else(transaction_lost)?.state;
@@ -284,17 +290,17 @@ impl StoreAccess for FragmentRows<'_> {
             let taken = inputs.borrow_mut().get_mut(input).and_then(Option::take);
             taken.unwrap_or_else(|| Err(SqlError::internal("fragment input is missing")))
         };
-        let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], snapshot.at)
+        let reader = StoreReader::new(Some(shard), ring, UserId(0), settings, snapshot.at)
             .with_overlay(Some(TxnOverlay { writes, reads, locking: None }))
             .with_coverage(BucketCoverage::Owned)
             .with_columns(&fragment.statement.access.columns_read)
             .with_inputs(&take_input);
-        read(&reader);
+        let output = read(&reader);
         self.observed.set(self.observed.get().max(reader.observed()));
         if let Some(row) = reader.take_conflict() {
             self.conflicting_row.replace(Some(row));
         }
-        Ok(())
+        Ok(output)
     }
 }
 
@@ -328,11 +334,11 @@ impl RunningFragment<'_> {
         };
         rows.conflicting_row.take();
         if rows.snapshot.has_cold_tables {
-            host.run(|fiber| advance(&WaitingReader { fiber, store: &*rows })).await?;
+            host.run(|fiber| advance(&LocalReader { fiber, store: &*rows })).await?;
             // The operators may have discarded the error of a read.
             host.instance.borrow().checked_shard(rows.snapshot)?;
         } else {
-            rows.with_reader(&host.instance.borrow(), &mut |reader| advance(reader))?;
+            rows.with_reader(&host.instance.borrow(), &[], |reader| advance(reader))?;
         }
         host.instance.borrow().charge_slice(slice);
         Ok(advanced)

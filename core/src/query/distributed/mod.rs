@@ -17,4 +17,3 @@ pub mod held_writes;
 pub mod reader;
 pub mod row_cache;
 pub mod stages;
-mod waiting_reader;
