@@ -139,14 +139,41 @@ impl AdvisoryClaims {
         released
     }
 
-    /// Releases one session-level hold on `lock`, for `pg_advisory_unlock`. Returns the claim
-    /// numbers of the locks that are no longer held at all, which the ring leader must release, or
-    /// `None` if session `pid` has no such hold.
-    pub fn release(&mut self, pid: i32, lock: AdvisoryLock) -> Option<Vec<u64>> {
-        let held =
-            self.sessions.get_mut(&pid)?.get_mut(&lock).filter(|held| held.session_holds > 0)?;
-        held.session_holds -= 1;
-        Some(self.remove_if_released(pid, lock))
+    /// Removes one session-level hold of session `pid` on `lock`, or all its holds for `None`. Returns
+    /// the number removed from each lock. The locks stay claimed until
+    /// [`AdvisoryClaims::release_unheld`], so that [`AdvisoryClaims::restore_holds`] can undo this.
+    pub fn remove_holds(
+        &mut self,
+        pid: i32,
+        lock: Option<AdvisoryLock>,
+    ) -> Vec<(AdvisoryLock, u64)> {
+        let Some(locks) = self.sessions.get_mut(&pid) else { return Vec::new() };
+        let (selected, most) = match lock {
+            Some(lock) => (locks.range_mut(lock..=lock), 1),
+            None => (locks.range_mut(..), u64::MAX),
+        };
+        let mut removed = Vec::new();
+        for (lock, held) in selected.filter(|(_, held)| held.session_holds > 0) {
+            let count = held.session_holds.min(most);
+            held.session_holds -= count;
+            removed.push((*lock, count));
+        }
+        removed
+    }
+
+    /// Gives the `removed` holds back to session `pid`, unless it has lost its locks.
+    pub fn restore_holds(&mut self, pid: i32, removed: &[(AdvisoryLock, u64)]) {
+        for (lock, count) in removed {
+            if let Some(held) = self.sessions.get_mut(&pid).and_then(|locks| locks.get_mut(lock)) {
+                held.session_holds += count;
+            }
+        }
+    }
+
+    /// Makes the removal of the holds `removed` final. Returns the claim numbers of the locks that
+    /// session `pid` no longer holds at all, which the ring leader must release.
+    pub fn release_unheld(&mut self, pid: i32, removed: &[(AdvisoryLock, u64)]) -> Vec<u64> {
+        removed.iter().flat_map(|(lock, _)| self.remove_if_released(pid, *lock)).collect()
     }
 
     /// Removes `lock` from the locks of session `pid` if it has no holds left, and then returns its
@@ -165,7 +192,7 @@ impl AdvisoryClaims {
         released
     }
 
-    /// Releases all session-level holds of session `pid`, for `pg_advisory_unlock_all`. Returns the
+    /// Releases all session-level holds of session `pid`, for `DISCARD ALL`. Returns the
     /// claim numbers of the locks that are no longer held at all, which the ring leader must
     /// release.
     pub fn release_all(&mut self, pid: i32) -> Vec<u64> {

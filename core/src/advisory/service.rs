@@ -36,7 +36,6 @@ use basalt_runtime::Mono;
 use basalt_session::{Interrupt, LockReleaseScope};
 use basalt_types::lock_tag::AdvisoryLock;
 
-use super::functions::LockCall;
 use super::held_locks::LockScope;
 use super::lock_table::{AcquireResult, AdvisoryTable};
 use super::message::{AdvisoryRequest, Claim, Incarnation, Registration};
@@ -126,28 +125,10 @@ pub async fn handle_request(
 
 // --- on the session's home instance --------------------------------------------------------------
 
-/// Executes `call` for the session `pid` of this instance. Returns whether it acquired or released
-/// the lock.
-///
-/// # Errors
-/// `40P01` for a deadlock, `55P03` after `timeout`, or `53200` if there are too many locks.
-pub async fn execute_call(
-    instance: &InstanceHandle,
-    pid: i32,
-    call: LockCall,
-    timeout: Option<Duration>,
-    interrupt: &Interrupt,
-) -> SqlResult<bool> {
-    let released = match call {
-        LockCall::Acquire { lock, scope, waits } => {
-            return acquire(instance, pid, lock, scope, waits, timeout, interrupt).await;
-        }
-        LockCall::Release(lock) => instance.borrow_mut().advisory.claims.release(pid, lock),
-        LockCall::ReleaseAll => Some(instance.borrow_mut().advisory.claims.release_all(pid)),
-    };
-    let was_held = released.is_some();
-    release(instance, released.unwrap_or_default()).await;
-    Ok(was_held)
+/// Releases the locks of session `pid` that have no holds left after the `removed` ones.
+pub async fn release_unheld(instance: &InstanceHandle, pid: i32, removed: &[(AdvisoryLock, u64)]) {
+    let released = instance.borrow_mut().advisory.claims.release_unheld(pid, removed);
+    release(instance, released).await;
 }
 
 /// Undoes one acquisition of `lock` by a statement of the session `pid` that will be retried.
@@ -178,7 +159,12 @@ pub async fn release_on_end(instance: &InstanceHandle, pid: i32, end: LockReleas
     wait::boxed(|| release(instance, released)).await;
 }
 
-async fn acquire(
+/// Acquires `lock` for the session `pid` of this instance. Returns `false` if it is unavailable and
+/// `waits` is not set.
+///
+/// # Errors
+/// `40P01` for a deadlock, `55P03` after `timeout`, or `53200` if there are too many locks.
+pub async fn acquire(
     instance: &InstanceHandle,
     pid: i32,
     lock: AdvisoryLock,

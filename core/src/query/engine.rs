@@ -614,6 +614,9 @@ async fn run_and_finish(
     {
         boxed(|| effects.after_failure(instance, call.context, error)).await;
     }
+    if call.prepared.access.has_lasting_effects {
+        boxed(|| effects.finish_unlocks(instance, call.context)).await;
+    }
     let Some(transaction) = &call.context.transaction else {
         let pid = call.context.values.backend_pid;
         service::release_on_end(instance, pid, LockReleaseScope::Transaction { after_mark: 0 })

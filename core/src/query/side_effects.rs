@@ -8,8 +8,9 @@
 //! |---|---|
 //! | `set_config`, `pg_notify`, `currval` and `lastval` state, warnings | restored or discarded |
 //! | an acquired advisory lock | released |
+//! | an advisory unlock | undone, unless the statement has since slept or requested a lock |
 //! | `nextval` | kept, which leaves a gap as a rolled-back transaction does |
-//! | `setval`, a signal, an advisory unlock | irreversible: the statement fails with `40001` |
+//! | `setval`, a signal | irreversible: the statement fails with `40001` |
 //!
 //! A statement with advisory lock calls or irreversible effects always runs on its session's
 //! instance, because a lost response would hide which of them took place.
@@ -27,7 +28,7 @@ use basalt_types::sequence::SequenceValue;
 
 use super::random_stream::RandomStream;
 use crate::advisory::held_locks::LockScope;
-use crate::advisory::service::undo_acquire;
+use crate::advisory::service::{release_unheld, undo_acquire};
 use crate::errors::not_retried;
 use crate::monitor::activity::collect_activity;
 use crate::state::{InstanceHandle, State};
@@ -61,6 +62,8 @@ pub struct AttemptEffects {
     pub saved_counters: Vec<(TableId, SequenceValue)>,
     /// The advisory locks acquired, once per acquisition.
     pub locks: Vec<(AdvisoryLock, LockScope)>,
+    /// The number of holds removed from each advisory lock that is not yet released.
+    pub unlocks: Vec<(AdvisoryLock, u64)>,
     pub warnings: Vec<SqlError>,
     /// The calls to repeat in the session, if that is on another instance.
     pub session_changes: SessionChanges,
@@ -169,6 +172,14 @@ impl SideEffects {
         if !self.is_reversible() {
             return Err(not_retried());
         }
+        if let Some(attempt) = &mut *self.attempt.borrow_mut() {
+            let unlocks = std::mem::take(&mut attempt.unlocks);
+            instance
+                .borrow_mut()
+                .advisory
+                .claims
+                .restore_holds(context.values.backend_pid, &unlocks);
+        }
         self.release_locks(instance, context).await;
         self.restore_session(context);
         Ok(())
@@ -182,6 +193,13 @@ impl SideEffects {
         }
         self.restore_settings(context);
         self.restore_session(context);
+    }
+
+    /// Lets other sessions have the advisory locks that the current attempt has unlocked.
+    pub async fn finish_unlocks(&self, instance: &InstanceHandle, context: &SessionContext) {
+        let unlocks = std::mem::take(&mut self.current().unlocks);
+        context.count_lasting_calls(i64::from(!unlocks.is_empty()));
+        release_unheld(instance, context.values.backend_pid, &unlocks).await;
     }
 
     /// Releases the advisory locks that the current attempt acquired for the session `context`.

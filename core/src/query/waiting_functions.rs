@@ -56,34 +56,54 @@ impl CallContext<'_> {
         if context.is_remote {
             return Err(SqlError::unsupported("an advisory lock in a forwarded statement"));
         }
-        let fiber = match call {
-            LockCall::Acquire { .. } => self.fiber()?,
-            LockCall::Release(_) | LockCall::ReleaseAll => {
-                self.require_all_buckets()?;
-                self.begin_irreversible_call()?
-            }
-        };
+        let LockCall::Acquire { lock, scope, waits } = call else { return self.unlock(call) };
+        self.finish_unlocks()?;
+        let fiber = self.fiber()?;
         let (pid, timeout) =
             (context.values.backend_pid, context.settings.borrow().timeouts().lock);
         let FiberHost { instance, interrupt, .. } = fiber.host;
         fiber.wait(async {
-            let succeeded = service::execute_call(instance, pid, call, timeout, interrupt).await?;
+            let succeeded =
+                service::acquire(instance, pid, lock, scope, waits, timeout, interrupt).await?;
             // Record the lock before the wait returns, because the attempt may be found invalid.
-            let mut effects = self.statement.side_effects.current();
-            match call {
-                LockCall::Acquire { lock, scope, .. } if succeeded => {
-                    effects.locks.push((lock, scope));
-                    if scope == LockScope::Session {
-                        context.count_lasting_calls(1);
-                    }
-                }
-                LockCall::Release(lock) if !succeeded => {
-                    let message = format!("you don't own a lock of type {}", lock.mode());
-                    effects.warnings.push(SqlError::new(SqlState::Warning, message));
-                }
-                _ => {}
+            if succeeded {
+                self.statement.side_effects.current().locks.push((lock, scope));
+                context.count_lasting_calls(i64::from(scope == LockScope::Session));
             }
             Ok(lock_call_result(call, succeeded))
+        })
+    }
+
+    /// Executes a `call` that releases locks. Other sessions get them only when the statement ends,
+    /// because it may yet wait for a row lock and run again.
+    fn unlock(&self, call: LockCall) -> SqlResult<Datum> {
+        let lock = if let LockCall::Release(lock) = call { Some(lock) } else { None };
+        let (fiber, pid) = (self.fiber()?, self.statement.context.values.backend_pid);
+        fiber.wait(async {
+            let removed = fiber.host.instance.borrow_mut().advisory.claims.remove_holds(pid, lock);
+            let (was_held, mut effects) =
+                (!removed.is_empty(), self.statement.side_effects.current());
+            effects.unlocks.extend(removed);
+            if let Some(lock) = lock.filter(|_| !was_held) {
+                let message = format!("you don't own a lock of type {}", lock.mode());
+                effects.warnings.push(SqlError::new(SqlState::Warning, message));
+            }
+            Ok(lock_call_result(call, was_held))
+        })
+    }
+
+    /// Makes the statement's unlocks final before it sleeps or requests another lock, whose holder may be
+    /// waiting for them.
+    fn finish_unlocks(&self) -> SqlResult<()> {
+        let effects = self.statement.side_effects;
+        if effects.current().unlocks.is_empty() {
+            return Ok(());
+        }
+        self.require_all_buckets()?;
+        let fiber = self.begin_irreversible_call()?;
+        fiber.wait(async {
+            effects.finish_unlocks(fiber.host.instance, self.statement.context).await;
+            Ok(())
         })
     }
 
@@ -163,6 +183,7 @@ impl CallContext<'_> {
         if seconds.is_nan() || seconds <= 0.0 {
             return Ok(Datum::text(""));
         }
+        self.finish_unlocks()?;
         let (instance, context) = (self.fiber()?.host.instance, self.statement.context);
         let pid = context.values.backend_pid;
         let end = {

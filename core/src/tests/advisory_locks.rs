@@ -231,3 +231,48 @@ fn partitioned_holder_is_terminated_before_lock_is_regranted() {
     assert!(granted.contains("SELECT 1"), "{granted}");
     assert!(terminated_at + 400 * MS < granted_at, "{terminated_at} {granted_at}");
 }
+
+/// Client `b` unlocks in an update that waits for client `a`. The second time, its row no longer
+/// qualifies, so it must keep the lock.
+const UNLOCK_AFTER_WAIT: &str = "
+    b: set default_transaction_isolation = 'read committed' => SET
+    b: select pg_advisory_lock(77) => SELECT 1
+    a: begin; update t set v = 100 where id = $id => UPDATE 1
+    b: update t set v = v + 1 where id = $id returning v || ':' || pg_advisory_unlock(77) => ...
+    c: select 'got=' || pg_try_advisory_xact_lock(77) => got=false
+    a: commit => COMMIT
+    b => 101:true
+    c: select 'got=' || pg_try_advisory_xact_lock(77) => got=true
+    b: select pg_advisory_lock(77) => SELECT 1
+    a: begin; update t set v = 0 where id = $id => UPDATE 1
+    b: update t set v = 1 where id = $id and v > 0 returning pg_advisory_unlock_all() => ...
+    a: commit => COMMIT
+    b => UPDATE 0
+    c: select 'got=' || pg_try_advisory_xact_lock(77) => got=false
+    b: select 'held=' || pg_advisory_unlock(77) => held=true";
+
+#[test]
+fn statement_that_unlocks_can_wait_for_a_row() {
+    run_local_and_forwarded(&UNLOCK_AFTER_WAIT.replace("$id", "1"));
+    let (mut world, at) = (super::distributed::replica_sets(3), [0, 1, 2]);
+    for node in at {
+        world.connect(node, ConnId(node as u64 + 1));
+    }
+    let rename = "a: alter table account rename to t; alter table t rename balance to v => ALTER";
+    run_script(&mut world, at, rename);
+    for id in 1..=4 {
+        run_script(&mut world, at, &UNLOCK_AFTER_WAIT.replace("$id", &id.to_string()));
+    }
+}
+
+#[test]
+fn unlock_takes_effect_before_its_statement_waits_for_another_lock() {
+    run_local_and_forwarded(
+        "a: select pg_advisory_lock(1) => SELECT 1
+         b: select pg_advisory_lock(2) => SELECT 1
+         a: select pg_advisory_unlock(1), pg_advisory_lock(2) => ...
+         b: select pg_advisory_lock(1), pg_advisory_unlock_all() => SELECT 1
+         a => SELECT 1
+         a: select pg_advisory_unlock_all() => SELECT 1",
+    );
+}
