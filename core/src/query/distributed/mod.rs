@@ -16,4 +16,5 @@ pub mod fragment;
 pub mod held_writes;
 pub mod reader;
 pub mod row_cache;
+mod selected_rows;
 pub mod stages;
