@@ -44,4 +44,4 @@ pub use encode::Wire;
 pub use error::{SqlError, SqlResult, SqlState};
 pub use ids::*;
 pub use tier_buckets::TierBuckets;
-pub use transaction_progress::TransactionProgress;
+pub use transaction_progress::{SnapshotRef, SnapshotSlot, TransactionProgress};

@@ -38,7 +38,37 @@ pub struct TransactionProgress {
     /// Whether the transaction reads a global snapshot. At READ COMMITTED, the leader releases its
     /// part of that snapshot when it receives a request without this flag.
     pub has_global_snapshot: bool,
+    pub snapshot: SnapshotRef,
 }
+
+/// The snapshot that a statement reads. It is an earlier one if the statement is a part of another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SnapshotRef {
+    /// The number of the transaction's last statement whose writes are visible.
+    pub command_id: u64,
+    /// The slot in which leaders retain the snapshot of committed rows at READ COMMITTED, or `None`
+    /// if the isolation level alone determines that snapshot.
+    pub slot: Option<SnapshotSlot>,
+    /// The index from which all slots are free, so that leaders can drop their snapshots.
+    pub slots_in_use: u16,
+}
+
+/// The place of a retained snapshot in its transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SnapshotSlot {
+    pub index: u16,
+    /// Distinguishes the successive snapshots that have the same index.
+    pub generation: u32,
+}
+
+impl SnapshotRef {
+    /// The reference of an ordinary statement, which sees all writes of its transaction.
+    pub const NEWEST: SnapshotRef =
+        SnapshotRef { command_id: u64::MAX, slot: None, slots_in_use: 0 };
+}
+
+crate::wire_struct!(SnapshotRef { command_id, slot, slots_in_use });
+crate::wire_struct!(SnapshotSlot { index, generation });
 
 impl Wire for TransactionProgress {
     fn write(&self, w: &mut Writer) {
@@ -53,6 +83,7 @@ impl Wire for TransactionProgress {
         w.bool(self.has_other_participants);
         w.bool(self.is_read_committed);
         w.bool(self.has_global_snapshot);
+        Some(self.snapshot).filter(|snapshot| *snapshot != SnapshotRef::NEWEST).write(w);
     }
 
     fn read(r: &mut Reader) -> CodecResult<TransactionProgress> {
@@ -68,6 +99,7 @@ impl Wire for TransactionProgress {
             has_other_participants: r.bool()?,
             is_read_committed: r.bool()?,
             has_global_snapshot: r.bool()?,
+            snapshot: Option::read(r)?.unwrap_or(SnapshotRef::NEWEST),
         })
     }
 }

@@ -39,14 +39,6 @@ pub fn is_pseudo_bucket(bucket: BucketId) -> bool {
     bucket == UNIQUE_VALUES || bucket == REMOVED_KEYS
 }
 
-/// Adds the locks in `other` to `locks`, in time proportional to the smaller set.
-pub(crate) fn merge(locks: &mut ConstraintLocks, mut other: ConstraintLocks) {
-    if other.len() > locks.len() {
-        std::mem::swap(locks, &mut other);
-    }
-    locks.extend(other);
-}
-
 /// Returns the entry for a removed key, which had `values` in the `referenced` columns of `parent`
 /// and is referenced by the `columns` of `child`.
 pub(crate) fn removed_key(

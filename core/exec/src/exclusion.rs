@@ -13,7 +13,7 @@ use basalt_types::bucket::bucket_of;
 use basalt_types::{Datum, SqlType};
 
 use crate::operator::{ExecNode, Row, open};
-use crate::write_set::{RowLocation, WriteSet};
+use crate::write::row_rules::{RowLocation, RowRules};
 use crate::{ExecContext, RowSink, constraint_errors, key_encoding, next_batch, prefetch};
 
 /// The first bytes of the key of a value's lock, which is that of a row that does not exist. If such a
@@ -26,8 +26,7 @@ pub struct ExclusionExec<'p> {
     plan: &'p ExclusionPlan,
     action: ExclusionAction,
     rows: &'p [Arc<[Datum]>],
-    /// An empty write set, which locates and reads rows.
-    stored: WriteSet<'p>,
+    rules: RowRules<'p>,
     /// The number of rows handled so far, over both passes.
     done: usize,
     /// The locks that remain to be taken. All transactions take them in this order.
@@ -48,8 +47,8 @@ impl<'p> ExclusionExec<'p> {
         action: ExclusionAction,
         rows: &'p [Arc<[Datum]>],
     ) -> ExclusionExec<'p> {
-        let stored = WriteSet::new(&plan.table, &plan.layout, &[]);
-        ExclusionExec { plan, action, rows, stored, done: 0, locks: BTreeSet::new(), search: None }
+        let rules = RowRules::new(&plan.table, &plan.layout, &[]);
+        ExclusionExec { plan, action, rows, rules, done: 0, locks: BTreeSet::new(), search: None }
     }
 
     /// Runs until the step is done or the slice runs out. Reported rows go to `sink`.
@@ -95,7 +94,7 @@ impl<'p> ExclusionExec<'p> {
         }
         if self.action != ExclusionAction::Probe {
             prefetch::announce(context, |context| {
-                self.stored.stored_row(&self.stored.locate(row)?, context)
+                self.rules.stored_row(&self.rules.locate(row)?, context)
             });
         }
         if let (Physical::Scan(scan), true) = (&self.plan.conflicts, context.reader.is_remote()) {
@@ -121,7 +120,7 @@ impl<'p> ExclusionExec<'p> {
         let is_colocated =
             table.distribution_columns().iter().all(|at| equal.iter().any(|of| of.column == *at));
         let bucket: BucketId = match is_colocated {
-            true => self.stored.locate(row)?.0,
+            true => self.rules.locate(row)?.0,
             false => {
                 bucket_of(&[(SqlType::Int8, &Datum::Int8(hash.cast_signed()))], table.buckets())?
             }
@@ -133,7 +132,7 @@ impl<'p> ExclusionExec<'p> {
         // A written row may have been changed or deleted since.
         let row = match self.action {
             ExclusionAction::Probe => Some(row.to_vec()),
-            _ => self.stored.stored_row(&self.stored.locate(row)?, context)?,
+            _ => self.rules.stored_row(&self.rules.locate(row)?, context)?,
         };
         self.search = row.and_then(|row| {
             Some(Search {
@@ -159,9 +158,9 @@ impl<'p> ExclusionExec<'p> {
             self.search = None;
             return Poll::Ready(Ok(()));
         };
-        let own = self.stored.locate(row)?;
+        let own = self.rules.locate(row)?;
         for other in batch {
-            let location = self.stored.locate(&other)?;
+            let location = self.rules.locate(&other)?;
             if location == own && self.action != ExclusionAction::Probe {
                 continue;
             }

@@ -1,17 +1,14 @@
-//! Lookups in [global unique indexes](basalt_types::global_index), and their maintenance.
-
-use std::collections::BTreeMap;
+//! Lookups in [global unique indexes](basalt_types::global_index), and their entries.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_types::bucket::BucketHasher;
 use basalt_types::global_index::GlobalIndex;
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, RowWrite, memcomparable};
-use bytes::Bytes;
 
 use super::ExecContext;
 use crate::key_encoding::{self, check_length, has_unique_key};
-use crate::write_set::RowLocation;
+use crate::write::row_rules::RowLocation;
 
 /// A global index together with the definitions that its entries depend on.
 #[derive(Clone, Copy)]
@@ -56,12 +53,16 @@ impl<'a> IndexTable<'a> {
     /// # Errors
     /// `54000` if the key is too long.
     pub fn entry_for(&self, row: &[Datum]) -> SqlResult<Option<RowWrite>> {
-        let Some(((bucket, key), entry)) = self.encode(row)? else { return Ok(None) };
+        if !has_unique_key(self.index, row) {
+            return Ok(None);
+        }
+        let (bucket, key) = self.locate_key_of(row)?;
+        check_length(&key)?;
         Ok(Some(RowWrite {
             table: self.definition().id,
             bucket,
             key: key.into(),
-            row: Some(entry),
+            row: Some(self.encode(row)?.into()),
         }))
     }
 
@@ -95,83 +96,10 @@ impl<'a> IndexTable<'a> {
         global.columns().iter().map(move |column| &row[usize::from(*column)])
     }
 
-    fn encode(&self, row: &[Datum]) -> SqlResult<Option<(RowLocation, Bytes)>> {
-        if !has_unique_key(self.index, row) {
-            return Ok(None);
-        }
-        let location = self.locate_key_of(row)?;
-        check_length(&location.1)?;
+    /// Returns the encoded entry for `row` of the indexed table.
+    pub(crate) fn encode(&self, row: &[Datum]) -> SqlResult<Vec<u8>> {
         let (values, mut entry): (Vec<Datum>, _) = (self.values_of(row).cloned().collect(), vec![]);
         self.global.layout().encode(&values, &mut entry)?;
-        Ok(Some((location, entry.into())))
-    }
-
-    /// Returns whether two versions of a row are certain to have the same entry.
-    fn is_unchanged(&self, old: &[Datum], new: &[Datum]) -> bool {
-        self.values_of(old).eq(self.values_of(new))
-            && has_unique_key(self.index, old) == has_unique_key(self.index, new)
-    }
-}
-
-/// The changes that one statement makes to the global indexes of one table.
-#[derive(Default)]
-pub(crate) struct EntryChanges {
-    /// The changed entries, by the position of their index in the table and their location.
-    entries: BTreeMap<(usize, RowLocation), EntryChange>,
-}
-
-/// An encoded entry before and after a statement. `None` stands for an absent entry.
-struct EntryChange {
-    before: Option<Bytes>,
-    after: Option<Bytes>,
-}
-
-impl EntryChanges {
-    /// Records that a row of `table` changes from `old` to `new`, where `None` stands for an absent
-    /// row. The keys of `new` must have been checked for conflicts.
-    pub(crate) fn record(
-        &mut self,
-        table: &TableDef,
-        old: Option<&[Datum]>,
-        new: Option<&[Datum]>,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<()> {
-        if !table.has_global_indexes() {
-            return Ok(());
-        }
-        for (at, index) in table.indexes.iter().enumerate() {
-            let Some(hidden) = IndexTable::of(table, index) else { continue };
-            if old.zip(new).is_some_and(|(old, new)| hidden.is_unchanged(old, new)) {
-                continue;
-            }
-            if let Some((location, entry)) = old.map_or(Ok(None), |row| hidden.encode(row))? {
-                context.memory.reserve(2 * location.1.len() + entry.len())?;
-                let change = EntryChange { before: Some(entry), after: None };
-                self.entries.entry((at, location)).or_insert(change).after = None;
-            }
-            if let Some((location, entry)) = new.map_or(Ok(None), |row| hidden.encode(row))? {
-                context.memory.reserve(2 * location.1.len() + entry.len())?;
-                let change = EntryChange { before: None, after: None };
-                self.entries.entry((at, location)).or_insert(change).after = Some(entry);
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes one change, and appends its write to `writes` unless the entry ends up as it was.
-    /// Returns false if no change was left.
-    pub(crate) fn drain_one(&mut self, table: &TableDef, writes: &mut Vec<RowWrite>) -> bool {
-        let Some(((at, (bucket, key)), change)) = self.entries.pop_first() else { return false };
-        let global = table.global_index(table.indexes[at].id).expect("the index has entries");
-        if change.before != change.after {
-            let table = global.table().id;
-            writes.push(RowWrite { table, bucket, key: key.into(), row: change.after });
-        }
-        true
-    }
-
-    /// Discards one change. Returns false if none was left.
-    pub(crate) fn free_one(&mut self) -> bool {
-        self.entries.pop_first().is_some()
+        Ok(entry)
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   Physical ──open──► Operator tree ──batches of rows──► RowSink
-//!                          │                          └─► WriteSet ──► Vec<RowWrite>
+//!                          │                          └─► TableWriter ──► Vec<RowWrite>
 //!                          └── Reader: get, scan
 //! ```
 //!
@@ -29,14 +29,12 @@
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
 //! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
 //! | [`spool`] | buffers for results of any size |
-//! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
-//! | `bulk_dml`, `row_builder`, [`write_sorter`], [`packed_rows`] | the batch path for statements that change many rows |
+//! | `write`, [`packed_rows`] | the write pipeline, and the rows that `COPY` passes to it |
 //! | [`hosted`], `step` | statements that call user code or fire triggers |
-//! | [`global_index`] | lookups in global unique indexes, and their maintenance |
-//! | `own_writes`, `row_query`, `lazy_cte` | subqueries that run between a statement's writes |
-//! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
+//! | [`global_index`] | lookups in global unique indexes, and their entries |
+//! | [`constraint_errors`], `lock_rows` | constraint violations and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
-//! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
+//! | [`table_rewrite`], [`write_sorter`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
 //! # Invariants
 //!
@@ -54,19 +52,14 @@
 
 mod aggregate;
 mod apply;
-mod bulk_dml;
 pub mod constraint_errors;
 pub mod constraint_locks;
 pub mod constraint_queries;
 mod count_star;
 mod distinct;
-mod dml;
-mod dml_finalize;
 mod exchange;
 mod exclusion;
 mod external_sort;
-mod foreign_key;
-mod foreign_key_values;
 mod gate;
 pub mod global_index;
 mod hash_table;
@@ -74,21 +67,16 @@ mod host;
 pub mod hosted;
 mod join;
 pub mod key_encoding;
-mod lazy_cte;
 mod lock_rows;
 mod mark_join;
 pub mod memory;
-mod merge_statement;
 pub mod motion;
 pub mod operator;
-mod own_writes;
 pub mod packed_rows;
 pub mod point_query;
 mod prefetch;
 mod project_set;
 mod recursive_cte;
-mod row_builder;
-mod row_query;
 mod scan;
 mod set_op;
 pub mod sink;
@@ -103,14 +91,12 @@ pub mod time_slice;
 mod vectorized;
 mod vectorized_plan;
 mod window;
-mod write_set;
+mod write;
 pub mod write_sorter;
 
 pub use constraint_locks::ConstraintLocks;
-pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use host::Host;
 pub use memory::{Memory, Pool};
-pub use own_writes::OwnWrites;
 pub use prefetch::announce_inserted_nextval;
 pub use sink::{NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
@@ -119,6 +105,7 @@ pub use storage_reader::{
     ScanSource,
 };
 pub use time_slice::Slice;
+pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -135,16 +122,13 @@ use basalt_plan::explain::{self, Carrier, Instrumentation, NodeStats, Traffic};
 use basalt_plan::fragment::{self, Fragment, FragmentRef};
 use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowRef, RowWrite};
-
-use dml::DmlExec;
-use dml_finalize::DmlFinisher;
 use exchange::GatherExec;
-use lazy_cte::{CteSource, LazyCtes};
 use operator::{ExecNode, Operator, Row, open};
 use subquery::{SubqueryExec, SubqueryResult};
 use vectorized::RowCopies;
 use vectorized_plan::BatchOutput;
-use write_set::WriteSet;
+use write::StatementWrites;
+use write::statement::DmlExec;
 
 /// The environment of an executing operator: its snapshot, parameters, memory account and time
 /// slice.
@@ -161,8 +145,8 @@ pub struct ExecContext<'a> {
     pub virtual_cache: &'a VirtualRows,
     /// The row counters for `EXPLAIN ANALYZE`, or `None` for a normal execution.
     pub instrumentation: Option<&'a Instrumentation>,
-    /// The statement's changes so far, or `None` if no volatile function reads them.
-    pub own_writes: Option<OwnWrites<'a>>,
+    /// The rest of a statement that runs user code, or `None` for any other statement.
+    pub hosted: Option<&'a dyn hosted::HostedContext>,
 }
 
 /// The rows of materialized CTEs, keyed by the parameter number that identifies each CTE.
@@ -270,15 +254,13 @@ pub struct Execution<'p> {
     running_subquery: Option<RunningSubquery<'p>>,
     constraint_modes: ConstraintModes,
     cte_rows: CteRows,
-    lazy_ctes: LazyCtes<'p>,
     virtual_cache: VirtualRows,
     patterns: RegexCache,
     work: Option<MainExec<'p>>,
     /// The command tag, once the main statement has finished.
     done: Option<CommandTag>,
-    /// The write sets of the finished DML statements and CTEs, at most one per table.
-    changes: Vec<WriteSet<'p>>,
-    finisher: Option<DmlFinisher<'p>>,
+    /// The statement's changes, from the start of its first command that makes any.
+    writes: Option<Box<StatementWrites<'p>>>,
     /// The row counters, if the statement is an `EXPLAIN ANALYZE`.
     instrumentation: Option<Instrumentation>,
 }
@@ -325,13 +307,7 @@ impl Execution<'_> {
     /// Frees up to `count` buffered row changes of a statement that has ended, because dropping
     /// them all at once could stall the event loop. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
-        if let Some(MainExec::Dml(change)) = &mut self.work
-            && change.free(count)
-        {
-            return true;
-        }
-        self.changes.iter_mut().any(|changes| changes.free(count))
-            || self.finisher.as_mut().is_some_and(|finisher| finisher.free(count))
+        self.writes.as_mut().is_some_and(|writes| writes.free(count))
     }
 }
 
@@ -368,13 +344,11 @@ impl<'p> Execution<'p> {
             running_subquery: None,
             constraint_modes: ConstraintModes::default(),
             cte_rows: CteRows::new(),
-            lazy_ctes: LazyCtes::default(),
             virtual_cache: VirtualRows::default(),
             patterns: RegexCache::default(),
             work: None,
             done: None,
-            changes: Vec::new(),
-            finisher: None,
+            writes: None,
             instrumentation: prepared.analyze.map(|_| Instrumentation::default()),
         })
     }
@@ -410,7 +384,9 @@ impl<'p> Execution<'p> {
 
     /// Takes the foreign key checks that were deferred until commit.
     pub fn take_deferred_checks(&mut self) -> Vec<DeferredFkCheck> {
-        self.finisher.as_mut().map_or(Vec::new(), DmlFinisher::take_deferred_checks)
+        self.writes
+            .as_mut()
+            .map_or(Vec::new(), |writes| std::mem::take(&mut writes.deferred_checks))
     }
 
     /// Returns whether the statement is blocked on temporary file I/O or on the rows of a motion, and
@@ -433,10 +409,7 @@ impl<'p> Execution<'p> {
     ) -> Poll<SqlResult<ExecOutcome>> {
         // Clear the disk wait flag, because the I/O may have completed since the last call.
         self.memory.take_disk_wait();
-        if sink.poll_ready()?.is_pending() {
-            self.memory.wait_for_disk();
-            return Poll::Pending;
-        }
+        ready!(poll_sink(sink, &self.memory))?;
         if self.prepared.analyze.is_none() {
             return self.advance_plan(reader, eval, slice, sink);
         }
@@ -470,11 +443,10 @@ impl<'p> Execution<'p> {
             }
         };
         ready!(self.run_subqueries(true, reader, eval, slice))?;
-        if self.changes.is_empty() && self.finisher.is_none() {
+        let Some(writes) = &mut self.writes else {
             return Poll::Ready(Ok(ExecOutcome::without_writes(tag)));
-        }
+        };
         let Execution {
-            prepared,
             params,
             memory,
             failures: param_failures,
@@ -487,7 +459,6 @@ impl<'p> Execution<'p> {
         let eval =
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let instrumentation = instrumentation.as_ref();
-        let own_writes = None;
         let context = ExecContext {
             reader,
             eval,
@@ -496,22 +467,14 @@ impl<'p> Execution<'p> {
             cte_rows,
             virtual_cache,
             instrumentation,
-            own_writes,
+            hosted: None,
         };
-        let changes = &mut self.changes;
-        let finisher = self.finisher.get_or_insert_with(|| {
-            DmlFinisher::new(
-                prepared.foreign_keys.as_ref(),
-                std::mem::take(changes),
-                self.constraint_modes.clone(),
-            )
-        });
-        finisher.advance(tag, &context)
+        ready!(writes.finish(&context))?;
+        writes.take_outcome(tag, slice).map(Ok)
     }
 
     /// Runs the main query or DML statement, sending its result rows to `sink`, and returns its
-    /// command tag, or `Pending` if it must yield. Foreign keys are checked afterward, by
-    /// [`DmlFinisher`].
+    /// command tag, or `Pending` if it must yield. Foreign keys are checked afterward.
     fn work(
         &mut self,
         reader: &dyn Reader,
@@ -528,8 +491,8 @@ impl<'p> Execution<'p> {
             cte_rows,
             virtual_cache,
             patterns: regex_cache,
-            changes,
-            lazy_ctes,
+            writes,
+            constraint_modes,
             instrumentation,
             ..
         } = self;
@@ -560,25 +523,18 @@ impl<'p> Execution<'p> {
                     return Poll::Ready(Ok(CommandTag::SetConstraints));
                 }
                 Plan::Step(plan) => {
-                    let modes = self.constraint_modes.clone();
-                    work.insert(MainExec::Step(Box::new(step::StepExec::new(
-                        plan, prepared, modes,
-                    )?)))
+                    work.insert(MainExec::Step(Box::new(step::StepExec::new(plan, prepared)?)))
                 }
                 _ if prepared.access.writes_at_owners => {
                     let gather = GatherExec::new(FragmentRef::Dml(prepared));
                     work.insert(MainExec::RemoteDml(Box::new(gather)))
                 }
-                plan => match DmlExec::new(plan, changes) {
-                    Some(change) => work.insert(MainExec::Dml(Box::new(change.main_of(prepared)))),
-                    None => {
-                        let message = "unexpected utility statement in the executor";
-                        return Poll::Ready(Err(SqlError::internal(message)));
-                    }
-                },
+                plan => {
+                    let writes = begin_writes(writes, prepared, constraint_modes);
+                    work.insert(MainExec::Dml(DmlExec::new(plan, writes)?))
+                }
             },
         };
-        let own_writes = visible_writes(prepared, changes, lazy_ctes);
         let context = ExecContext {
             reader,
             eval,
@@ -587,15 +543,22 @@ impl<'p> Execution<'p> {
             cte_rows,
             virtual_cache,
             instrumentation,
-            own_writes,
+            hosted: None,
         };
         let tag = match work {
             MainExec::Query { operator, rows } => {
                 ready!(send_rows(operator, rows, &context, sink))?;
                 CommandTag::Select(*rows)
             }
-            MainExec::Dml(change) => ready!(change.advance(&context, sink))?,
-            MainExec::Step(step) => CommandTag::Select(ready!(step.advance(&context, sink))?),
+            MainExec::Dml(command) => {
+                let writes = begin_writes(writes, prepared, constraint_modes);
+                ready!(command.advance(writes, &context, sink))?
+            }
+            MainExec::Step(step) => {
+                let writes = begin_writes(writes, prepared, constraint_modes);
+                ready!(step.advance(writes, &context, sink))?;
+                CommandTag::Select(0)
+            }
             MainExec::RemoteDml(gather) => {
                 while let Some(batch) = ready!(gather.next(&context))? {
                     batch.iter().try_for_each(|row| sink.row(row))?;
@@ -607,11 +570,7 @@ impl<'p> Execution<'p> {
                 }
             }
         };
-        match self.work.take() {
-            Some(MainExec::Dml(change)) => self.changes.push(change.into_write_set()),
-            Some(MainExec::Step(step)) => self.finisher = step.into_finisher(),
-            _ => {}
-        }
+        self.work = None;
         Poll::Ready(Ok(tag))
     }
 
@@ -627,12 +586,7 @@ impl<'p> Execution<'p> {
     ) -> Poll<SqlResult<()>> {
         while let Some(subquery) = self.prepared.subqueries.get(self.next_subquery) {
             let param = self.prepared.params.len() + self.next_subquery;
-            if let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind)
-                && self.prepared.access.sees_own_writes
-                && !after_main
-            {
-                self.lazy_ctes.add(param, plan);
-            } else if subquery.runs_after_main == after_main {
+            if subquery.runs_after_main == after_main {
                 match ready!(self.run_subquery(subquery, reader, eval, slice)) {
                     Ok(SubqueryResult::Value(value)) => self.params[param] = value,
                     Ok(SubqueryResult::Rows(rows)) => {
@@ -659,7 +613,7 @@ impl<'p> Execution<'p> {
         eval: EvalContext<'_>,
         slice: &Slice,
     ) -> Poll<SqlResult<SubqueryResult>> {
-        let changes = &mut self.changes;
+        let (writes, prepared, modes) = (&mut self.writes, self.prepared, &self.constraint_modes);
         let running = match &mut self.running_subquery {
             Some(running) => running,
             running => running.insert(match (&subquery.plan, subquery.kind) {
@@ -672,13 +626,10 @@ impl<'p> Execution<'p> {
                 (Plan::Query(plan), SubqueryKind::Rows) => {
                     RunningSubquery::Query(SubqueryExec::rows(plan))
                 }
-                (plan, _) => match DmlExec::new(plan, changes) {
-                    Some(change) => RunningSubquery::Dml(Box::new(change), Vec::new()),
-                    None => {
-                        let message = "subquery plan is neither a query nor DML";
-                        return Poll::Ready(Err(SqlError::internal(message)));
-                    }
-                },
+                (plan, _) => {
+                    let command = DmlExec::new(plan, begin_writes(writes, prepared, modes))?;
+                    RunningSubquery::Dml(command, Vec::new())
+                }
             }),
         };
         let (params, param_failures, regex_cache) = (&self.params, &self.failures, &self.patterns);
@@ -686,7 +637,6 @@ impl<'p> Execution<'p> {
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let (memory, cte_rows, virtual_cache) = (&self.memory, &self.cte_rows, &self.virtual_cache);
         let instrumentation = self.instrumentation.as_ref();
-        let own_writes = visible_writes(self.prepared, &self.changes, &self.lazy_ctes);
         let context = ExecContext {
             reader,
             eval,
@@ -695,29 +645,36 @@ impl<'p> Execution<'p> {
             cte_rows,
             virtual_cache,
             instrumentation,
-            own_writes,
+            hosted: None,
         };
         let rows = match running {
             RunningSubquery::Query(query) => return query.poll_result(&context),
             RunningSubquery::Dml(change, rows) => {
-                ready!(change.advance(&context, &mut ReturningSink { rows, memory }))?;
+                let writes = begin_writes(writes, prepared, modes);
+                ready!(change.advance(writes, &context, &mut ReturningSink { rows, memory }))?;
                 std::mem::take(rows)
             }
         };
-        if let Some(RunningSubquery::Dml(change, _)) = self.running_subquery.take() {
-            self.changes.push(change.into_write_set());
-        }
         Poll::Ready(Ok(SubqueryResult::Rows(rows)))
     }
 }
 
-/// Returns the `finished` write sets of a statement, if its volatile functions read them.
-fn visible_writes<'a>(
-    prepared: &Prepared,
-    finished: &'a [WriteSet<'a>],
-    ctes: &'a dyn CteSource,
-) -> Option<OwnWrites<'a>> {
-    prepared.access.sees_own_writes.then_some(OwnWrites { finished, current: None, ctes })
+/// Returns the `writes` of the statement `prepared`, which its first command creates.
+fn begin_writes<'w, 'p>(
+    writes: &'w mut Option<Box<StatementWrites<'p>>>,
+    prepared: &'p Prepared,
+    modes: &ConstraintModes,
+) -> &'w mut StatementWrites<'p> {
+    writes.get_or_insert_with(|| Box::new(StatementWrites::new(prepared, modes.clone())))
+}
+
+/// Returns `Pending`, as a wait for the disk, until `sink` can take the rows of another time slice.
+fn poll_sink(sink: &mut dyn RowSink, memory: &Memory) -> Poll<SqlResult<()>> {
+    let ready = sink.poll_ready();
+    if ready.is_pending() {
+        memory.wait_for_disk();
+    }
+    ready
 }
 
 fn traffic_of(writes: &[RowWrite]) -> Traffic {

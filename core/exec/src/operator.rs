@@ -326,8 +326,7 @@ struct CteScanExec {
 
 impl Operator for CteScanExec {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let lazy =
-            context.own_writes.and_then(|own| own.ctes.batch_at(self.param, self.at, context));
+        let lazy = context.hosted.and_then(|hosted| hosted.batch_at(self.param, self.at, context));
         if let Some(batch) = lazy {
             let batch = ready!(batch)?;
             self.at += batch.as_ref().map_or(0, Vec::len);
@@ -441,9 +440,7 @@ struct ProjectExec<'p> {
 impl ProjectExec<'_> {
     fn next_input(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let exprs = self.exprs;
-        if self.row_at_a_time
-            || !Lookahead::applies(context)
-            || !announce_nextval(exprs, 0, context)
+        if self.row_at_a_time || !context.reader.is_remote() || !announce_nextval(exprs, 0, context)
         {
             return self.input.next(context);
         }

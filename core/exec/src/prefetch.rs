@@ -36,6 +36,12 @@ use crate::storage_reader::{Prefetch, Reader, ScanPosition, ScanRequest, ScanSin
 const WINDOW_ROWS_MIN: usize = 4 * BATCH_ROWS;
 const WINDOW_ROWS_MAX: usize = 16 * BATCH_ROWS;
 
+/// Returns the number of independent keys to look up in one step.
+pub fn window_rows(context: &ExecContext<'_>) -> usize {
+    let may_be_remote = context.reader.is_remote() || context.hosted.is_some();
+    if may_be_remote { WINDOW_ROWS_MIN } else { context.slice.batch_rows() }
+}
+
 /// Announces the reads that `probe` makes, if the reader is remote. `probe` finds no rows, so it
 /// must have no side effects, and its result and errors are discarded.
 pub fn announce<T>(
@@ -167,12 +173,6 @@ pub struct Lookahead {
 }
 
 impl Lookahead {
-    /// Returns whether reading ahead is useful and allowed. It is not allowed if the input must see
-    /// the changes that the statement makes for its earlier rows.
-    pub fn applies(context: &ExecContext<'_>) -> bool {
-        context.reader.is_remote() && context.own_writes.is_none()
-    }
-
     /// Returns the next batch of `input`, `None` at its end, or `Pending` if the statement must
     /// yield. Calls `on_read` once with each batch, when it is read ahead.
     pub fn next(

@@ -27,8 +27,8 @@ use crate::storage_reader::{
 };
 use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
-use crate::write_set::{RowLocation, WriteSet};
-use crate::{exchange, own_writes, prefetch};
+use crate::write::row_rules::RowLocation;
+use crate::{exchange, prefetch};
 
 /// The operator that reads a table through its access path.
 pub struct TableScanExec<'p> {
@@ -65,10 +65,6 @@ enum ScanState<'p> {
         /// The ranges to scan after this one.
         others: std::vec::IntoIter<PrefixedRange>,
     },
-    /// The stored rows have been read, and the statement's own rows past `after` remain.
-    OwnWrites {
-        after: Option<RowLocation>,
-    },
 }
 
 impl ScanState<'_> {
@@ -77,7 +73,7 @@ impl ScanState<'_> {
         match self {
             ScanState::Keys { keys, .. } => keys.len() > 1,
             ScanState::Range { others, .. } => others.len() > 0,
-            ScanState::New | ScanState::OwnWrites { .. } => false,
+            ScanState::New => false,
         }
     }
 }
@@ -238,43 +234,11 @@ impl<'p> TableScanExec<'p> {
             .and_then(|counts| Some((counts, context.reader.coordinator()?)));
         // Discard the count of the rows that constraint checks have fetched.
         counted.inspect(|(_, coordinator)| _ = coordinator.take_fetched());
-        let own = context.own_writes.filter(|_| self.plan.sees_own_writes);
-        let has_more = match own.and_then(|own| own.to_table(self.plan.table.id)) {
-            Some(changes) => self.fetch_with_changes(changes, found, context),
-            None => self.fetch_stored(found, context),
-        };
+        let has_more = self.fetch_stored(found, context);
         if let Some((instrumentation, coordinator)) = counted {
             instrumentation.add_traffic(Carrier::Scan(self.plan), coordinator.take_fetched());
         }
         has_more
-    }
-
-    /// Passes the next batch of encoded rows to `found`, as the statement's `changes` have left
-    /// them. Returns false at the end of the scan.
-    fn fetch_with_changes(
-        &mut self,
-        changes: &WriteSet<'_>,
-        found: &mut dyn ScanSink<'_>,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<bool> {
-        if let ScanState::OwnWrites { after } = &mut self.state {
-            let last = own_writes::add_written(self.plan, after.as_ref(), changes, found, context)?;
-            return Ok(last.map(|last| *after = Some(last)).is_some());
-        }
-        let mut stored = Vec::new();
-        if self.fetch_stored(&mut stored, context)? {
-            own_writes::add_unchanged(self.plan, &stored, changes, found)?;
-            return Ok(true);
-        }
-        let ScanState::Keys { keys, .. } = &mut self.state else {
-            self.state = ScanState::OwnWrites { after: None };
-            return Ok(true);
-        };
-        let keys = std::mem::take(keys);
-        keys.iter()
-            .filter_map(|key| changes.written_row(key))
-            .for_each(|row| found.add_shared(row));
-        Ok(!keys.is_empty())
     }
 
     /// Passes the next batch of encoded rows from storage to `found`. Returns false at the end.
@@ -299,7 +263,6 @@ impl<'p> TableScanExec<'p> {
         let table: &'p TableDef = &self.plan.table;
         match &mut self.state {
             ScanState::New => Err(SqlError::internal("table scan was not started")),
-            ScanState::OwnWrites { .. } => Ok(false),
             ScanState::Keys { keys, at } => {
                 if *at >= keys.len() {
                     return Ok(false);
@@ -556,7 +519,6 @@ fn search(
 fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
     plan.access.uses_global_index()
         && plan.claim_mode.is_none()
-        && !plan.sees_own_writes
         && context.reader.spans_replica_sets()
 }
 

@@ -19,7 +19,7 @@ use super::ExecContext;
 use super::operator::eval_exprs;
 use crate::constraint_errors;
 use crate::row_builder::RowBuilder;
-use crate::write_set::WriteSet;
+use crate::write::row_rules::RowRules;
 
 /// A conversion of a table's rows from its old definition to a new one.
 pub struct TableRewrite {
@@ -92,7 +92,7 @@ impl TableRewrite {
         row: &[u8],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<RowWrite>> {
-        let rules = WriteSet::new(&self.into, &self.layout, &self.checks);
+        let rules = RowRules::new(&self.into, &self.layout, &self.checks);
         let reword = |error| constraint_errors::for_existing_row(error, self.is_attach);
         if self.columns.is_empty() {
             // Decode with the new layout, in which added columns have their missing values.

@@ -56,6 +56,18 @@ impl Slice {
         Slice::new(usize::MAX)
     }
 
+    /// Makes operators pass one row at a time.
+    #[must_use]
+    pub fn row_by_row(self) -> Slice {
+        Slice { batch: 1, ..self }
+    }
+
+    /// Returns an unused slice with the same budget and batch size.
+    #[must_use]
+    pub fn renewed(&self) -> Slice {
+        Slice { batch: self.batch, ..Slice::new(self.rows) }
+    }
+
     /// Charges `rows` processed rows to the budget.
     pub fn charge_rows(&self, rows: usize) {
         self.remaining.set(self.remaining.get().saturating_sub(rows));

@@ -95,6 +95,12 @@ pub trait CatalogFunctions {
     /// values of a remote sequence can be fetched together.
     fn expect_nextval(&self, _sequence: &Datum, _calls: usize) {}
 
+    /// Returns the value of the parameter number `param`, which is NULL in the context. A statement
+    /// that runs its subqueries on demand computes their results here.
+    fn subquery_value(&self, _param: usize) -> SqlResult<Datum> {
+        Ok(Datum::Null)
+    }
+
     /// Returns the current time in microseconds since 2000-01-01 UTC, or `None` if there is no
     /// clock. Each call in a statement returns a later time than the previous one.
     fn read_clock(&self) -> Option<i64> {

@@ -225,6 +225,9 @@ fn param(index: usize, context: &EvalContext) -> SqlResult<Datum> {
         return Err(failure.error.clone());
     }
     match context.params.get(index) {
+        Some(Datum::Null) => {
+            context.catalog.map_or(Ok(Datum::Null), |functions| functions.subquery_value(index))
+        }
         Some(value) => Ok(value.clone()),
         None => Err(SqlError::internal(format!("parameter {index} has no value"))),
     }

@@ -107,9 +107,7 @@ fn scans_once(source: &Physical) -> bool {
 /// Returns whether `statement`, which changes `table`, is free of the features that depend on its
 /// running as a whole, and can be repeated after it has failed.
 fn is_divisible(statement: &Prepared, table: &TableRef) -> bool {
-    let TableAccess {
-        may_wait, has_lasting_effects, notifies, sees_own_writes, is_internal, ..
-    } = statement.access;
+    let TableAccess { may_wait, has_lasting_effects, notifies, is_internal, .. } = statement.access;
     // A row could reference, or be changed through, a row of a later batch.
     let is_in_cycle = statement.foreign_keys.as_ref().is_some_and(|plan| {
         let is_target = |at: usize| plan.tables[at].table.id == table.id;
@@ -118,7 +116,7 @@ fn is_divisible(statement: &Prepared, table: &TableRef) -> bool {
     });
     let has_effects =
         may_wait || has_lasting_effects || notifies || statement.access.locks_any_rows();
-    !(has_effects || sees_own_writes || is_internal || is_in_cycle)
+    !(has_effects || statement.plan.row_queries().next().is_some() || is_internal || is_in_cycle)
         && statement.hosted.is_none()
         && statement.analyze.is_none()
         && statement.subqueries.iter().all(|subquery| matches!(subquery.plan, Plan::Query(_)))

@@ -1,39 +1,49 @@
-//! The statements that may write their rows in bulk, and the plans that `COPY` derives from ordinary
-//! ones. A derived plan does not correspond to its text, so it is never forwarded.
+//! The properties of a statement that let it write many rows cheaply, and the plans that `COPY` derives
+//! from ordinary ones. A derived plan does not correspond to its text, so it is never forwarded.
 
 use basalt_base::BucketId;
 use basalt_expr::Expr;
 use basalt_types::SqlType;
 
+use crate::hosted::PART_PARAM;
 use crate::physical::{Access, Buckets, RangeExprs};
 use crate::{Insert, OnConflict, Physical, Plan, Prepared};
 
 impl Prepared {
-    /// Returns whether nothing in this statement looks at its writes before it ends, so that they can
-    /// be collected unsorted. An `UPDATE` must also leave all unique keys unchanged.
-    pub fn allows_bulk_writes(&self) -> bool {
-        let (table, is_plain) = match &self.plan {
-            Plan::Insert(plan) => (&plan.table, plan.returning.is_none() && is_plain_insert(plan)),
-            Plan::Update(plan) => (&plan.table, plan.returning.is_none() && is_scan(&plan.source)),
-            Plan::Delete(plan) => (&plan.table, plan.returning.is_none() && is_scan(&plan.source)),
-            _ => return false,
-        };
-        is_plain
-            && !table.has_global_indexes()
-            && self.foreign_keys.is_none()
-            && self.hosted.is_none()
-            && !self.access.sees_own_writes
-            && self.subqueries.iter().all(|subquery| matches!(subquery.plan, Plan::Query(_)))
+    /// Returns whether a `WITH` query of this statement changes rows.
+    pub fn has_modifying_cte(&self) -> bool {
+        self.subqueries.iter().any(|subquery| !matches!(subquery.plan, Plan::Query(_)))
+    }
+
+    /// Returns whether `source`, a plan of this statement, has no joins, and therefore finds each row
+    /// of its table at most once.
+    pub fn yields_rows_once(&self, source: &Physical) -> bool {
+        match source {
+            Physical::Scan(_) => true,
+            Physical::Filter { input, .. }
+            | Physical::Project { input, .. }
+            | Physical::LockRows { input, .. } => self.yields_rows_once(input),
+            Physical::CteScan(scan) => {
+                let part = self.hosted.as_ref().zip(scan.param.checked_sub(PART_PARAM));
+                let source = part.and_then(|(hosted, at)| hosted.parts[at].statement.plan.source());
+                source.is_some_and(|source| self.yields_rows_once(source))
+            }
+            _ => false,
+        }
     }
 
     /// Converts an `INSERT` of one row of parameters to one that inserts many such rows. Its
     /// parameters are then `batches` values of type `bytea`, which contain encoded rows whose columns
     /// have the types in [`Prepared::declared_params`]. Returns `None` if the statement has another
-    /// form or does not [allow](Prepared::allows_bulk_writes) it.
+    /// form or is hosted, or if it may have to be [divided](crate::batched).
     pub fn with_packed_rows(&self, batches: usize) -> Option<Prepared> {
         let Plan::Insert(insert) = &self.plan else { return None };
         let has_declared_types = self.params == self.declared_params;
-        if !self.allows_bulk_writes() || !self.subqueries.is_empty() || !has_declared_types {
+        let is_plain = matches!(insert.on_conflict, OnConflict::Error)
+            && insert.returning.is_none()
+            && !insert.table.is_cold();
+        if !is_plain || self.hosted.is_some() || !self.subqueries.is_empty() || !has_declared_types
+        {
             return None;
         }
         insert.only_row()?;
@@ -80,22 +90,5 @@ impl Insert {
             });
         }
         Some(exprs)
-    }
-}
-
-/// Returns whether only the primary key can make `plan` conflict, which is then an error. A cold table
-/// is excluded, because its keys are looked up together with concurrent disk reads.
-fn is_plain_insert(plan: &Insert) -> bool {
-    matches!(plan.on_conflict, OnConflict::Error)
-        && !plan.table.is_cold()
-        && plan.table.indexes.iter().all(|index| !index.unique)
-}
-
-/// Returns whether `source` has no joins, and therefore finds each target row at most once.
-fn is_scan(source: &Physical) -> bool {
-    match source {
-        Physical::Scan(_) => true,
-        Physical::Filter { input, .. } | Physical::Project { input, .. } => is_scan(input),
-        _ => false,
     }
 }

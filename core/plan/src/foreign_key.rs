@@ -5,22 +5,23 @@
 //!                           line.order_id     → order     ON DELETE NO ACTION   no line may remain
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::partition::Routing;
+use super::{Arbiter, Physical, RowCheckStep, RowLock};
+use basalt_base::BucketId;
 use basalt_expr::Expr;
 use basalt_types::Datum;
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{ColumnIndex, Deferral, TableRef};
-
-use super::hosted::RowChange;
-use super::partition::Routing;
-use super::{Arbiter, Physical, RowCheckStep};
 
 /// The foreign keys that a statement can affect, each listed once, and their tables.
 #[derive(Clone, Debug)]
 pub struct ForeignKeyPlan {
     /// The tables that the statement modifies, followed by those reached through foreign keys.
     pub tables: Vec<FkTable>,
+    /// The keys, in the order of their creation.
     pub keys: Vec<FkConstraint>,
 }
 
@@ -85,6 +86,46 @@ pub enum FkAction {
     Set(Vec<(ColumnIndex, Expr)>),
 }
 
+/// A search that enforces foreign keys for many changed rows. Keys are given by their positions in
+/// [`ForeignKeyPlan::keys`].
+#[derive(Debug)]
+pub enum KeyTask {
+    /// Checks and locks the parents of written children, which are grouped by key.
+    FindParents(Vec<(usize, Vec<NewReference>)>),
+    /// Finds the rows that reference any `removed` value through `key`.
+    FindChildren { key: usize, removed: Arc<RemovedKeys>, purpose: ChildUse },
+}
+
+/// The treatment of the rows that [`KeyTask::FindChildren`] finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChildUse {
+    /// Each is returned for a change that needs this lock.
+    Action(RowLock),
+    /// The first is an error.
+    Restrict,
+    /// Each must have another parent.
+    NoAction,
+}
+
+/// The values that a statement has written to the referencing columns of a child.
+#[derive(Debug)]
+pub struct NewReference {
+    /// The child's bucket and encoded primary key.
+    pub child: (BucketId, Vec<u8>),
+    pub values: Vec<Datum>,
+}
+
+/// The values that a statement has removed from the referenced columns of a parent.
+#[derive(Clone, Debug)]
+pub struct RemovedKey {
+    pub values: Vec<Datum>,
+    /// The parent's new values, or `None` if it was deleted.
+    pub new_values: Option<Vec<Datum>>,
+}
+
+/// Removed keys by an encoding that is the same for a parent and its children.
+pub type RemovedKeys = BTreeMap<Vec<u8>, RemovedKey>;
+
 impl FkConstraint {
     /// Returns the referenced columns in the plan's table at position `table`, or `None` if that table
     /// has no parent rows of this key.
@@ -95,22 +136,9 @@ impl FkConstraint {
         partitions.leaves.iter().find(|(leaf, _)| *leaf == table).map(|(_, columns)| &columns[..])
     }
 
-    /// Returns the new version of the parent row in `change`, whose table has the referenced `columns`,
-    /// or `None` if the row is gone as far as this key is concerned.
-    pub fn successor<'c>(
-        &self,
-        change: &'c RowChange,
-        columns: &[ColumnIndex],
-    ) -> Option<&'c [Datum]> {
-        let (Some(old), Some(moved), Some(_)) = (&change.old, &change.moved, &self.partitions)
-        else {
-            return change.new.as_deref();
-        };
-        // The key includes the partition key, so a row that keeps it has left the referenced table.
-        columns
-            .iter()
-            .any(|at| old[usize::from(*at)] != moved[usize::from(*at)])
-            .then_some(&moved[..])
+    /// Returns the action for the children of the `removed` key.
+    pub fn action_for(&self, removed: &RemovedKey) -> &FkAction {
+        if removed.new_values.is_some() { &self.on_update } else { &self.on_delete }
     }
 
     /// Returns whether a child is checked again when its primary key changes. Its old location may

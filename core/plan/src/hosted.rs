@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Each internal statement goes through the engine like a client's, so it works wherever its rows
-//! are.
+//! are. Those that read for the statement share its [snapshot](basalt_base::SnapshotRef).
 
 use std::sync::Arc;
 
@@ -27,8 +27,9 @@ use basalt_types::trigger::TriggerDef;
 use basalt_types::{Datum, RowLayout};
 
 use crate::exclusion::{ExclusionAction, ExclusionPlan};
+use crate::foreign_key::{ChildUse, KeyTask};
 use crate::partition::Routing;
-use crate::{Arbiter, ColumnsRead, Plan, Prepared, TableAccess};
+use crate::{Arbiter, ColumnsRead, Insert, OnConflict, Plan, Prepared, RowLock, TableAccess};
 
 /// The parameter number of the `CteScan` that reads the first [`Part`]. Later parts follow it.
 pub const PART_PARAM: usize = 1 << 23;
@@ -39,6 +40,15 @@ pub struct HostedPlan {
     pub parts: Vec<Part>,
     /// The relations that the statement changes, including through referential actions.
     pub tables: Vec<Arc<ChangedTable>>,
+    /// Whether the statement's own expressions call user code.
+    pub calls_functions: bool,
+}
+
+impl HostedPlan {
+    /// Returns the relation `id`, or `None` if the statement does not change it.
+    pub fn table(&self, id: TableId) -> Option<&Arc<ChangedTable>> {
+        self.tables.iter().find(|changed| changed.table.id == id)
+    }
 }
 
 /// A subtree of a hosted statement that runs as a statement of its own.
@@ -50,7 +60,7 @@ pub struct Part {
     /// The CTEs of the hosted statement that the subtree reads, by parameter number.
     pub inputs: Vec<usize>,
     /// Whether the part runs for each scan, because it is correlated or volatile. Otherwise it runs
-    /// once, as early as possible, so that it does not see the changes that user code makes.
+    /// once.
     pub is_repeated: bool,
 }
 
@@ -58,6 +68,7 @@ pub struct Part {
 #[derive(Debug)]
 pub struct ChangedTable {
     pub table: TableRef,
+    pub layout: Arc<RowLayout>,
     pub row_type: CompositeType,
     /// The triggers that the statement can fire, in firing order.
     pub triggers: Vec<BoundTrigger>,
@@ -85,9 +96,12 @@ pub struct BoundTrigger {
 pub struct RowChange {
     pub old: Option<Arc<[Datum]>>,
     pub new: Option<Arc<[Datum]>>,
-    /// The new version, in this table's columns, of a row that is deleted because an update has moved
-    /// it to another partition.
-    pub moved: Option<Arc<[Datum]>>,
+}
+
+impl RowChange {
+    pub fn new(old: Option<&[Datum]>, new: Option<&[Datum]>) -> RowChange {
+        RowChange { old: old.map(Arc::from), new: new.map(Arc::from) }
+    }
 }
 
 /// An internal statement that takes part in changing rows.
@@ -96,27 +110,34 @@ pub enum Step {
     /// Takes one `action` of enforcing an exclusion constraint or a deferrable key for `rows`.
     Exclude { constraint: Arc<ExclusionPlan>, action: ExclusionAction, rows: Vec<Arc<[Datum]>> },
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
-    Write {
-        table: TableRef,
-        layout: Arc<RowLayout>,
-        changes: Vec<RowChange>,
-        on_conflict: ConflictAction,
-    },
-    /// Enforces the statement's foreign keys for `changes` that are already written, each with the
-    /// position of its table in the foreign key plan.
-    ///
-    /// With `action_of`, it instead finds and locks the children that the action of that foreign
-    /// key changes. It returns each child, followed by its new version unless it is to be deleted.
-    Enforce { changes: Vec<(usize, RowChange)>, action_of: Option<usize> },
+    /// `has_other_writers` is set if user code may have changed the old rows since they were read.
+    Write { table: Arc<ChangedTable>, changes: Vec<RowChange>, has_other_writers: bool },
+    /// Inserts a `row` whose own constraints were checked, or returns the row that it conflicts with.
+    Upsert { table: Arc<ChangedTable>, row: Vec<Datum>, target: ConflictTarget },
+    /// Searches for parents or children after all changes so far have been written.
+    ForeignKey(Arc<KeyTask>),
 }
 
-/// The treatment of a new row that has the key of an existing one.
+/// The conflicts that an `ON CONFLICT` clause handles.
 #[derive(Clone, Copy, Debug)]
-pub enum ConflictAction {
-    Fail,
-    /// Returns the existing row instead of writing, if it conflicts in this key, or in any for
-    /// `None`.
-    Report(Option<Arbiter>),
+pub struct ConflictTarget {
+    /// The unique key, or `None` for all of them.
+    pub arbiter: Option<Arbiter>,
+    /// The lock on the existing row, or `None` if a write or the validation of reads protects it.
+    pub lock: Option<RowLock>,
+}
+
+impl Insert {
+    /// Returns the target of `ON CONFLICT`, or `None` if there is no such clause. `locks_conflicts`
+    /// is [`TableAccess::locks_conflicts`].
+    pub fn conflict_target(&self, locks_conflicts: bool) -> Option<ConflictTarget> {
+        let (arbiter, mode) = match &self.on_conflict {
+            OnConflict::Error => return None,
+            OnConflict::Nothing(arbiter) => (*arbiter, RowLock::Instant),
+            OnConflict::Update(update) => (Some(update.arbiter), RowLock::NoKeyUpdate),
+        };
+        Some(ConflictTarget { arbiter, lock: locks_conflicts.then_some(mode) })
+    }
 }
 
 impl TableAccess {
@@ -133,10 +154,22 @@ impl TableAccess {
 }
 
 impl Prepared {
+    /// Returns the internal statement of this one that runs a foreign key `task`.
+    pub fn key_statement(&self, task: Arc<KeyTask>) -> Arc<Prepared> {
+        let mut access = TableAccess::default();
+        if let KeyTask::FindChildren { purpose: ChildUse::Action(mode), .. } = *task {
+            access.locks_targets = Some(mode);
+        }
+        for related in self.foreign_keys.iter().flat_map(|plan| &plan.tables) {
+            access.add_with_indexes(&related.table, false);
+        }
+        Arc::new(self.internal(Plan::Step(Box::new(Step::ForeignKey(task))), access))
+    }
+
     /// Returns an internal statement of this one that has no parameters.
     pub fn internal(&self, plan: Plan, access: TableAccess) -> Prepared {
         let enforces_keys =
-            matches!(&plan, Plan::Step(step) if matches!(**step, Step::Enforce { .. }));
+            matches!(&plan, Plan::Step(step) if matches!(**step, Step::ForeignKey(_)));
         let mut internal = Prepared {
             text: self.text.clone(),
             query_id: 0,

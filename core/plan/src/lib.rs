@@ -19,7 +19,7 @@
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
-//! | `bulk` | which writes can take the batch path, and the plans of `COPY` batches and pages |
+//! | `bulk` | the properties of large writes, and the plans of `COPY` batches and pages |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -252,9 +252,9 @@ pub struct TableAccess {
     pub has_lasting_effects: bool,
     /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
-    /// Whether rows are written one at a time, so that subqueries can run between them. This holds if
-    /// a volatile function reads a table that the statement writes, or if it has a [`RowQuery`].
-    pub sees_own_writes: bool,
+    /// Whether `ON CONFLICT` locks the existing rows that it finds, because it may not write them at
+    /// once.
+    pub locks_conflicts: bool,
     /// Whether the statement calls a volatile function, so that two executions can differ.
     pub is_volatile: bool,
     /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
@@ -652,7 +652,7 @@ pub enum OnConflict {
 }
 
 /// A unique key of a table, such as the arbiter index of `ON CONFLICT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Arbiter {
     PrimaryKey,
     /// A unique index, by position in the table's list of indexes.

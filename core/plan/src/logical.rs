@@ -94,9 +94,6 @@ pub struct Scan {
     pub locking: Option<RowLocking>,
     /// The position of an index that the optimizer chose because it provides the order of a top-N.
     pub index: Option<usize>,
-    /// Whether the scan is part of a volatile function, and so sees the changes that the calling
-    /// statement has made to the table so far.
-    pub sees_own_writes: bool,
 }
 
 impl Scan {
@@ -109,7 +106,6 @@ impl Scan {
             columns: (0..table.columns.len()).collect(),
             locking: None,
             index: None,
-            sees_own_writes: false,
         }
     }
 }
@@ -455,38 +451,12 @@ impl Logical {
         }
     }
 
-    /// Returns whether any expression or scan in the plan is volatile, so that the number of
+    /// Returns whether any expression in the plan is volatile, so that the number of
     /// evaluations is observable.
     pub fn is_volatile(&mut self) -> bool {
         let mut is_volatile = false;
         self.rewrite_exprs(&mut |expr| is_volatile |= expr.is_volatile());
-        is_volatile || self.sees_own_writes()
-    }
-
-    /// Returns whether any expression in the plan calls a function that is not inlined.
-    pub fn calls_user_code(&mut self) -> bool {
-        let mut is_found = false;
-        self.rewrite_exprs(&mut |expr| is_found |= expr.calls_user_code());
-        is_found
-    }
-
-    /// Returns the strongest mode in which rows of the plan are locked, if any are.
-    pub fn strongest_lock(&mut self) -> Option<crate::RowLock> {
-        let own = match self {
-            Logical::Scan(scan) => scan.locking,
-            Logical::LockRows { tables, .. } => tables.iter().map(|table| table.locking).max(),
-            _ => None,
-        };
-        let below = self.inputs_mut().into_iter().filter_map(Logical::strongest_lock);
-        below.chain(own.map(|locking| locking.mode)).max()
-    }
-
-    /// Returns whether any scan in the plan sees the changes of the running statement.
-    pub fn sees_own_writes(&mut self) -> bool {
-        match self {
-            Logical::Scan(scan) => scan.sees_own_writes,
-            other => other.inputs_mut().into_iter().any(Logical::sees_own_writes),
-        }
+        is_volatile
     }
 
     /// Returns the child nodes, left before right.

@@ -108,7 +108,7 @@ pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
 }
 
 fn lower_scan(scan: Scan) -> Physical {
-    let Scan { relation, alias, conditions, columns, locking, index, sees_own_writes } = scan;
+    let Scan { relation, alias, conditions, columns, locking, index } = scan;
     let table = match relation {
         Relation::Table(table) => table,
         Relation::Virtual(table) => {
@@ -133,7 +133,6 @@ fn lower_scan(scan: Scan) -> Physical {
         filter: conjunction(left),
         columns: columns.into_iter().map(|at| at as ColumnIndex).collect(),
         enforced,
-        sees_own_writes,
         claim_mode: locking.and_then(RowLocking::skipping_mode),
         table,
     })

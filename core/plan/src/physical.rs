@@ -107,8 +107,6 @@ pub struct TableScan {
     pub columns: Vec<ColumnIndex>,
     /// The conditions that `access` enforces, over all columns of the table.
     pub enforced: Vec<Expr>,
-    /// Whether the scan sees the changes that the running statement has made to the table so far.
-    pub sees_own_writes: bool,
     /// The mode in which a [`Physical::LockRows`] above claims the rows with `SKIP LOCKED`, if one
     /// does. The result then depends only on the claimed rows, so the scan is not validated.
     pub claim_mode: Option<crate::RowLock>,

@@ -12,6 +12,9 @@ use basalt_base::wire_tags;
 /// The mode of a row lock. A greater mode conflicts with every mode that a lesser one does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowLock {
+    /// An instant-duration lock, which is never held. It waits for a transaction that has written the
+    /// row, and not for one that has only locked it. Requested by `ON CONFLICT DO NOTHING`.
+    Instant,
     /// Taken by `FOR KEY SHARE`, and on the parent row of a foreign key.
     KeyShare,
     Share,
@@ -22,13 +25,13 @@ pub enum RowLock {
     Update,
 }
 
-wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4 });
+wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4, Instant = 5 });
 
 impl RowLock {
     /// Returns the locking clause that takes this lock.
     pub fn clause(self) -> &'static str {
         match self {
-            RowLock::KeyShare => "FOR KEY SHARE",
+            RowLock::Instant | RowLock::KeyShare => "FOR KEY SHARE",
             RowLock::Share => "FOR SHARE",
             RowLock::NoKeyUpdate => "FOR NO KEY UPDATE",
             RowLock::Update => "FOR UPDATE",
@@ -38,7 +41,7 @@ impl RowLock {
     /// Returns whether two different transactions cannot hold a lock in these modes together.
     pub fn conflicts_with(self, other: RowLock) -> bool {
         match self.max(other) {
-            RowLock::KeyShare | RowLock::Share => false,
+            RowLock::Instant | RowLock::KeyShare | RowLock::Share => false,
             RowLock::NoKeyUpdate => self.min(other) != RowLock::KeyShare,
             RowLock::Update => true,
         }

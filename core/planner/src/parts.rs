@@ -9,7 +9,7 @@
 //!                                          └── part 0         part 0:  Scan t, b = 1
 //! ```
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use basalt_expr::Expr;
@@ -26,19 +26,60 @@ struct Subtree {
 
 /// The parts of one statement so far.
 #[derive(Default)]
-pub struct Parts(RefCell<Vec<Subtree>>);
+pub struct Parts {
+    subtrees: RefCell<Vec<Subtree>>,
+    /// The number of plan nodes that have stayed in the remainder because of user code.
+    calls: Cell<usize>,
+    /// The parameters that hold the results of subqueries with user code.
+    calling_params: RefCell<Vec<usize>>,
+}
 
 impl Parts {
+    /// Returns whether any operator of the statement calls user code.
+    pub fn has_calls(&self) -> bool {
+        self.calls.get() > 0
+    }
+
+    /// Calls `plan` to plan the subquery or CTE whose result is the parameter number `param`.
+    pub fn in_subquery<T>(&self, param: usize, plan: impl FnOnce() -> T) -> T {
+        let (before, planned) = (self.calls.get(), plan());
+        if self.calls.get() > before {
+            self.calling_params.borrow_mut().push(param);
+        }
+        planned
+    }
+
+    /// Returns whether `plan` outputs the result of a subquery with user code. A part gets its
+    /// parameters in advance, so that code would run even if no row needed it.
+    fn outputs_call(&self, plan: &mut Logical) -> bool {
+        let mut is_found = false;
+        if let Logical::Project { exprs, .. } = plan {
+            for expr in exprs {
+                expr.walk(&mut |part| {
+                    if let Expr::Param { index, .. } = part {
+                        is_found |= self.calling_params.borrow().contains(index);
+                    }
+                });
+            }
+        }
+        is_found
+            || matches!(
+                plan,
+                Logical::Project { .. } | Logical::Limit { .. } | Logical::Sort { .. }
+            ) && plan.inputs_mut().into_iter().any(|input| self.outputs_call(input))
+    }
+
     /// Replaces the parts of the optimized `plan` with scans.
     pub fn extract(&self, plan: &mut Logical) {
-        if plan.calls_user_code() {
+        if plan.calls_user_code() || self.outputs_call(plan) {
+            self.calls.update(|calls| calls + 1);
             lift_calls(plan);
             return plan.inputs_mut().into_iter().for_each(|input| self.extract(input));
         }
         if scans_of(plan).is_empty() && !has_expr(plan, Expr::has_side_effects) {
             return;
         }
-        let mut all = self.0.borrow_mut();
+        let mut all = self.subtrees.borrow_mut();
         let columns = plan.types().into_iter().map(|ty| ("?column?".to_owned(), ty)).collect();
         let scan = CteScan {
             param: PART_PARAM + all.len(),
@@ -68,7 +109,7 @@ impl Parts {
                 Prepared { params, outer_params: bound.len(), ..hosted.internal(plan, access) };
             Part { statement: Arc::new(statement), arguments, inputs, is_repeated }
         };
-        self.0.take().into_iter().map(plan).collect()
+        self.subtrees.take().into_iter().map(plan).collect()
     }
 }
 
@@ -82,7 +123,6 @@ impl Subtree {
             may_wait: whole.may_wait && has_side_effects,
             has_lasting_effects: whole.has_lasting_effects && has_side_effects,
             notifies: whole.notifies && has_side_effects,
-            sees_own_writes: self.plan.sees_own_writes(),
             is_volatile: self.plan.is_volatile(),
             reads_sequence: whole.reads_sequence,
             strongest_lock: self.plan.strongest_lock(),

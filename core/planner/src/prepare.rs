@@ -37,11 +37,9 @@ pub fn prepare(
 ) -> SqlResult<Prepared> {
     let mut binder = Binder::new(context, source, params.clone());
     let mut prepared = plan_statement(&mut binder, stmt, source, context, params.clone());
-    if let Ok(Prepared { access, .. }) = &prepared
-        && binder.has_missed_writes(&access.writes)
-    {
+    if prepared.as_ref().is_ok_and(|prepared| binder.has_missed_writes(prepared)) {
         binder = Binder::new(context, source, params.clone());
-        binder.access.writes.clone_from(&access.writes);
+        binder.calls_volatile_functions = true;
         prepared = plan_statement(&mut binder, stmt, source, context, params);
     }
     binder.check_schema_usage(stmt)?;
@@ -103,7 +101,8 @@ fn plan_statement(
             let change = binder.schema_change(ddl)?;
             // A `TRUNCATE` can fire triggers.
             let tables = binder.changed_tables(None)?.filter(|tables| !tables.is_empty());
-            let hosted = tables.map(|tables| Arc::new(HostedPlan { parts: Vec::new(), tables }));
+            let hosted =
+                tables.map(|tables| Arc::new(HostedPlan { tables, ..HostedPlan::default() }));
             return Ok(Prepared {
                 hosted,
                 ..without_rows(Plan::Ddl(change, ddl.options), &mut binder.access)
@@ -156,7 +155,9 @@ fn plan_statement(
         planner.changed_tables = binder.changed_tables(foreign_keys.as_deref())?;
     }
     let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);
-    let subqueries = run_before.map(|subquery| planner.subquery(subquery)).collect();
+    let plan_subquery =
+        |(param, subquery)| planner.parts.in_subquery(param, || planner.subquery(subquery));
+    let subqueries = (params.len()..).zip(run_before).map(plan_subquery).collect();
     let prepared = Prepared {
         text: source.text().into(),
         query_id: 0,
@@ -314,13 +315,29 @@ impl<'a> Planner<'a> {
         let bytes = |id: &TableId| Some((*id, self.catalog.table_bytes(*id)?));
         prepared.planned_bytes = read.filter_map(bytes).collect();
         self.add_index_tables(&mut prepared);
+        prepared.access.locks_conflicts = self.locks_conflicts(&prepared);
         if let Some(tables) =
             self.changed_tables.clone().filter(|_| !matches!(prepared.plan, Plan::Call(_)))
         {
             let parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
-            prepared.hosted = Some(Arc::new(HostedPlan { parts, tables }));
+            let calls_functions = self.parts.has_calls();
+            prepared.hosted = Some(Arc::new(HostedPlan { parts, tables, calls_functions }));
         }
         prepared
+    }
+
+    /// Returns whether `prepared` has an `ON CONFLICT` clause that may not write a row that it finds.
+    fn locks_conflicts(&self, prepared: &Prepared) -> bool {
+        let plans = prepared.subqueries.iter().map(|subquery| &subquery.plan);
+        plans.chain([&prepared.plan]).any(|plan| match plan {
+            Plan::Insert(Insert { on_conflict: OnConflict::Update(update), .. }) => {
+                update.condition.is_some()
+                    || update.query.is_some()
+                    || self.changed_tables.is_some()
+            }
+            Plan::Insert(insert) => matches!(insert.on_conflict, OnConflict::Nothing(_)),
+            _ => false,
+        })
     }
 
     /// Adds the hidden tables of the global indexes that `prepared` may use to its accessed tables.

@@ -18,7 +18,7 @@ pub trait RoutineHost: Host {
     fn user(&self) -> UserId;
 
     /// Evaluates a query that [is an expression](Prepared::is_expression).
-    fn evaluate(&mut self, query: &Prepared, params: &[Datum]) -> SqlResult<Datum>;
+    fn evaluate(&mut self, query: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Datum>;
 
     /// Returns SQL text that names the domain of `column`, if `row` is a table's row type and that
     /// column has a domain with constraints.

@@ -94,6 +94,7 @@ pub mod settings;
 mod simple_query;
 mod spooled_rows;
 mod statement_metadata;
+pub mod statement_snapshot;
 mod statement_timing;
 pub mod temporary_tables;
 #[cfg(test)]

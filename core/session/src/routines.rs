@@ -16,6 +16,7 @@ use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::portal::Statements;
 use crate::result_rows::ResultFormats;
+use crate::statement_snapshot::StatementSnapshot;
 use crate::temporary_tables::TempTables;
 use crate::transaction::RoutineState;
 
@@ -57,6 +58,8 @@ impl SessionRoutines {
 #[derive(Debug, Default)]
 pub struct CopyEvents {
     pub events: StatementEvents,
+    /// The snapshot of all batches, once the first has accessed a table.
+    pub snapshot: Option<StatementSnapshot>,
     /// The reservation for `events`, from the first statement on.
     pub memory: Option<Memory>,
     /// Whether the next statement ends the `COPY`.

@@ -5,7 +5,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Weak;
 
-use basalt_base::{ConstraintId, GroupId, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_base::{
+    ConstraintId, GroupId, SnapshotRef, TableId, Timestamp, TransactionId, TransactionProgress,
+};
 use basalt_cluster::draft::Draft;
 use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 use basalt_parser::identifiers::QualifiedName;
@@ -15,6 +17,7 @@ use crate::audit::PendingRecord;
 use crate::context::SessionContext;
 use crate::follower_reads::TransactionFollowers;
 use crate::routines::DeferredTriggers;
+use crate::statement_snapshot::{SnapshotExtent, SnapshotSlots, StatementSnapshot};
 
 /// A deferred foreign key that was violated when a schema change discarded its pending checks.
 #[derive(Clone, Debug)]
@@ -46,9 +49,11 @@ pub struct Transaction {
     void_attempts: Cell<(u64, u64)>,
     reads: Cell<ReadConsistency>,
     is_read_committed: Cell<bool>,
-    /// Whether consecutive statements at READ COMMITTED share one global snapshot, because they
-    /// implement a single statement of the client.
-    shares_snapshot: Cell<bool>,
+    /// The snapshot that the next statement reads.
+    snapshot: Cell<SnapshotRef>,
+    /// Whether that snapshot is retained, and must become a global one before it is read.
+    wants_global_snapshot: Cell<bool>,
+    snapshot_slots: RefCell<SnapshotSlots>,
     /// Upper estimates of the rows and bytes written through other instances.
     written: Cell<(usize, usize)>,
     /// Whether the transaction also involves other replica sets. Set only when it is reconstructed
@@ -152,7 +157,9 @@ impl Transaction {
             void_attempts: Cell::default(),
             reads: Cell::default(),
             is_read_committed: Cell::new(false),
-            shares_snapshot: Cell::new(false),
+            snapshot: Cell::new(SnapshotRef::NEWEST),
+            wants_global_snapshot: Cell::new(false),
+            snapshot_slots: RefCell::default(),
             written: Cell::default(),
             has_other_participants: Cell::new(false),
             participants: RefCell::default(),
@@ -184,6 +191,7 @@ impl Transaction {
         transaction.void_attempts.set(progress.void_attempts);
         transaction.has_other_participants.set(progress.has_other_participants);
         transaction.is_read_committed.set(progress.is_read_committed);
+        transaction.snapshot.set(progress.snapshot);
         if progress.has_global_snapshot {
             transaction.take_global_snapshot();
         }
@@ -235,6 +243,7 @@ impl Transaction {
                 || parts.keys().any(|other| *other != group),
             is_read_committed: self.is_read_committed.get(),
             has_global_snapshot: self.has_global_snapshot(),
+            snapshot: self.snapshot.get(),
         }
     }
 
@@ -286,17 +295,51 @@ impl Transaction {
         contacted.iter().copied().filter(|group| !parts.contains_key(group)).collect()
     }
 
-    /// Makes the following statements at READ COMMITTED share one global snapshot or, with `false`,
-    /// ends the sharing.
-    pub fn set_shares_snapshot(&self, shares: bool) {
-        self.shares_snapshot.set(shares);
-        self.drop_global_snapshot();
+    /// Returns a snapshot with the writes of the completed statements. `extent` applies only at READ
+    /// COMMITTED.
+    pub fn new_snapshot(&self, extent: SnapshotExtent) -> StatementSnapshot {
+        let slots = &mut *self.snapshot_slots.borrow_mut();
+        let slot = self.is_read_committed().then(|| slots.allocate());
+        self.snapshot.set(slots.current());
+        StatementSnapshot { command_id: self.completed_statements(), slot, extent }
     }
 
-    /// Returns whether the next statement must take a global snapshot and leave it in place for the
-    /// statements that [share](Transaction::set_shares_snapshot) it.
-    pub fn needs_shared_snapshot(&self) -> bool {
-        self.shares_snapshot.get() && !self.has_global_snapshot()
+    /// Makes the queries until [`Transaction::leave_snapshot`] read `snapshot`.
+    pub fn enter_snapshot(&self, snapshot: &StatementSnapshot) {
+        let (command_id, slot) = (snapshot.command_id, snapshot.slot.as_deref().copied());
+        assert!(!self.reads_retained_snapshot(), "two snapshots are read at once");
+        self.snapshot.update(|current| SnapshotRef { command_id, slot, ..current });
+        match snapshot.extent {
+            SnapshotExtent::GlobalWanted if slot.is_some() => self.wants_global_snapshot.set(true),
+            SnapshotExtent::Global if slot.is_some() => self.take_global_snapshot(),
+            _ => {}
+        }
+    }
+
+    /// Makes statements take new snapshots again. `snapshot` remembers if it has become global.
+    pub fn leave_snapshot(&self, snapshot: &mut StatementSnapshot) {
+        if snapshot.is_retained() && self.has_global_snapshot() {
+            snapshot.extent = SnapshotExtent::Global;
+            self.drop_global_snapshot();
+        }
+        self.wants_global_snapshot.set(false);
+        self.snapshot.set(self.snapshot_slots.borrow_mut().current());
+    }
+
+    /// Ends `snapshot`. Each leader drops its share when it receives the next request.
+    pub fn release_snapshot(&self, snapshot: StatementSnapshot) {
+        drop(snapshot);
+        self.snapshot.set(self.snapshot_slots.borrow_mut().current());
+    }
+
+    /// Returns whether the next statement reads a snapshot at READ COMMITTED that outlives it.
+    pub fn reads_retained_snapshot(&self) -> bool {
+        self.snapshot.get().slot.is_some()
+    }
+
+    /// Returns whether the next statement must make its retained snapshot a global one.
+    pub fn needs_global_snapshot(&self) -> bool {
+        self.wants_global_snapshot.get() && !self.has_global_snapshot()
     }
 
     /// Returns the participating replica sets, each with whether it may have writes.
@@ -411,6 +454,14 @@ impl Transaction {
         self.first_locking_statement
             .set(self.first_locking_statement.get().filter(|number| *number <= done));
         self.next_attempt();
+    }
+
+    /// Like [`Transaction::roll_back_to`], but keeps the locks of the later statements, including one
+    /// that has just failed. They still count as completed, although no participant has executed them.
+    pub fn roll_back_keeping_locks(&self, done: u64) {
+        let next = self.completed_statements.get() + 1;
+        self.roll_back_to(done);
+        self.completed_statements.set(next);
     }
 
     /// Marks the next attempt as the first attempt of a statement that may be

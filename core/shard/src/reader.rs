@@ -91,6 +91,8 @@ pub enum BucketCoverage {
 pub struct TxnOverlay<'a> {
     /// The transaction's uncommitted writes, which are invisible to other transactions.
     pub writes: &'a Store,
+    /// The [timestamp](crate::transactions::own_writes_ts) at which `writes` are read.
+    pub writes_ts: Timestamp,
     /// The read set to which this statement's reads are added.
     pub reads: &'a RefCell<ReadSet>,
     /// The row locking context, or `None` if the statement locks no rows.
@@ -231,12 +233,17 @@ impl<'a> StoreReader<'a> {
         load.record_read(table, bucket);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
-            if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
+            if let Some(seen) = own.writes.get(table, bucket, key, own.writes_ts) {
                 return point_query::send(plan, seen.row, sink);
             }
         }
         let seen = store.get(table, bucket, key, self.snapshot_ts);
         point_query::send(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
+    }
+
+    /// Returns the timestamp at which the writes of the transaction itself are read.
+    fn writes_ts(&self) -> Timestamp {
+        self.overlay.map_or(Timestamp::MAX, |own| own.writes_ts)
     }
 
     fn observe_row<'s>(&self, seen: &VisibleVersion<'s>) -> Option<&'s [u8]> {
@@ -321,7 +328,7 @@ impl Reader for StoreReader<'_> {
         let ShardReplica { store, load, .. } = self.owner_of(table, bucket)?;
         load.record_read(table.id, bucket);
         if let Some(own) = self.overlay
-            && let Some(seen) = own.writes.get(table.id, bucket, key, Timestamp::MAX)
+            && let Some(seen) = own.writes.get(table.id, bucket, key, own.writes_ts)
         {
             return Ok(seen.row.map(Bytes::copy_from_slice));
         }
@@ -408,15 +415,15 @@ impl Reader for StoreReader<'_> {
                     None => {
                         batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key.into(), hit.seen)))
                     }
-                    Some(TxnOverlay { writes, .. }) => {
+                    Some(TxnOverlay { writes, writes_ts, .. }) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
-                            writes.get(table, hit.bucket, hit.primary_key, Timestamp::MAX).is_some()
+                            writes.get(table, hit.bucket, hit.primary_key, writes_ts).is_some()
                         };
                         let hits = hits.map(|hit| {
                             let seen = if is_replaced(&hit) { HIDDEN } else { hit.seen };
                             (hit.bucket, hit.index_key.into(), seen)
                         });
-                        let own = writes.index_scan(table, index, range, Timestamp::MAX);
+                        let own = writes.index_scan(table, index, range, writes_ts);
                         let own = in_direction(own, backwards)
                             .map(|hit| (hit.bucket, hit.index_key.into(), hit.seen.into_overlay()));
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
@@ -610,7 +617,7 @@ impl<'s> ScanBatch<'s, '_> {
         let backwards = self.position.backwards;
         let rows = store.scan(table, bucket, range, self.snapshot);
         let own =
-            self.reader.overlay.map(|own| own.writes.scan(table, bucket, range, Timestamp::MAX));
+            self.reader.overlay.map(|own| own.writes.scan(table, bucket, range, own.writes_ts));
         let own = own.filter(|own| own.clone().next().is_some());
         if own.is_none() && !backwards {
             return self.add_stored(bucket, rows);

@@ -114,6 +114,8 @@ struct Lock {
     others: Vec<Grant>,
     /// The waiters, each of which conflicts with at least one holder.
     waiting: VecDeque<LockWaiter>,
+    /// Whether the holder has written the row, and not only locked it.
+    is_written: bool,
 }
 
 impl Lock {
@@ -133,7 +135,8 @@ impl Lock {
         transaction: Option<TransactionId>,
         mode: RowLock,
     ) -> impl Iterator<Item = TransactionId> {
-        let others = self.grants().filter(move |grant| Some(grant.id) != transaction);
+        let may_wait = mode != RowLock::Instant || self.is_written;
+        let others = self.grants().filter(move |grant| may_wait && Some(grant.id) != transaction);
         others.filter(move |grant| grant.mode.conflicts_with(mode)).map(|grant| grant.id)
     }
 
@@ -144,7 +147,7 @@ impl Lock {
     /// Grants the lock to a compatible requester. Returns `false` if it already held the lock in
     /// that mode or a stronger one.
     fn grant(&mut self, grant: Grant) -> bool {
-        if self.mode_of(grant.id) >= Some(grant.mode) {
+        if grant.mode == RowLock::Instant || self.mode_of(grant.id) >= Some(grant.mode) {
             return false;
         }
         match self.first {
@@ -161,6 +164,7 @@ impl Lock {
             let at = self.others.iter().position(|other| *other == grant);
             self.others.remove(at.expect("a released row lock is held"));
         }
+        self.is_written = self.is_written && self.grants().any(|held| held.mode > RowLock::Share);
     }
 }
 
@@ -257,13 +261,36 @@ impl RowLocks {
         requests: impl IntoIterator<Item = LockRequest>,
         locker: Locker,
     ) -> Option<LockRequest> {
+        self.grant_all(requests, locker, false)
+    }
+
+    /// Like [`RowLocks::acquire`], for the locks of rows that `locker` has written.
+    pub fn acquire_written(
+        &mut self,
+        requests: impl IntoIterator<Item = LockRequest>,
+        locker: Locker,
+    ) {
+        let conflict = self.grant_all(requests, locker, true);
+        assert!(conflict.is_none(), "a written row is locked by another transaction");
+    }
+
+    fn grant_all(
+        &mut self,
+        requests: impl IntoIterator<Item = LockRequest>,
+        locker: Locker,
+        are_written: bool,
+    ) -> Option<LockRequest> {
         self.finish_release(locker.id);
         for request in requests {
+            if request.mode == RowLock::Instant && !self.rows.contains_key(&request.key) {
+                continue;
+            }
             self.work.add(WorkKind::Lock, 1);
             let lock = self.rows.entry(request.key.clone()).or_default();
             if !lock.is_available(Some(locker.id), request.mode) {
                 return Some(request);
             }
+            lock.is_written |= are_written;
             if lock.grant(Grant { id: locker.id, mode: request.mode }) {
                 self.held.entry(locker.id).or_default().push((locker.statement, request));
             }
@@ -335,7 +362,9 @@ impl RowLocks {
                 }
                 // A lock upgrade goes first, because other waiters may be waiting for this holder.
                 let is_holder = lock.mode_of(id).is_some();
-                let position = if is_holder { 0 } else { position.unwrap_or(usize::MAX) };
+                // An instant lock delays nobody, and would starve if the next writer ran before it.
+                let is_first = is_holder || mode == RowLock::Instant;
+                let position = if is_first { 0 } else { position.unwrap_or(usize::MAX) };
                 let at = position.min(lock.waiting.len());
                 lock.waiting.insert(at, LockWaiter { locker, mode, number: self.waits, resolver });
                 let other = self.wanted_locks.insert(id, (locker.statement, request));

@@ -50,6 +50,7 @@ mod follower;
 mod global_writes;
 mod locking;
 mod read_committed;
+mod retained_snapshots;
 mod rollback;
 mod shared_snapshot;
 mod spill;
@@ -192,6 +193,7 @@ struct OpenTransaction {
     /// The read set, excluding the latest attempt's reads while that attempt may still be retried.
     reads: ReadSet,
     latest: LatestReads,
+    retained: retained_snapshots::RetainedSnapshots,
     /// The number of bucket ownership changes on this replica set when the snapshot was taken.
     /// Validation uses it to find buckets that have migrated since.
     bucket_changes: u64,
@@ -289,6 +291,7 @@ impl OpenTransaction {
             is_pinned: false,
             reads: ReadSet::default(),
             latest: LatestReads::default(),
+            retained: Default::default(),
             bucket_changes: shard.ledger.changes(),
             writes: Store::with_work(shard.store.work()),
             write_bytes: 0,
@@ -443,6 +446,12 @@ impl OpenTransaction {
 fn write_position(statement: u64, part: u64) -> LogIndex {
     assert!(part >> BATCH_BITS == 0, "statement batch number {part} is out of range");
     LogIndex(statement << BATCH_BITS | part)
+}
+
+/// Returns the timestamp at which the statement of `progress` reads its transaction's buffered writes.
+pub fn own_writes_ts(progress: &TransactionProgress) -> Timestamp {
+    let next = progress.snapshot.command_id.saturating_add(1).checked_mul(1 << BATCH_BITS);
+    next.map_or(Timestamp::MAX, |next| Timestamp(next - 1))
 }
 
 /// Returns the size of a write's key and row in bytes.
@@ -942,7 +951,7 @@ impl Transactions {
         deferred_checks: Vec<DeferredFkCheck>,
     ) -> SqlResult<()> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        if !open.is_read_committed {
+        if !open.is_read_committed || open.retained.is_active() && !open.is_pinned {
             open.reads.absorb(reads);
         }
         if open.deferred_checks.len() + deferred_checks.len() > DEFERRED_CHECKS_MAX {
@@ -979,7 +988,7 @@ impl Transactions {
             return Err(transaction_lost());
         }
         let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
-        let reads = open.reads.bytes() + open.latest.reads.bytes();
+        let reads = open.reads.bytes() + open.latest.reads.bytes() + open.retained.bytes();
         let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;
         let more = writes.iter().map(Store::write_bytes).sum::<u64>() as usize;
         open.memory.reserve((bytes + more).saturating_sub(open.memory.used()))?;

@@ -298,7 +298,7 @@ impl State {
                 cte_rows,
                 virtual_cache,
                 instrumentation: None,
-                own_writes: None,
+                hosted: None,
             };
             rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
         });

@@ -125,7 +125,8 @@ impl State {
         if transaction.has_draft() || transaction.has_written() || transaction.has_locked() {
             return None;
         }
-        let is_new = transaction.participants().is_empty() && !transaction.needs_shared_snapshot();
+        let is_new =
+            transaction.participants().is_empty() && !transaction.reads_retained_snapshot();
         match is_read_committed {
             true => is_new.then_some(SnapshotKind::PerStatement),
             false if is_new && self.bucket_map.sole_owner().is_some() => {

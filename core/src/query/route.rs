@@ -69,7 +69,13 @@ impl State {
             // Only this instance has the catalog that the statement was planned against.
             return Route::Several;
         }
-        if statement.context.transaction.as_ref().is_some_and(|own| own.needs_shared_snapshot()) {
+        if let Some(transaction) = &statement.context.transaction
+            && transaction.reads_retained_snapshot()
+            && !reads_ring_only(statement.prepared)
+            && (transaction.needs_global_snapshot()
+                || transaction.has_global_snapshot() && statement.prepared.access.locks_any_rows())
+        {
+            // Only a coordinator takes a global snapshot, or validates locks against one.
             return Route::Several;
         }
         let (prepared, in_transaction) =

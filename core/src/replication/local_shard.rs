@@ -343,7 +343,7 @@ impl InternalContext {
             cte_rows,
             virtual_cache,
             instrumentation: None,
-            own_writes: None,
+            hosted: None,
         })
     }
 }

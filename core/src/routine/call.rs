@@ -266,6 +266,7 @@ fn run_as_statement<T>(host: &mut SqlHost<'_>, work: Work<'_, T>) -> SqlResult<T
     let lasting_calls = transaction.lasting_calls.get();
     let statements = host.context.routines.statements.borrow().clone();
     let output = work(host);
+    host.report_released_snapshots(&transaction);
     host.settle().and(output).map_err(|error| {
         transaction.roll_back_to(done);
         host.engine().rollback_to_savepoint(&transaction);

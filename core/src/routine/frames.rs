@@ -1,12 +1,15 @@
 //! The state of the routines that are running on one host.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use basalt_exec::hosted::PendingWrites;
+use basalt_plan::Prepared;
 use basalt_plpgsql::Trace;
 use basalt_session::SessionContext;
 use basalt_session::runner::Caller;
 use basalt_session::settings::SettingOverrides;
+use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
 use basalt_types::schema::TableRef;
 
 /// The call stack of a host, and the work that its routines have not finished.
@@ -17,9 +20,12 @@ pub struct Frames {
     pub caller: Caller,
     /// The innermost routine that the interpreter is running.
     pub trace: Option<Rc<Trace>>,
-    /// The changes that hosted statements have not written yet, oldest first, each with the call
-    /// depth of its statement.
-    pub pending: Vec<(u32, PendingWrites)>,
+    /// The changes that hosted statements have not written yet, oldest first, each with its statement.
+    pub pending: Vec<(Arc<Prepared>, PendingWrites)>,
+    /// The snapshots of the running hosted statements, innermost last. Those that are taken come first.
+    pub scopes: Vec<SnapshotScope>,
+    /// Whether leaders may still have snapshots of statements that have ended.
+    pub has_retained_snapshots: bool,
     pub savepoints: Vec<Savepoint>,
     /// Whether the routines run for the existing rows of a schema change, and so cannot run statements.
     pub is_in_schema_change: bool,
@@ -27,6 +33,8 @@ pub struct Frames {
     pub is_applying_changes: bool,
     /// The tables that the running hosted statements change. Their definitions must stay as they are.
     pub tables_in_use: Vec<TableRef>,
+    /// Whether user code may have written to one of `tables_in_use`.
+    pub has_nested_writes: bool,
     /// The `SET` values at the start of the transaction, if the host has begun it for a session.
     pub settings_before: Option<SettingOverrides>,
     /// Whether a procedure has committed, so that the statement must not be repeated.
@@ -43,11 +51,26 @@ pub struct Frame {
     /// The number of running routines, and how many of them are triggers.
     pub calls: u32,
     pub triggers: u32,
-    /// The call depth from which pending changes are hidden, if the routine is not volatile. It
-    /// must not see the changes of its calling statement.
-    pub hidden_from: Option<u32>,
+    /// Whether the routine is `STABLE` or `IMMUTABLE`.
+    pub is_stable: bool,
     /// Whether the routine may end the transaction.
     pub owns_transaction: bool,
+}
+
+/// The snapshot of one attempt of a hosted statement.
+pub struct SnapshotScope {
+    /// The snapshot, or `None` until a table is accessed. It then gets `extent`.
+    pub snapshot: Option<StatementSnapshot>,
+    pub extent: SnapshotExtent,
+    /// Whether any query has read the snapshot, and whether the last one has had a conflict.
+    pub is_read: bool,
+    pub has_failed: bool,
+}
+
+impl SnapshotScope {
+    pub fn new(extent: SnapshotExtent) -> SnapshotScope {
+        SnapshotScope { snapshot: None, extent, is_read: false, has_failed: false }
+    }
 }
 
 /// The state to restore when a block with exception handlers fails.

@@ -138,8 +138,7 @@ impl SqlHost<'_> {
         }
         self.charge()?;
         let is_stable = def.volatility != FunctionVolatility::Volatile;
-        let hidden_from = is_stable.then(|| outer.hidden_from.unwrap_or(outer.calls));
-        self.frames.current = Frame { calls: outer.calls + 1, hidden_from, ..frame };
+        self.frames.current = Frame { calls: outer.calls + 1, is_stable, ..frame };
         let result = self.with_clauses(def, |host| host.with_free_stack(|host| body(host)));
         self.frames.current = outer;
         result

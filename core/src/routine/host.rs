@@ -205,6 +205,11 @@ impl SqlHost<'_> {
         self.doomed.insert(error).clone()
     }
 
+    /// Lets the transaction continue after the statement that doomed it has been rolled back.
+    pub(super) fn revive(&mut self) {
+        self.doomed = None;
+    }
+
     /// Counts work that has already been charged to the turn.
     pub(super) fn count_steps(&mut self, steps: usize) {
         self.steps += steps;
@@ -564,6 +569,9 @@ impl SqlHost<'_> {
             );
             return Err(self.doom(error));
         }
+        if prepared.hosted.is_none() {
+            self.take_snapshots()?;
+        }
         let done = transaction.completed_statements();
         self.run_in_transaction(transaction, prepared, params, rows).inspect_err(|error| {
             transaction.roll_back_to(done);
@@ -702,7 +710,17 @@ impl Host for SqlHost<'_> {
             {
                 return self.run_nested_call(prepared, plan, params, rows).map(|()| 0);
             }
-            _ => self.write_pending(Some(prepared))?,
+            Plan::Query(_) | Plan::Point(_)
+                if self.inherits_snapshot() && prepared.access.writes.is_empty() =>
+            {
+                if prepared.hosted.is_none() {
+                    return self.read_snapshot(prepared, params, rows);
+                }
+            }
+            _ => {
+                self.write_pending(Some(prepared))?;
+                self.note_writes(prepared);
+            }
         }
         self.run_atomically(&transaction, prepared, params, rows)
     }

@@ -20,7 +20,7 @@ use basalt_expr::function::{Body, Function, Volatility};
 use basalt_expr::regex::RegexCache;
 use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::hosted::{ConflictAction, RowChange};
+use basalt_plan::hosted::{ChangedTable, RowChange};
 use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_session::routines::{CopyEvents, DeferredTriggers};
 use basalt_session::{Call, Engine, Tag};
@@ -43,7 +43,7 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// The services that a [`SqlHost`] provides to the remainder of one hosted statement.
 struct Callbacks<'s, 'h> {
     host: RefCell<&'s mut SqlHost<'h>>,
-    prepared: &'s Prepared,
+    prepared: &'s Arc<Prepared>,
     side_effects: SideEffects,
 }
 
@@ -57,12 +57,39 @@ impl SqlHost<'_> {
         rows: &mut dyn RowSink,
         copy: Option<&mut CopyEvents>,
     ) -> SqlResult<Tag> {
+        if let Some(copy) = copy {
+            let (mut snapshot, is_last) = (copy.snapshot.take(), copy.is_last);
+            let mut batch = |host: &mut Self| host.attempt_hosted(prepared, params, rows, copy);
+            let tag = self.with_shared_snapshot(&mut snapshot, is_last, &mut batch);
+            copy.snapshot = snapshot;
+            return tag;
+        }
+        let mut is_restart = false;
+        self.with_snapshot(&mut |host| {
+            if std::mem::replace(&mut is_restart, true) {
+                rows.restart();
+            }
+            host.attempt_hosted(
+                prepared,
+                params,
+                rows,
+                &mut CopyEvents { is_last: true, ..CopyEvents::default() },
+            )
+        })
+    }
+
+    fn attempt_hosted(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+        batch: &mut CopyEvents,
+    ) -> SqlResult<Tag> {
         let plan = prepared
             .hosted
             .as_ref()
             .ok_or_else(|| SqlError::internal("the statement is not hosted"))?;
-        let mut whole = CopyEvents { is_last: true, ..CopyEvents::default() };
-        let CopyEvents { events, memory, is_last } = copy.unwrap_or(&mut whole);
+        let CopyEvents { events, memory, is_last, .. } = batch;
         let memory = &*memory.get_or_insert_with(|| self.instance.borrow().statement_memory());
         let steps_before = self.draft_steps();
         let outer_tables = self.frames.tables_in_use.len();
@@ -84,14 +111,20 @@ impl SqlHost<'_> {
                 return Ok(Tag { command: ddl.tag, rows: None });
             }
             let tag = statement.run(events, rows)?;
-            if *is_last { statement.finish(std::mem::take(events)) } else { host.flush() }
-                .map(|()| tag.into())
+            if *is_last {
+                statement.finish(std::mem::take(events))?;
+            }
+            Ok(tag.into())
         });
         self.frames.tables_in_use.truncate(outer_tables);
+        self.frames.has_nested_writes &= outer_tables > 0;
         result.map_err(|error| {
             // The pending writes of enclosing statements can be dropped too. A savepoint would have
             // written them, so no handler can keep those statements from failing.
-            self.frames.pending.clear();
+            // A query has no writes of its own to drop.
+            if !plan.tables.is_empty() {
+                self.frames.pending.clear();
+            }
             // Without a new step, the draft has at most been rebased on a concurrent change.
             if self.draft_steps() > steps_before
                 && let Some(in_use) = self.changed_by_own_code(prepared, &error)
@@ -112,7 +145,7 @@ impl SqlHost<'_> {
     }
 
     /// Returns the number of catalog changes that the current transaction has made.
-    fn draft_steps(&self) -> usize {
+    pub(super) fn draft_steps(&self) -> usize {
         let Some(transaction) = &self.context.transaction else { return 0 };
         transaction.draft.borrow().as_ref().map_or(0, |draft| draft.step_count())
     }
@@ -164,7 +197,7 @@ impl SqlHost<'_> {
     /// cannot run statements, because the transaction is in the middle of one.
     pub fn convert_rows(
         &mut self,
-        prepared: &Prepared,
+        prepared: &Arc<Prepared>,
         rewrite: &mut TableRewrite,
         rows: &[Bytes],
     ) -> SqlResult<Vec<RowWrite>> {
@@ -182,7 +215,7 @@ impl SqlHost<'_> {
                     cte_rows,
                     virtual_cache,
                     instrumentation: None,
-                    own_writes: None,
+                    hosted: None,
                 };
                 rewrite.convert(row, &context)
             })?);
@@ -194,14 +227,16 @@ impl SqlHost<'_> {
     /// user-defined functions that it calls.
     pub(super) fn evaluate_expression(
         &mut self,
-        query: &Prepared,
+        query: &Arc<Prepared>,
         params: &[Datum],
     ) -> SqlResult<Datum> {
         let expr = query
             .sole_expression()
             .ok_or_else(|| SqlError::internal("the query is not an expression"))?;
         if query.hosted.is_some() {
-            return self.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval));
+            return self.with_snapshot(&mut |host| {
+                host.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval))
+            });
         }
         self.with_eval(query, params, |eval| expr.eval(&NoRow, &eval))
     }
@@ -236,7 +271,7 @@ impl SqlHost<'_> {
 
     fn with_callbacks<T>(
         &mut self,
-        prepared: &Prepared,
+        prepared: &Arc<Prepared>,
         params: &[Datum],
         body: impl FnOnce(&Callbacks<'_, '_>, EvalContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
@@ -268,25 +303,32 @@ impl SqlHost<'_> {
         if self.frames.pending.is_empty() {
             return Ok(());
         }
+        self.take_snapshots()?;
         let statement = statement
             .filter(|of| !matches!(of.plan, Plan::Ddl(..) | Plan::Call(_) | Plan::Session(_)));
-        let hidden_from = self.frames.current.hidden_from;
-        let is_seen = |(depth, writes): &(u32, PendingWrites)| {
-            statement.is_none_or(|of| {
-                hidden_from.is_none_or(|from| *depth < from)
-                    && of.access.tables().any(|id| id == writes.table.id)
+        let is_seen = |(_, writes): &(Arc<Prepared>, PendingWrites)| {
+            statement.is_none_or(|statement| {
+                statement.access.tables().any(|id| id == writes.table.table.id)
             })
         };
         let (due, kept): (Vec<_>, _) =
             std::mem::take(&mut self.frames.pending).into_iter().partition(is_seen);
         self.frames.pending = kept;
-        due.into_iter().try_for_each(|(_, writes)| {
-            self.run_internal(
-                &writes.into_statement(ConflictAction::Fail, None),
-                &[],
-                &mut NullSink,
-            )
-        })
+        for (hosted, writes) in due {
+            let step = writes.into_statement(&hosted, self.frames.has_nested_writes);
+            self.run_internal(&step, &[], &mut NullSink)?;
+        }
+        Ok(())
+    }
+
+    /// Records whether the user code's `statement` may write to a table that a running statement changes.
+    pub(super) fn note_writes(&mut self, statement: &Prepared) {
+        let is_written = |table: &TableRef| {
+            let mut tables = table.partitioning.ancestors.iter().chain([&table.id]);
+            matches!(statement.plan, Plan::Ddl(..) | Plan::Call(_) | Plan::Session(_))
+                || tables.any(|id| statement.access.writes.contains(id))
+        };
+        self.frames.has_nested_writes |= self.frames.tables_in_use.iter().any(is_written);
     }
 
     /// Fires the deferred triggers: all of them if the transaction `is_committing`, and otherwise
@@ -403,18 +445,31 @@ impl StatementHost for Callbacks<'_, '_> {
         self.host.borrow_mut().run_internal(statement, params, rows)
     }
 
-    fn queue(&self, statement: &Arc<Prepared>, table: &TableRef, change: RowChange) {
-        let frames = &mut self.host.borrow_mut().frames;
-        match frames.pending.iter_mut().rfind(|(_, writes)| writes.table.id == table.id) {
-            Some((_, writes)) if Arc::ptr_eq(&writes.statement, statement) => {
-                writes.changes.push(change);
-            }
-            _ => {
-                let (statement, table) = (statement.clone(), table.clone());
-                let writes = PendingWrites { statement, table, changes: vec![change] };
-                frames.pending.push((frames.current.calls, writes));
-            }
+    fn statement(&self) -> &Arc<Prepared> {
+        self.prepared
+    }
+
+    fn read(
+        &self,
+        query: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<()> {
+        self.host.borrow_mut().read_snapshot(query, params, rows).map(drop)
+    }
+
+    fn queue(&self, table: &Arc<ChangedTable>, change: RowChange) -> SqlResult<()> {
+        let mut host = self.host.borrow_mut();
+        host.take_snapshots()?;
+        let pending = &mut host.frames.pending;
+        match pending.iter_mut().rfind(|(_, writes)| Arc::ptr_eq(&writes.table, table)) {
+            Some((_, writes)) => writes.changes.push(change),
+            None => pending.push((
+                self.prepared.clone(),
+                PendingWrites { table: table.clone(), changes: vec![change] },
+            )),
         }
+        Ok(())
     }
 
     fn flush(&self) -> SqlResult<()> {
@@ -511,7 +566,7 @@ impl Reader for Callbacks<'_, '_> {
 
     fn run_query(&self, plan: Physical, access: TableAccess) -> SqlResult<Vec<Vec<Datum>>> {
         let (query, mut rows) = (self.prepared.internal(Plan::Query(plan), access), Vec::new());
-        self.run(&Arc::new(query), &[], &mut rows).map(|()| rows)
+        self.host.borrow_mut().read_committed_rows(&Arc::new(query), &mut rows).map(|()| rows)
     }
 
     fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {

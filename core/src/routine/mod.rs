@@ -14,6 +14,7 @@
 //! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
 //! | `hosted` | statements that call functions or fire triggers, and deferred triggers |
 //! | `frontend` | a host's use of the [statement runner](basalt_session::runner) |
+//! | `snapshots` | the snapshot of such a statement, and its restart at READ COMMITTED |
 //! | `services` | subtransactions, cursors and messages for PL/pgSQL |
 //! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
 //! | [`body`] | one execution of a procedure |
@@ -33,4 +34,5 @@ mod hosted;
 mod own_transaction;
 pub mod routed;
 mod services;
+mod snapshots;
 mod vector_trigger;

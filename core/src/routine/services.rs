@@ -19,6 +19,29 @@ use super::frames::Savepoint;
 use super::host::SqlHost;
 
 impl SqlHost<'_> {
+    /// Returns the current state of the transaction and its session.
+    pub(super) fn savepoint(&self) -> SqlResult<Savepoint> {
+        Ok(Savepoint {
+            is_nested: false,
+            completed_statements: self.transaction()?.completed_statements(),
+            channel_actions: self.context.channels.statement_actions.borrow().count(),
+            settings: self.context.settings.borrow().overrides(),
+            locks: self.engine().locks_mark(),
+            cursors: self.context.routines.cursors.borrow().mark(),
+        })
+    }
+
+    /// Undoes the changes to the session since `savepoint`.
+    pub(super) fn restore_session(&mut self, savepoint: Savepoint) {
+        self.context.channels.statement_actions.borrow_mut().truncate(savepoint.channel_actions);
+        self.context.routines.cursors.borrow_mut().close_since(savepoint.cursors);
+        if !self.context.settings.borrow().overrides().shares(&savepoint.settings) {
+            self.context.settings.borrow_mut().rollback_to_savepoint(savepoint.settings);
+            self.apply_settings();
+        }
+        self.release_locks_since(savepoint.locks);
+    }
+
     /// Checks that the cursor `name` exists. If a routed call does not find it, its session may
     /// have it.
     fn require_cursor(&mut self, name: &str) -> SqlResult<()> {
@@ -34,7 +57,7 @@ impl RoutineHost for SqlHost<'_> {
         self.context.user
     }
 
-    fn evaluate(&mut self, query: &Prepared, params: &[Datum]) -> SqlResult<Datum> {
+    fn evaluate(&mut self, query: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Datum> {
         self.evaluate_expression(query, params)
     }
 
@@ -72,14 +95,7 @@ impl RoutineHost for SqlHost<'_> {
         // These changes belong to callers, and must survive a rollback to this savepoint.
         self.write_pending(None)?;
         let is_nested = self.context.settings.borrow_mut().set_has_savepoint(true);
-        let savepoint = Savepoint {
-            is_nested,
-            completed_statements: self.transaction()?.completed_statements(),
-            channel_actions: self.context.channels.statement_actions.borrow().count(),
-            settings: self.context.settings.borrow().overrides(),
-            locks: self.engine().locks_mark(),
-            cursors: self.context.routines.cursors.borrow().mark(),
-        };
+        let savepoint = Savepoint { is_nested, ..self.savepoint()? };
         self.frames.savepoints.push(savepoint);
         Ok(())
     }
@@ -104,13 +120,7 @@ impl RoutineHost for SqlHost<'_> {
             transaction.roll_back_to(savepoint.completed_statements);
             self.engine().rollback_to_savepoint(&transaction);
         }
-        self.context.channels.statement_actions.borrow_mut().truncate(savepoint.channel_actions);
-        self.context.routines.cursors.borrow_mut().close_since(savepoint.cursors);
-        if !self.context.settings.borrow().overrides().shares(&savepoint.settings) {
-            self.context.settings.borrow_mut().rollback_to_savepoint(savepoint.settings);
-            self.apply_settings();
-        }
-        self.release_locks_since(savepoint.locks);
+        self.restore_session(savepoint);
         Ok(())
     }
 

@@ -374,6 +374,11 @@ mod tests {
             has_written: false,
             has_other_participants: true,
             is_read_committed: true,
+            snapshot: basalt_base::SnapshotRef {
+                command_id: 2,
+                slot: Some(basalt_base::SnapshotSlot { index: 1, generation: 7 }),
+                slots_in_use: 2,
+            },
             has_global_snapshot: false,
         }
     }

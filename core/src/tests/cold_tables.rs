@@ -65,6 +65,8 @@ const DML_SCRIPTS: &[(&str, &str)] = &[
     ("lateral.txt", include_str!("../../testkit/golden/lateral.txt")),
     ("merge.txt", include_str!("scripts/merge.txt")),
     ("own_writes.txt", include_str!("scripts/own_writes.txt")),
+    ("statement_snapshot.txt", include_str!("scripts/statement_snapshot.txt")),
+    ("write_stages.txt", include_str!("scripts/write_stages.txt")),
     ("deferred_keys.txt", include_str!("scripts/deferred_keys.txt")),
     ("indexes.txt", include_str!("scripts/indexes.txt")),
 ];

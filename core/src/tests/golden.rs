@@ -273,6 +273,22 @@ fn cross_type_keys_script() {
 }
 
 #[test]
+fn statement_snapshot_script() {
+    let script = include_str!("scripts/statement_snapshot.txt");
+    check_on_one_and_three_sets("statement_snapshot.txt", script);
+    check_in_slices("statement_snapshot.txt", script);
+    let read_committed = "> set default_transaction_isolation = 'read committed'\nSET\n";
+    check_on_one_and_three_sets("statement_snapshot.txt", &format!("{read_committed}\n{script}"));
+}
+
+#[test]
+fn write_stages_script() {
+    let script = include_str!("scripts/write_stages.txt");
+    check_on_one_and_three_sets("write_stages.txt", script);
+    check_in_slices("write_stages.txt", script);
+}
+
+#[test]
 fn own_writes_script() {
     let script = include_str!("scripts/own_writes.txt");
     check_on_one_and_three_sets("own_writes.txt", script);

@@ -70,6 +70,7 @@ mod snapshot_interval;
 mod spill;
 mod stale_catalog;
 mod statement_atomicity;
+mod statement_snapshots;
 mod statistics;
 mod suspension;
 mod temporary_tables;

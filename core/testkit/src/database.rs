@@ -276,7 +276,7 @@ impl TestDb {
                 cte_rows,
                 virtual_cache: &VirtualRows::default(),
                 instrumentation: None,
-                own_writes: None,
+                hosted: None,
             };
             let mut operator = open(plan);
             let mut batches = Vec::new();

@@ -1,18 +1,21 @@
 //! The interface between a hosted statement and the routine host on which it runs.
 
 use std::sync::Arc;
+use std::task::Poll;
 
-use basalt_base::{SqlResult, UserId};
+use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_expr::EvalContext;
 use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
-use basalt_plan::hosted::{ConflictAction, HostedPlan, RowChange, Step};
-use basalt_plan::{Plan, Prepared, RowLock, TableAccess, layout_of};
+use basalt_plan::hosted::{ChangedTable, ConflictTarget, HostedPlan, RowChange, Step};
+use basalt_plan::{Plan, Prepared, TableAccess};
 use basalt_types::Datum;
 use basalt_types::composite::CompositeType;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent};
 
-use crate::{Memory, Reader, RowSink};
+use crate::operator::Row;
+use crate::time_slice::SLICE_ROWS;
+use crate::{ExecContext, Memory, Reader, ReturningSink, RowSink};
 
 /// A hosted statement and its environment.
 #[derive(Clone, Copy)]
@@ -27,9 +30,78 @@ pub struct HostedStatement<'a> {
     pub memory: &'a Memory,
 }
 
+/// A running hosted statement, as its operators and its write pipeline see it.
+pub trait HostedContext {
+    fn host(&self) -> &dyn StatementHost;
+
+    /// Returns the batch that starts at row `at` of the CTE or part `param`, or `None` at its end. The
+    /// outer `None` means that the rows are in [`ExecContext::cte_rows`] instead.
+    fn batch_at(
+        &self,
+        param: usize,
+        at: usize,
+        context: &ExecContext<'_>,
+    ) -> Option<Poll<SqlResult<Option<Vec<Row>>>>>;
+}
+
+impl ExecContext<'_> {
+    /// Returns the statement's host, or fails with XX000 if the statement is not hosted.
+    pub(crate) fn host(&self) -> SqlResult<&dyn StatementHost> {
+        self.hosted
+            .map(HostedContext::host)
+            .ok_or_else(|| SqlError::internal("the statement is not hosted"))
+    }
+
+    /// Runs an internal statement on the host, and returns its rows with their memory reserved.
+    pub(crate) fn fetch(&self, statement: &Arc<Prepared>) -> SqlResult<Vec<Row>> {
+        let mut rows = Vec::new();
+        self.host()?.run(
+            statement,
+            &[],
+            &mut ReturningSink { rows: &mut rows, memory: self.memory },
+        )?;
+        Ok(rows)
+    }
+
+    /// Calls `advance` until it is ready, each time with a new time slice that is charged to the host.
+    pub(crate) fn drive<T>(
+        &self,
+        mut advance: impl FnMut(&ExecContext<'_>) -> Poll<SqlResult<T>>,
+    ) -> SqlResult<T> {
+        let host = self.host()?;
+        loop {
+            let slice = &self.slice.renewed();
+            let eval = EvalContext { budget: slice.work(), ..self.eval };
+            let advanced = advance(&ExecContext { slice, eval, ..*self })?;
+            host.charge(if slice.check_steps() {
+                SLICE_ROWS
+            } else {
+                slice.rows_charged().max(1)
+            })?;
+            if let Poll::Ready(output) = advanced {
+                return Ok(output);
+            }
+            if self.memory.take_disk_wait() {
+                host.wait_for_disk()?;
+            }
+        }
+    }
+}
+
 /// The transaction in which a hosted statement runs. Any method may suspend the fiber.
 pub trait StatementHost {
-    /// Runs an internal statement, which does not see the pending writes.
+    /// Returns the hosted statement.
+    fn statement(&self) -> &Arc<Prepared>;
+
+    /// Runs an internal query on the hosted statement's snapshot, which has none of its writes.
+    fn read(
+        &self,
+        query: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<()>;
+
+    /// Runs an internal statement on a new snapshot, which has all writes except the pending ones.
     fn run(
         &self,
         statement: &Arc<Prepared>,
@@ -37,9 +109,9 @@ pub trait StatementHost {
         rows: &mut dyn RowSink,
     ) -> SqlResult<()>;
 
-    /// Adds a change of `table` by `statement` to the pending writes. The host writes them before
+    /// Adds a change of `table` to the pending writes. The host writes them before
     /// user code runs a statement that uses the table, and before it sets a savepoint.
-    fn queue(&self, statement: &Arc<Prepared>, table: &TableRef, change: RowChange);
+    fn queue(&self, table: &Arc<ChangedTable>, change: RowChange) -> SqlResult<()>;
 
     /// Writes all pending writes.
     fn flush(&self) -> SqlResult<()>;
@@ -128,23 +200,29 @@ pub fn visible(table: &TableDef, row: &[Datum]) -> Vec<Datum> {
 
 /// The changes of one table that a hosted statement has made and not yet written.
 pub struct PendingWrites {
-    pub statement: Arc<Prepared>,
-    pub table: TableRef,
+    pub table: Arc<ChangedTable>,
     pub changes: Vec<RowChange>,
 }
 
 impl PendingWrites {
-    /// Returns the internal statement that writes the changes. With `lock`, it locks any row that
-    /// it reports as a conflict.
-    pub fn into_statement(
-        self,
-        on_conflict: ConflictAction,
-        lock: Option<RowLock>,
+    /// Returns the internal statement of `hosted` that writes the changes. See [`Step::Write`].
+    pub fn into_statement(self, hosted: &Prepared, has_other_writers: bool) -> Arc<Prepared> {
+        let (PendingWrites { table, changes }, mut access) = (self, TableAccess::default());
+        access.add_with_indexes(&table.table, true);
+        let step = Step::Write { table, changes, has_other_writers };
+        Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
+    }
+
+    /// Returns the internal statement of `hosted` for a [`Step::Upsert`].
+    pub(crate) fn upsert(
+        hosted: &Prepared,
+        table: &Arc<ChangedTable>,
+        row: &[Datum],
+        target: ConflictTarget,
     ) -> Arc<Prepared> {
-        let PendingWrites { statement, table, changes } = self;
-        let mut access = TableAccess { locks_targets: lock, ..TableAccess::default() };
-        access.add_with_indexes(&table, true);
-        let step = Step::Write { layout: layout_of(&table), table, changes, on_conflict };
-        Arc::new(statement.internal(Plan::Step(Box::new(step)), access))
+        let mut access = TableAccess { locks_conflicts: true, ..TableAccess::default() };
+        access.add_with_indexes(&table.table, true);
+        let step = Step::Upsert { table: table.clone(), row: row.to_vec(), target };
+        Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
     }
 }

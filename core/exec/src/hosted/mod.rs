@@ -1,44 +1,43 @@
 //! Execution of the remainder of a [hosted](basalt_plan::hosted) statement.
 //!
-//! It is synchronous code on a routine's fiber. The ordinary operators evaluate its expressions,
-//! and read the rows of its parts like those of CTEs. Everything that touches a table goes to the
-//! [`StatementHost`].
+//! It is synchronous code on a routine's fiber. The ordinary operators and the ordinary
+//! [write pipeline](crate::write) process its rows, and read the rows of its parts like those of
+//! CTEs. Everything that touches a table goes to the [`StatementHost`].
 //!
 //! | module | contents |
 //! |---|---|
 //! | `interface` | the host, and the data that passes through it |
-//! | `runner` | operators, subqueries and parts |
-//! | `changes` | `INSERT`, `UPDATE`, `DELETE` and `MERGE`, one row at a time |
-//! | `writer`, `partitions` | the path of one row into a table, or into its partition |
-//! | `triggers` | firing triggers, and the queue of `AFTER` triggers |
-//! | `references` | foreign keys and their actions |
-//! | `exclusions` | exclusion constraints and deferrable keys |
+//! | `runner`, `lazy_cte` | subqueries, CTEs and parts, which run on demand |
 
-mod changes;
-mod exclusions;
 mod interface;
-mod partitions;
-mod references;
+mod lazy_cte;
 mod runner;
-mod triggers;
-mod writer;
+
+use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
 use basalt_plan::{Plan, explain};
 use basalt_types::Datum;
 use basalt_types::trigger::TriggerEvent;
 
+pub use crate::write::StatementEvents;
+pub(crate) use interface::visible;
 pub use interface::{
-    DeferredTrigger, HostedStatement, PendingWrites, StatementHost, TransitionTable, TriggerCall,
+    DeferredTrigger, HostedContext, HostedStatement, PendingWrites, StatementHost, TransitionTable,
+    TriggerCall,
 };
-pub use triggers::StatementEvents;
 
-use crate::{CommandTag, NullSink, RowSink, next_batch, open};
+use crate::write::StatementWrites;
+use crate::write::statement::DmlExec;
+use crate::write::triggers::TriggerQueue;
+use crate::{
+    CommandTag, ConstraintModes, NullSink, ReturningSink, RowSink, open, poll_sink, send_rows,
+};
 use runner::Runner;
 
 impl HostedStatement<'_> {
-    /// Runs the statement, and sends its result to `sink`. Its writes may still be pending
-    /// afterward, and [`HostedStatement::finish`] must follow with the same `events`.
+    /// Runs the statement, and sends its result to `sink`. [`HostedStatement::finish`] must follow
+    /// with the same `events`.
     ///
     /// # Errors
     /// Any error of the statement or its user code. The host must then roll the statement back.
@@ -61,20 +60,17 @@ impl HostedStatement<'_> {
         Ok(CommandTag::Explain)
     }
 
-    /// Ends the statement: writes its rows, enforces its foreign keys and fires its `AFTER`
-    /// triggers.
+    /// Ends the statement: enforces its remaining constraints and fires its `AFTER` triggers.
     ///
     /// # Errors
     /// As [`HostedStatement::run`].
-    pub fn finish(self, mut events: StatementEvents) -> SqlResult<()> {
+    pub fn finish(self, events: StatementEvents) -> SqlResult<()> {
         if events.is_empty() {
             return Ok(());
         }
-        let runner = Runner::new(self);
-        self.host.flush()?;
-        runner.enforce_foreign_keys(&mut events)?;
-        runner.enforce_exclusions(&events)?;
-        runner.fire_queued(&events)
+        let mut writes = StatementWrites::new(self.prepared, ConstraintModes::default());
+        writes.events = events;
+        Runner::new(self).drive(|context| writes.finish(context))
     }
 
     /// Runs a `TRUNCATE`, by calling `truncate` between its triggers.
@@ -82,54 +78,73 @@ impl HostedStatement<'_> {
     /// # Errors
     /// As [`HostedStatement::run`].
     pub fn around_truncate(self, truncate: impl FnOnce() -> SqlResult<()>) -> SqlResult<()> {
-        let (runner, mut events) = (Runner::new(self), StatementEvents::default());
+        let (runner, mut triggers) = (Runner::new(self), TriggerQueue::default());
         for table in &self.plan.tables {
-            let group = runner.begin_group(&mut events, table, TriggerEvent::Truncate, &[])?;
-            events.end_group(group);
+            let group = runner.drive(|context| {
+                Poll::Ready(triggers.begin_group(table, TriggerEvent::Truncate, &[], context))
+            })?;
+            triggers.end_group(group);
         }
         truncate()?;
-        runner.fire_queued(&events)
+        runner.drive(|context| Poll::Ready(triggers.fire_queued(context)))
     }
 }
 
-impl Runner<'_> {
+impl<'a> Runner<'a> {
     fn run(
         &mut self,
         events: &mut StatementEvents,
         sink: &mut dyn RowSink,
     ) -> SqlResult<CommandTag> {
-        self.run_subqueries(false, events)?;
-        self.prefetch_parts(usize::MAX)?;
-        let tag = match &self.statement.prepared.plan {
-            Plan::Query(plan) => {
-                let (mut operator, mut count) = (open(plan), 0);
-                operator.expect_rows(usize::MAX);
-                while let Some(batch) = self.drive(|context| next_batch(&mut operator, context))? {
-                    count += batch.len() as u64;
-                    self.send(&batch, sink)?;
-                }
-                CommandTag::Select(count)
-            }
-            plan => self.change_rows(plan, events, sink)?,
-        };
-        self.run_subqueries(true, events).map(|()| tag)
+        let prepared = self.statement.prepared;
+        // The internal statements that check constraints get the modes from their transaction.
+        let mut writes = StatementWrites::new(prepared, ConstraintModes::default());
+        writes.events = std::mem::take(events);
+        self.run_modifying_ctes(false, &mut writes)?;
+        let tag = self.run_plan(&prepared.plan, &mut writes, sink)?;
+        self.run_modifying_ctes(true, &mut writes)?;
+        *events = writes.events;
+        Ok(tag)
     }
 
-    /// Runs the subqueries and CTEs that come before the main plan, or those that come after it.
-    fn run_subqueries(&mut self, after_main: bool, events: &mut StatementEvents) -> SqlResult<()> {
-        let prepared = self.statement.prepared;
+    fn run_plan(
+        &self,
+        plan: &'a Plan,
+        writes: &mut StatementWrites<'a>,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<CommandTag> {
+        let Plan::Query(plan) = plan else {
+            let mut command = DmlExec::new(plan, writes)?;
+            return self.drive(|context| {
+                ready!(poll_sink(sink, context.memory))?;
+                command.advance(writes, context, sink)
+            });
+        };
+        let (mut operator, mut count) = (open(plan), 0);
+        operator.expect_rows(usize::MAX);
+        self.drive(|context| {
+            ready!(poll_sink(sink, context.memory))?;
+            send_rows(&mut operator, &mut count, context, sink)
+        })?;
+        Ok(CommandTag::Select(count))
+    }
+
+    /// Runs the data-modifying CTEs that come before the main plan, or those that come after it.
+    fn run_modifying_ctes(
+        &mut self,
+        after_main: bool,
+        writes: &mut StatementWrites<'a>,
+    ) -> SqlResult<()> {
+        let HostedStatement { prepared, memory, .. } = self.statement;
         for (param, subquery) in (prepared.params.len()..).zip(&prepared.subqueries) {
-            if subquery.runs_after_main != after_main {
-                continue;
-            }
-            self.prefetch_parts(param)?;
-            match &subquery.plan {
-                Plan::Query(plan) => self.run_subquery(param, plan, subquery.kind)?,
-                plan => {
-                    let mut rows = Vec::new();
-                    self.change_rows(plan, events, &mut self.collector(&mut rows))?;
-                    self.cte_rows.insert(param, rows.into());
-                }
+            if subquery.runs_after_main == after_main && !matches!(subquery.plan, Plan::Query(_)) {
+                let mut rows = Vec::new();
+                self.run_plan(
+                    &subquery.plan,
+                    writes,
+                    &mut ReturningSink { rows: &mut rows, memory },
+                )?;
+                self.cte_rows.insert(param, rows.into());
             }
         }
         Ok(())

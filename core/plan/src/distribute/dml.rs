@@ -121,7 +121,7 @@ impl Planner<'_> {
                 || same.peek().is_some() && same.all(|related| is_local(&related.table))
         };
         let is_local = self.layout.allows_remote_writes
-            && !prepared.access.sees_own_writes
+            && prepared.plan.row_queries().next().is_none()
             && prepared.subqueries.iter().all(|subquery| matches!(subquery.plan, Plan::Query(_)))
             && modification.is_local()
             && prepared.access.writes.iter().copied().all(is_locally_written)

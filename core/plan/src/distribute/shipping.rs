@@ -34,7 +34,7 @@ impl Mobility {
     /// Returns the mobility of a plan node, ignoring its children.
     pub fn of_node(plan: &mut Physical) -> Mobility {
         let is_bound_to_coordinator = match plan {
-            Physical::Scan(scan) => scan.sees_own_writes || scan.table.sequence().is_some(),
+            Physical::Scan(scan) => scan.table.sequence().is_some(),
             Physical::VirtualScan(_)
             | Physical::CteScan(_)
             | Physical::RecursiveUnion(_)

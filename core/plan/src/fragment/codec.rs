@@ -323,7 +323,6 @@ code_struct!(TableScan {
     layout = table_layout(&table),
     alias = String::new(),
     enforced = Vec::new(),
-    sees_own_writes = false,
     claim_mode = None
 } if fits_table);
 code_enum!(Access {

@@ -210,6 +210,10 @@ impl Binder<'_> {
                 }
             }
         }
+        found.keys.sort_by_cached_key(|key| {
+            let defined = &found.tables[key.child].table.constraints.foreign_keys;
+            defined.iter().find(|def| def.name == key.name).map(|def| def.id)
+        });
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 

@@ -467,13 +467,11 @@ impl Binder<'_> {
         scope.add(table, columns)?;
         let columns = (0..relation.width()).collect();
         let (conditions, locking) = (Vec::new(), None);
-        let sees_own_writes = self.in_volatile_call && self.access.writes.contains(&relation.id());
-        self.access.sees_own_writes |= sees_own_writes;
-        if self.in_volatile_call && !sees_own_writes {
-            self.unmarked_reads.push(relation.id());
+        if self.in_volatile_call {
+            self.volatile_reads.push(relation.id());
         }
         let (alias, index) = (name, None);
-        let scan = Scan { relation, alias, conditions, columns, locking, index, sees_own_writes };
+        let scan = Scan { relation, alias, conditions, columns, locking, index };
         Ok((Logical::Scan(scan), scope))
     }
 

@@ -211,11 +211,13 @@ pub struct Binder<'a> {
     in_cte: bool,
     /// Whether the binder is inside a branch that `CASE` or `COALESCE` may skip.
     in_branch: bool,
-    /// Whether the binder is inside the body of a `VOLATILE` function that may be called after the
-    /// statement has started to write.
+    /// Whether the binder is inside the body of a `VOLATILE` function that is inlined.
     in_volatile_call: bool,
-    /// The relations that such functions read and that were not known to be written at that point.
-    unmarked_reads: Vec<TableId>,
+    /// The relations that such functions read.
+    volatile_reads: Vec<TableId>,
+    /// Whether `VOLATILE` SQL functions are called instead of inlined, so that each call has its own
+    /// snapshot.
+    pub calls_volatile_functions: bool,
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
@@ -378,7 +380,8 @@ impl<'a> Binder<'a> {
             in_cte: false,
             in_branch: false,
             in_volatile_call: false,
-            unmarked_reads: Vec::new(),
+            volatile_reads: Vec::new(),
+            calls_volatile_functions: false,
             view_owner: None,
             privileges: privileges::PrivilegeState::default(),
             locking_clauses: Vec::new(),
@@ -400,11 +403,12 @@ impl<'a> Binder<'a> {
         self.exprs.params.clone().finish()
     }
 
-    /// Returns whether a volatile function was bound before the part of the statement that writes
-    /// the table it reads. `writes` are all written tables. The statement must then be bound again,
-    /// with those writes recorded in advance.
-    pub fn has_missed_writes(&self, writes: &[TableId]) -> bool {
-        self.unmarked_reads.iter().any(|table| writes.contains(table))
+    /// Returns whether an inlined `VOLATILE` function would miss writes of the statement `prepared` or
+    /// of its user code, because it would read the statement's snapshot.
+    pub fn has_missed_writes(&self, prepared: &basalt_plan::Prepared) -> bool {
+        let is_written =
+            |table| prepared.hosted.is_some() || prepared.access.writes.contains(table);
+        self.volatile_reads.iter().any(is_written)
     }
 
     /// Runs `bind` one nesting level deeper, or returns `54001` if that would exceed the depth

@@ -73,7 +73,6 @@ impl Binder<'_> {
 
     /// Returns a query whose only row is the current row of `scope`.
     pub(super) fn row_query(&mut self, scope: &Scope) -> RowQuery<Logical> {
-        self.access.sees_own_writes = true;
         let mut arguments = Vec::with_capacity(scope.columns.len());
         for (index, column) in scope.columns.iter().enumerate() {
             let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: column.ty };

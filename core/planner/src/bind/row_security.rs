@@ -103,10 +103,6 @@ impl Binder<'_> {
     pub(super) fn secured_target(&mut self, target: &DmlTarget) -> Option<SecuredTarget> {
         let secured = self.secured(&target.table, target.base_role())?;
         let is_read = self.privileges.target_reads > target.earlier_reads;
-        // A referential action would otherwise share the checks of the statement's write set.
-        self.needs_host |=
-            target.table.constraints.foreign_keys.iter().any(|key| key.updates_rows())
-                && !target.table.referencing_tables().is_empty();
         Some(SecuredTarget { secured, is_read })
     }
 

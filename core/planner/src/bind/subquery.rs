@@ -318,9 +318,7 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> Expr {
         let plan = &mut inner.bound.plan;
-        let is_lazy = at.allows_marks
-            && (self.in_branch && plan.is_volatile()
-                || self.access.sees_own_writes && plan.sees_own_writes());
+        let is_lazy = at.allows_marks && self.in_branch && plan.is_volatile();
         if !inner.is_correlated && !is_lazy {
             let body = SubqueryBody::Query(inner.bound.plan);
             self.subqueries.push(BoundSubquery { kind, body, is_shared: true });

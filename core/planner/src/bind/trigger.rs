@@ -178,6 +178,7 @@ impl Binder<'_> {
             });
             tables.push(Arc::new(ChangedTable {
                 table: table.clone(),
+                layout: basalt_plan::layout_of(table),
                 row_type: table.row_type(),
                 triggers: triggers
                     .map(|def| self.bound_trigger(table, def))

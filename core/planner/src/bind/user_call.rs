@@ -22,6 +22,7 @@ impl Binder<'_> {
     pub(super) fn may_inline(&self, def: &FunctionDef) -> bool {
         let is_plain = |ty: SqlType| !ty.is_row() && ty != SqlType::Void;
         let is_simple = !self.forbids_inlining
+&& !(self.calls_volatile_functions && def.volatility == FunctionVolatility::Volatile)
             && !self.has_inlined_enough()
             && !matches!(def.body, FunctionBody::Plugin | FunctionBody::Plpgsql)
             && !def.is_procedure

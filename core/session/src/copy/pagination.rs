@@ -16,6 +16,7 @@ use crate::cursors::WireFormat;
 use crate::engine::Engine;
 use crate::follower_reads::ReadPreference;
 use crate::message_loop::Session;
+use crate::statement_snapshot::SnapshotExtent;
 
 /// The maximum size of a page of several buckets. Pages aim for a quarter of it.
 const PAGE_BYTES: usize = 16 << 20;
@@ -49,10 +50,16 @@ impl<E: Engine> Session<E> {
         // At READ COMMITTED, each page would otherwise get a snapshot of its own.
         let is_read_committed = self.settings.borrow().is_read_committed();
         let transaction = self.context.transaction.clone().filter(|_| is_read_committed);
-        transaction.iter().for_each(|transaction| transaction.set_shares_snapshot(true));
+        let shared = transaction.map(|transaction| {
+            transaction.enter_statement(true);
+            let snapshot = transaction.new_snapshot(SnapshotExtent::GlobalWanted);
+            transaction.enter_snapshot(&snapshot);
+            (transaction, snapshot)
+        });
         let sent = self.send_pages(query, buckets, output, wire).await;
-        if let Some(transaction) = transaction {
-            transaction.set_shares_snapshot(false);
+        if let Some((transaction, mut snapshot)) = shared {
+            transaction.leave_snapshot(&mut snapshot);
+            transaction.release_snapshot(snapshot);
             // This notifies the participants, which then release the snapshot.
             self.roll_back_statement();
             self.engine.rollback_to_savepoint(&transaction);

@@ -272,7 +272,7 @@ pub fn write_command(plan: &Plan) -> Option<&'static str> {
 fn locking_command(prepared: &Prepared) -> Option<&'static str> {
     let is_query = matches!(prepared.plan, Plan::Query(_)) && !prepared.access.reads.is_empty();
     prepared.access.row_lock_mode().filter(|_| is_query).map(|lock| match lock {
-        RowLock::KeyShare => "SELECT FOR KEY SHARE",
+        RowLock::Instant | RowLock::KeyShare => "SELECT FOR KEY SHARE",
         RowLock::Share => "SELECT FOR SHARE",
         RowLock::NoKeyUpdate => "SELECT FOR NO KEY UPDATE",
         RowLock::Update => "SELECT FOR UPDATE",

@@ -80,9 +80,7 @@ pub fn end_transaction(
     let SessionContext { settings, routines, .. } = context;
     routines.temporary.borrow_mut().end_transaction(is_committed);
     if is_committed {
-        if !basalt_runtime::canary!(KeepLocalSetting) {
-            settings.borrow_mut().end_transaction();
-        }
+        settings.borrow_mut().end_transaction();
         routines.cursors.borrow_mut().commit();
     } else {
         settings.borrow_mut().roll_back(settings_before);

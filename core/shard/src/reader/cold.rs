@@ -12,7 +12,9 @@ use std::ops::RangeBounds;
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_exec::{IndexUse, ScanPosition, ScanRequest, ScanSink, ScanSource};
 use basalt_plan::ColumnSet;
-use basalt_storage::cold::{ColdEntry, ColdError, ColdReader, ColdRow, ColdWait, ScanPlan};
+use basalt_storage::cold::{
+    ColdEntry, ColdError, ColdReader, ColdRow, ColdWait, OwnVersion, ScanPlan,
+};
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Access;
 use basalt_storage::{KeyRange, Store, VisibleVersion};
@@ -77,7 +79,8 @@ impl StoreReader<'_> {
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
         if let Some(spilled) = self.overlay.and_then(|own| own.writes.spilled_writes(table))
-            && let Some(row) = spilled.get(bucket, key).map_err(|wait| self.fail(wait.into()))?
+            && let Some(row) =
+                spilled.get(bucket, key, self.writes_ts()).map_err(|wait| self.fail(wait.into()))?
         {
             return Ok(row);
         }
@@ -258,18 +261,29 @@ impl<'c> ColdScan<'c> {
         ScanPlan { is_backward, read_ahead, spans_buckets }
     }
 
+    fn own_version(&self, table: TableId) -> OwnVersion {
+        OwnVersion { table, ts: self.reader.writes_ts() }
+    }
+
     fn own_writes(&self) -> Option<&'c Store> {
         self.reader.overlay.map(|own| own.writes)
     }
 
     fn bucket(&self, bucket: BucketId, batch: &mut Batch<'_, '_>) -> Result<bool, ColdWait> {
         let (table, range, plan) = (self.request.table.id, self.rest_of(Some(bucket)), self.plan());
-        let own = self.own_writes().map(|own| own.scan(table, bucket, range, Timestamp::MAX));
+        let own =
+            self.own_writes().map(|own| own.scan(table, bucket, range, self.reader.writes_ts()));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
         let own = own.map(|(key, seen)| ColdEntry::of_row(bucket, key.to_key(), own_row(seen)));
         let stored = self.cold.scan(bucket, range, plan);
         let stored = match self.own_writes() {
-            Some(own) => Either::Left(own.with_spilled_rows(table, bucket, range, plan, stored)),
+            Some(own) => Either::Left(own.with_spilled_rows(
+                self.own_version(table),
+                bucket,
+                range,
+                plan,
+                stored,
+            )),
             None => Either::Right(stored),
         };
         batch.add_all(stored, own, plan.is_backward)
@@ -309,16 +323,23 @@ impl<'c> ColdScan<'c> {
         let is_wanted = move |bucket: BucketId, key: &[u8]| {
             only.is_none_or(|only| only == bucket)
                 && ledger.owns(bucket)
-                && writes.is_none_or(|own| own.get(table, bucket, key, Timestamp::MAX).is_none())
+                && writes.is_none_or(|own| {
+                    own.get(table, bucket, key, self.reader.writes_ts()).is_none()
+                })
         };
         let stored = self.cold.index_scan(index, range, plan, is_wanted)?;
         let stored = match writes {
-            Some(own) => {
-                Either::Left(own.with_spilled_index(table, index, range, plan, is_wanted, stored)?)
-            }
+            Some(own) => Either::Left(own.with_spilled_index(
+                self.own_version(table),
+                index,
+                range,
+                plan,
+                is_wanted,
+                stored,
+            )?),
             None => Either::Right(stored),
         };
-        let own = writes.map(|own| own.index_scan(table, index, range, Timestamp::MAX));
+        let own = writes.map(|own| own.index_scan(table, index, range, self.reader.writes_ts()));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
         let own = own.map(|hit| ColdEntry {
             bucket: hit.bucket,

@@ -34,7 +34,7 @@ impl Transactions {
 
     /// Returns whether any transaction reads a global snapshot or is about to take one.
     pub fn has_pinned_buckets(&self) -> bool {
-        !self.bucket_pins.is_empty() || self.open.values().any(|open| open.is_pinned)
+        !self.bucket_pins.is_empty() || self.open.values().any(OpenTransaction::has_global_snapshot)
     }
 
     /// Makes handovers wait for a statement of the transaction `id` until the guard is dropped.
@@ -124,7 +124,7 @@ impl OpenTransaction {
         };
         // Only a replica set that has all rows can check deferred constraints by itself.
         let has_deferred = !self.deferred_checks.is_empty() || !self.constraint_modes.is_empty();
-        self.is_pinned
+        self.has_global_snapshot()
             || self.draft.pins_buckets
             || has_deferred
             || has_read(&self.reads)

@@ -134,7 +134,7 @@ impl OpenTransaction {
             false => WRITE_LOCKS_MAX.saturating_sub(locks.held_by(progress.id)),
         };
         let mut requests = writes.iter().flat_map(|write| write_locks(store, write));
-        locks.acquire(requests.by_ref().take(capacity), Locker::for_statement(progress));
+        locks.acquire_written(requests.by_ref().take(capacity), Locker::for_statement(progress));
         self.has_unlocked_writes |= requests.next().is_some();
     }
 }

@@ -11,7 +11,10 @@
 //!   B: UPDATE … SET n = n + 1   locks, writes n = 2 ──── COMMIT
 //! ```
 //!
-//! Nothing that a statement has read is kept after it ends. The commit only confirms that the locks
+//! Unless its snapshot is [retained](super::retained_snapshots), nothing that a statement has read is
+//! kept after it ends.
+//!
+//! The commit only confirms that the locks
 //! were held throughout, which fails if the leader has changed or a locked row has migrated.
 
 use std::collections::BTreeSet;
@@ -61,13 +64,18 @@ impl Transactions {
         let is_current = if open.is_pinned {
             !self.locked_rows_changed(shard, id)
         } else {
-            open.validity(shard) == ReadValidity::Valid
+            let validity = open.validity(shard);
+            if validity == ReadValidity::Invalidated {
+                // An earlier reader of the retained snapshot is affected, so repeating this one is futile.
+                return Err(super::read_conflict());
+            }
+            validity == ReadValidity::Valid
                 && shard.conflicting_prepared(Some(id), self.reads_of(id)).is_none()
         };
         if !is_current {
             return Err(SqlError::statement_outdated());
         }
-        if let Some(open) = self.open.get_mut(&id) {
+        if let Some(open) = self.open.get_mut(&id).filter(|open| !open.retained.is_active()) {
             if std::mem::take(&mut open.is_pinned) {
                 self.bucket_pins.remove(&id);
             }
@@ -106,28 +114,37 @@ impl OpenTransaction {
         progress: TransactionProgress,
     ) -> SqlResult<()> {
         let (attempt, statement) = (progress.attempt, progress.completed_statements + 1);
+        let is_new = (self.latest.attempt, self.latest.statement) != (attempt, statement);
+        if (progress.void_attempts.0..progress.void_attempts.1).contains(&self.latest.attempt) {
+            self.latest.reads = Default::default();
+        }
+        self.switch_snapshot(progress.snapshot);
         self.is_pinned &= progress.has_global_snapshot;
-        if (self.latest.attempt, self.latest.statement) != (attempt, statement) {
+        if is_new {
             self.forget_statement();
             self.latest = LatestReads { attempt, statement, ..LatestReads::default() };
         }
         check_not_moved(shard, locks, progress, self.locks_checked_at)?;
         self.locks_checked_at = shard.ledger.changes();
-        if self.gc_pin.is_none() && (self.is_pinned || !self.latest.reads.is_empty()) {
+        let has_read = !self.reads.is_empty() || !self.latest.reads.is_empty();
+        if self.gc_pin.is_none() && (self.is_pinned || has_read) {
             return Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail("The row versions that the statement's snapshot needs were freed."));
         }
         Ok(())
     }
 
-    /// Discards the current statement's read set, and its snapshot unless that is global.
+    /// Discards the current statement's read set, and its snapshot unless that is global. A
+    /// retained snapshot keeps both.
     pub(super) fn forget_statement(&mut self) {
-        self.latest.reads = Default::default();
+        let reads = std::mem::take(&mut self.latest.reads);
         self.latest.removed_keys.clear();
         // An installed definition also creates a table in the write buffer.
         self.table_versions
             .retain(|table, _| self.writes.table(*table).is_some() && !self.draft.contains(*table));
-        if !self.is_pinned {
+        if self.retained.is_active() {
+            self.reads.absorb(reads);
+        } else if !self.is_pinned {
             self.gc_pin = None;
         }
     }
@@ -135,6 +152,7 @@ impl OpenTransaction {
     /// Releases the current statement's snapshot if it retains many old row versions. A distributed
     /// statement that is still running then fails.
     pub(super) fn revoke_snapshot_if_lagging(&mut self, shard: &ShardReplica) {
+        self.retained.revoke_if_lagging(&shard.store);
         if shard.store.writes_after(self.snapshot_ts) > SNAPSHOT_LAG_LOW_MEMORY_MAX {
             self.gc_pin = None;
         }

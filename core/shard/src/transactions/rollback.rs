@@ -82,8 +82,13 @@ impl Transactions {
             self.locks.release_above(progress.id, progress.completed_statements);
             self.table_locks.release_rolled_back(progress);
             if open.is_read_committed {
+                let had_global_snapshot = open.has_global_snapshot();
+                open.switch_snapshot(progress.snapshot);
                 open.is_pinned &= progress.has_global_snapshot;
                 open.forget_statement();
+                if had_global_snapshot && !open.has_global_snapshot() {
+                    self.bucket_pins.remove(&progress.id);
+                }
             }
         }
     }

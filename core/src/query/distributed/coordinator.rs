@@ -22,7 +22,7 @@ use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, Prepared};
-use basalt_session::retry::{RetryPolicy, RetryScope};
+use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::read_conflict;
 
@@ -72,7 +72,14 @@ pub async fn run(
             let result =
                 run_read_committed(instance, statement, transaction, interrupt, rows).await;
             // Release the snapshots of a failed statement, because the transaction may stay open.
-            result.inspect_err(|_| commit::rollback_to_savepoint(instance, transaction))
+            // After a conflict, the owner of a retained snapshot restarts, and needs the locks.
+            result.inspect_err(|error| {
+                if !(transaction.reads_retained_snapshot() && is_conflict(error)) {
+                    commit::rollback_to_savepoint(instance, transaction);
+                }
+            })
+        } else if transaction.is_read_committed() && !is_read_only(statement.prepared) {
+            lock_on_global_snapshot(instance, statement, transaction, interrupt, rows).await
         } else {
             run_in_transaction(instance, statement, transaction, interrupt, rows).await
         };
@@ -234,29 +241,37 @@ async fn run_read_committed(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    let is_shared = transaction.needs_shared_snapshot();
+    let (is_retained, needs_global) =
+        (transaction.reads_retained_snapshot(), transaction.needs_global_snapshot());
     // A writer may need one attempt just to wait for its locks.
     let optimistic_attempts = OPTIMISTIC_ATTEMPTS + u32::from(!is_read_only(statement.prepared));
+    let optimistic_attempts = if needs_global { 0 } else { optimistic_attempts };
     let (mut attempts, mut failures) = (0_u32, RetryPolicy::new(RetryScope::ReadCommitted));
     loop {
         // Alternate, because only an optimistic attempt waits for the prepared transactions that it
         // conflicts with.
         let fallbacks = attempts.checked_sub(optimistic_attempts);
-        let mut result = if is_shared || fallbacks.is_some_and(|count| count % 2 == 0) {
+        let mut result = if needs_global && is_read_only(statement.prepared)
+            || fallbacks.is_some_and(|count| count % 2 == 0)
+        {
             basalt_runtime::sometimes!("read committed: statement on a global snapshot");
-            let tables = statement.prepared.access.tables().collect();
+            // The later readers of a hosted statement's snapshot can use any table.
+            let access = &statement.prepared.access;
+            let tables = access.tables().filter(|_| !is_retained || access.is_page).collect();
             run_on_global_snapshot(instance, statement, transaction, interrupt, tables, rows).await
         } else {
             run_once(instance, statement, transaction, interrupt, rows).await
         };
-        if is_shared && result.is_ok() {
+        if needs_global && is_read_only(statement.prepared) && result.is_ok() {
             return result;
         }
         if coordinator::depends_on_reads(&result) {
             let valid = coordinator::validate_participants(instance, transaction, interrupt).await;
             result = valid.and(result);
         }
-        transaction.drop_global_snapshot();
+        if !is_retained || result.is_err() {
+            transaction.drop_global_snapshot();
+        }
         let Err(error) = result else {
             transaction.mark_reads_consistent();
             return result;
@@ -280,6 +295,22 @@ async fn run_read_committed(
             back_off(instance, attempts).await;
         }
     }
+}
+
+/// Runs a locking query at READ COMMITTED on the global snapshot that an earlier query has retained.
+///
+/// # Errors
+/// [`SqlError::statement_outdated`] if a locked row has changed since that snapshot.
+async fn lock_on_global_snapshot(
+    instance: &InstanceHandle,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    let outcome = run_once(instance, statement, transaction, interrupt, rows).await?;
+    coordinator::validate_participants(instance, transaction, interrupt).await?;
+    Ok(outcome)
 }
 
 /// Executes a statement against a global snapshot of `tables`, or of all tables if that is empty.

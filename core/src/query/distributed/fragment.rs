@@ -25,7 +25,7 @@ use basalt_session::{Interrupt, session_values};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockKey;
-use basalt_shard::transactions::{BucketHold, transaction_lost};
+use basalt_shard::transactions::{BucketHold, own_writes_ts, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 use basalt_sysviews::virtual_table::SettingRow;
@@ -291,7 +291,12 @@ impl StoreAccess for FragmentRows<'_> {
             taken.unwrap_or_else(|| Err(SqlError::internal("fragment input is missing")))
         };
         let reader = StoreReader::new(Some(shard), ring, UserId(0), settings, snapshot.at)
-            .with_overlay(Some(TxnOverlay { writes, reads, locking: None }))
+            .with_overlay(Some(TxnOverlay {
+                writes,
+                writes_ts: own_writes_ts(&snapshot.progress),
+                reads,
+                locking: None,
+            }))
             .with_coverage(BucketCoverage::Owned)
             .with_columns(&fragment.statement.access.columns_read)
             .with_inputs(&take_input);

@@ -47,7 +47,13 @@ impl State {
             replica_sets: groups.len(),
             copies_global_tables: groups.iter().all(|group| copies.contains(group)),
             // The constraints of an uncommitted definition are known only to the coordinator.
-            allows_remote_writes: !context.transaction.as_ref().is_some_and(|own| own.has_draft()),
+            // A fragment locks only the rows that it writes, and relies on validation for conflicts.
+            allows_remote_writes: !(context
+                .transaction
+                .as_ref()
+                .is_some_and(|own| own.has_draft())
+                || prepared.access.locks_conflicts
+                    && context.settings.borrow().is_read_committed()),
             table_bytes: &table_bytes,
         })
     }

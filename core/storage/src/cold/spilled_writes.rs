@@ -17,7 +17,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use basalt_base::{BucketId, IndexId, LogIndex, TableId};
+use basalt_base::{BucketId, IndexId, LogIndex, TableId, Timestamp};
 use basalt_lsm::{Access, Cursor, Entry, Pins, ScanOptions, Tree, TreeKind, VERSION_BYTES};
 use basalt_types::RowWrite;
 use bytes::Bytes;
@@ -29,6 +29,14 @@ use crate::inline_key::Key;
 use crate::ordered_map::KeyRange;
 use crate::store::Store;
 use crate::table::Table;
+
+/// A table as one statement of a transaction sees the writes to it.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnVersion {
+    pub table: TableId,
+    /// The highest visible position.
+    pub ts: Timestamp,
+}
 
 /// The spilled writes of one transaction to one table.
 #[derive(Clone, Debug)]
@@ -88,10 +96,14 @@ pub(super) fn decode_key(encoded: &[u8]) -> (BucketId, Vec<u8>) {
 }
 
 /// Returns the write in `entry`, unless it was rolled back. `positions` are those of its spills.
-fn valid_write(positions: &[(LogIndex, LogIndex)], entry: Entry<'_>) -> Option<SpilledRow> {
+fn valid_write(
+    positions: &[(LogIndex, LogIndex)],
+    entry: Entry<'_>,
+    ts: Timestamp,
+) -> Option<SpilledRow> {
     let (rest, position) = entry.key.split_last_chunk()?;
     let (_, highest) = positions.get(!u32::from_be_bytes(*rest.last_chunk()?) as usize)?;
-    let is_valid = !u64::from_be_bytes(*position) <= highest.0;
+    let is_valid = !u64::from_be_bytes(*position) <= highest.0.min(ts.0);
     // A row is never empty, so an empty value is a delete. A tombstone would be compacted away.
     is_valid.then(|| entry.value.filter(|row| !row.is_empty()).map(Bytes::copy_from_slice))
 }
@@ -122,7 +134,13 @@ impl SpilledWrites {
 
     /// Returns the newest write to the row with the primary key `key`, which is `Some(None)` for a
     /// delete, or `None` if there is no write.
-    pub fn get(&self, bucket: BucketId, key: &[u8]) -> Result<Option<SpilledRow>, ColdWait> {
+    /// Positions above `ts` are ignored.
+    pub fn get(
+        &self,
+        bucket: BucketId,
+        key: &[u8],
+        ts: Timestamp,
+    ) -> Result<Option<SpilledRow>, ColdWait> {
         let start = unversioned_key(bucket, key);
         let Some(runs) = self.rows.with_versions_of(&start, Access::Lookup)? else {
             return Ok(None);
@@ -131,7 +149,7 @@ impl SpilledWrites {
         let options = ScanOptions { start, end, ..ScanOptions::all(Access::Lookup, 1) };
         let mut versions = Cursor::new(&runs, options);
         while let Some(entry) = versions.peek()? {
-            if let Some(write) = valid_write(&self.positions, entry) {
+            if let Some(write) = valid_write(&self.positions, entry, ts) {
                 return Ok(Some(write));
             }
             versions.step();
@@ -141,7 +159,12 @@ impl SpilledWrites {
 
     /// Reads all versions of the next key of `cursor`. Returns the key, and its newest write if it
     /// has one.
-    fn next_key(&self, cursor: &mut Cursor, is_backward: bool) -> Option<Result<Layer, ColdWait>> {
+    fn next_key(
+        &self,
+        cursor: &mut Cursor,
+        is_backward: bool,
+        ts: Timestamp,
+    ) -> Option<Result<Layer, ColdWait>> {
         let (mut key, mut newest) = (None::<Vec<u8>>, None);
         loop {
             let entry = match cursor.peek() {
@@ -154,7 +177,7 @@ impl SpilledWrites {
             let Some(entry) = entry.filter(is_same_key) else { break };
             key.get_or_insert_with(|| without_version(entry.key).to_vec());
             if newest.is_none() || is_backward {
-                newest = valid_write(&self.positions, entry).or(newest);
+                newest = valid_write(&self.positions, entry, ts).or(newest);
             }
             cursor.step();
         }
@@ -191,7 +214,7 @@ impl Store {
     /// `range` in `bucket`.
     pub fn with_spilled_rows<'a, I: Iterator<Item = Scanned> + 'a>(
         &'a self,
-        table: TableId,
+        OwnVersion { table, ts }: OwnVersion,
         bucket: BucketId,
         range: KeyRange<'_>,
         plan: ScanPlan,
@@ -211,7 +234,7 @@ impl Store {
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let options = plan.options(&[], (Bound::Included(&start[..]), end), Access::Lookup);
         let mut cursor = Cursor::new(&spilled.rows, options);
-        let own = std::iter::from_fn(move || spilled.next_key(&mut cursor, plan.is_backward));
+        let own = std::iter::from_fn(move || spilled.next_key(&mut cursor, plan.is_backward, ts));
         Either::Right(overlay(own, stored, plan.is_backward))
     }
 
@@ -234,7 +257,7 @@ impl Store {
     /// The index does not cover the spilled writes yet.
     pub fn with_spilled_index<'a, I, F>(
         &'a self,
-        table: TableId,
+        OwnVersion { table, ts }: OwnVersion,
         id: IndexId,
         range: KeyRange<'_>,
         plan: ScanPlan,
@@ -258,7 +281,7 @@ impl Store {
             let Some(found) = cursor.peek()? else { return Ok(None) };
             let (bucket, key) = indexed_row(found.key, found.value.unwrap_or_default());
             let row =
-                if is_wanted(bucket, key) { spilled.get(bucket, key)?.flatten() } else { None };
+                if is_wanted(bucket, key) { spilled.get(bucket, key, ts)?.flatten() } else { None };
             let is_listed =
                 |row: &Bytes| index.key_of(table.layout(), row, key).as_deref() == Some(found.key);
             let (seen, primary_key_len) = (ColdRow::flushed(row.filter(is_listed)), key.len());
@@ -268,7 +291,8 @@ impl Store {
         };
         let unwritten = stored.map(move |entry| -> Scanned {
             let mut entry = entry?;
-            if entry.seen.row.is_some() && spilled.get(entry.bucket, entry.primary_key())?.is_some()
+            if entry.seen.row.is_some()
+                && spilled.get(entry.bucket, entry.primary_key(), ts)?.is_some()
             {
                 entry.seen.row = None;
             }
@@ -355,7 +379,7 @@ impl SpilledRows {
             let Some(entry) = self.cursor.peek()? else { return Ok(true) };
             let unversioned = without_version(entry.key);
             if unversioned != self.last
-                && let Some(row) = valid_write(&self.positions, entry)
+                && let Some(row) = valid_write(&self.positions, entry, ts)
             {
                 unversioned.clone_into(&mut self.last);
                 let (bucket, key) = decode_key(unversioned);

@@ -1,10 +1,12 @@
-//! Checks that the batch write path has the same writes and errors as the row-by-row path.
+//! Checks that rows that stay encoded give the same writes and errors as rows that `RETURNING` decodes.
 
 use proptest::prelude::*;
 
 use crate::database::TestDb;
 
-const TABLES: [&str; 4] = [
+const TABLES: [&str; 6] = [
+    "id int primary key, n int, s text, d numeric, unique (n, id)",
+    "id int primary key, n int references t on delete cascade, s text, d numeric",
     "id int primary key, n int, s text, d numeric(6, 2)",
     "id int, n int not null, s varchar(9), d numeric, primary key (s, id)",
     "id int primary key, n int check (n <> 7), s char(3), d numeric(6, 2) default 1.5",
@@ -38,7 +40,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn matches_the_row_by_row_path(
+    fn encoded_rows_match_decoded_rows(
         columns in prop::sample::select(&TABLES[..]),
         rows in prop::collection::vec(row(), 1..40),
         statements in prop::collection::vec(prop::sample::select(&STATEMENTS[..]), 1..8),
@@ -50,14 +52,13 @@ proptest! {
         let loaded = db.run(&format!("insert into source values {}", values.join(", ")));
         assert_eq!(loaded, format!("INSERT 0 {}", rows.len()));
         for statement in [STATEMENTS[2]].into_iter().chain(statements) {
-            // `execute` also runs each statement in short slices, which lower the threshold to 2 rows.
-            let Ok(batched) = db.prepare(statement) else { continue };
-            let by_rows = db.prepare(&format!("{statement} returning 1")).unwrap();
-            assert!(batched.allows_bulk_writes() && !by_rows.allows_bulk_writes());
-            let [batched, by_rows] =
-                [batched, by_rows].map(|plan| db.execute(&plan, &[]).map(|(_, outcome)| outcome));
-            assert_eq!(batched, by_rows, "{statement}");
-            db.apply(batched.map(|outcome| outcome.writes).unwrap_or_default());
+            // `execute` also runs each statement in short slices, where few rows are decoded.
+            let Ok(encoded) = db.prepare(statement) else { continue };
+            let decoded = db.prepare(&format!("{statement} returning 1")).unwrap();
+            let [encoded, decoded] =
+                [encoded, decoded].map(|plan| db.execute(&plan, &[]).map(|(_, outcome)| outcome));
+            assert_eq!(encoded, decoded, "{statement}");
+            db.apply(encoded.map(|outcome| outcome.writes).unwrap_or_default());
         }
     }
 }

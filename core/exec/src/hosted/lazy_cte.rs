@@ -1,8 +1,6 @@
 //! Materialized CTEs that are computed on demand.
 //!
-//! A CTE is normally materialized before its statement writes anything. If a volatile function can
-//! observe those writes, the CTE instead computes each batch when a scan first asks for it, as in
-//! PostgreSQL.
+//! In a hosted statement, a CTE computes each batch when a scan first asks for it, as in PostgreSQL.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,20 +9,8 @@ use std::task::{Poll, ready};
 use basalt_base::SqlResult;
 use basalt_plan::Physical;
 
-use super::ExecContext;
+use crate::ExecContext;
 use crate::operator::{ExecNode, Row, open};
-
-/// A source of the rows of CTEs that are computed on demand.
-pub trait CteSource {
-    /// Returns the batch that starts at row `at` of the CTE `param`, or `None` at its end. The outer
-    /// `None` means that this source does not have the CTE.
-    fn batch_at(
-        &self,
-        param: usize,
-        at: usize,
-        context: &ExecContext<'_>,
-    ) -> Option<Poll<SqlResult<Option<Vec<Row>>>>>;
-}
 
 /// The lazily computed CTEs of a statement, by parameter number.
 #[derive(Default)]
@@ -42,10 +28,9 @@ impl<'p> LazyCtes<'p> {
         let cte = LazyCte { operator: open(plan), rows: Vec::new(), end: None };
         self.0.insert(param, RefCell::new(cte));
     }
-}
 
-impl CteSource for LazyCtes<'_> {
-    fn batch_at(
+    /// Implements [`HostedContext::batch_at`](super::HostedContext::batch_at).
+    pub fn batch_at(
         &self,
         param: usize,
         at: usize,

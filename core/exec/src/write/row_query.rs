@@ -8,10 +8,9 @@ use basalt_expr::EvalContext;
 use basalt_plan::RowQuery;
 use basalt_types::Datum;
 
-use super::ExecContext;
+use crate::ExecContext;
 use crate::apply::bind_arguments;
 use crate::operator::{ExecNode, Row, open};
-use crate::sink::RowSink;
 
 /// One execution of a [`RowQuery`].
 pub struct RowQueryExec<'p> {
@@ -35,45 +34,5 @@ impl<'p> RowQueryExec<'p> {
         let batch = ready!(context.memory.track(reserved_bytes, || operator.next(&inner)))?;
         context.memory.release(std::mem::take(reserved_bytes));
         Poll::Ready(Ok(batch.and_then(|mut rows| rows.pop())))
-    }
-}
-
-/// A `RETURNING` clause with subqueries. As a sink, it takes the input of its query for one row.
-pub struct ReturningExec<'p> {
-    query: &'p RowQuery,
-    input: Option<Row>,
-    running: Option<RowQueryExec<'p>>,
-}
-
-impl<'p> ReturningExec<'p> {
-    pub fn new(query: &'p RowQuery) -> ReturningExec<'p> {
-        ReturningExec { query, input: None, running: None }
-    }
-
-    /// Sends the result for the last input, if there was one, to `sink`.
-    pub fn flush(
-        &mut self,
-        context: &ExecContext<'_>,
-        sink: &mut dyn RowSink,
-    ) -> Poll<SqlResult<()>> {
-        if let Some(input) = self.input.take() {
-            self.running = Some(RowQueryExec::new(self.query, &input, context)?);
-        }
-        let Some(running) = &mut self.running else { return Poll::Ready(Ok(())) };
-        let row = ready!(running.poll_row(context))?;
-        self.running = None;
-        Poll::Ready(row.map_or(Ok(()), |row| sink.row(&row)))
-    }
-}
-
-impl RowSink for ReturningExec<'_> {
-    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
-        let previous = self.input.replace(values.to_vec());
-        assert!(previous.is_none(), "a RETURNING row was not flushed");
-        Ok(())
-    }
-
-    fn restart(&mut self) {
-        (self.input, self.running) = (None, None);
     }
 }

@@ -1,0 +1,196 @@
+//! The changes that a statement makes to the keys of one table or unique index, in key order.
+//!
+//! Removing a stored key and adding a new one are recorded independently, so their order does not
+//! matter. `UPDATE t SET id = id + 1` on the rows 1 and 2 gives:
+//!
+//! | key | removes the stored key | new value | must be absent from storage |
+//! |---|---|---|---|
+//! | 1 | yes | | |
+//! | 2 | yes | the former row 1 | |
+//! | 3 | | the former row 2 | yes |
+//!
+//! Each bucket has a list of small sorted leaves. Scans and most loads produce ascending keys within
+//! a bucket, and such a key costs one comparison. Keys and values share the blocks of an arena.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use basalt_base::BucketId;
+use basalt_storage::inline_key::compare;
+use basalt_types::byte_arena::ByteArena;
+use bytes::Bytes;
+
+/// The maximum number of changes in a leaf.
+const LEAF_CHANGES: usize = if cfg!(test) { 4 } else { 64 };
+
+/// The net change of one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyChange {
+    pub key: Bytes,
+    /// The key's value after the statement, or `None` if the key is then absent.
+    pub value: Option<Bytes>,
+    /// Whether the snapshot has the key, and the statement has deleted or replaced that version.
+    pub removes_stored: bool,
+    /// The number of the row that added the key, until the snapshot has been searched for the key.
+    pub unchecked_row: Option<u32>,
+}
+
+impl KeyChange {
+    /// Removes the version of the key that a reader sees. No reader sees an unchecked value.
+    pub fn remove(&mut self) {
+        if self.unchecked_row.take().is_some() || self.value.take().is_none() {
+            self.removes_stored = true;
+        }
+    }
+}
+
+/// An added key that may duplicate a stored one.
+pub struct UncheckedKey {
+    /// The number of the row that added the key.
+    pub row: u32,
+    pub bucket: BucketId,
+    pub key: Bytes,
+}
+
+/// An ordered map from a bucket and key to its [`KeyChange`].
+#[derive(Default)]
+pub struct ChangeMap {
+    /// No list of leaves and no leaf is empty.
+    buckets: BTreeMap<BucketId, VecDeque<Vec<KeyChange>>>,
+    arena: ByteArena,
+    count: usize,
+    /// The first bucket and leaf that may have unchecked keys, or `None` if there are none.
+    unchecked_from: Option<(BucketId, usize)>,
+}
+
+impl ChangeMap {
+    /// Returns the number of changed keys.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Returns a copy of `value` that shares an allocation with its neighbors.
+    pub fn copy(&mut self, value: &[u8]) -> Bytes {
+        self.arena.copy(value)
+    }
+
+    /// Returns the change of a key, or `None` if the key is unchanged.
+    pub fn get(&self, bucket: BucketId, key: &[u8]) -> Option<&KeyChange> {
+        let leaves = self.buckets.get(&bucket)?;
+        let (leaf, position) = search(leaves, key);
+        position.ok().map(|position| &leaves[leaf][position])
+    }
+
+    /// Returns the change of a key, which has no effect yet if the key was unchanged.
+    pub fn entry(&mut self, bucket: BucketId, key: &[u8]) -> &mut KeyChange {
+        let leaves = self.buckets.entry(bucket).or_insert_with(|| [Vec::new()].into());
+        let (mut leaf, mut position) = match search(leaves, key) {
+            (leaf, Ok(position)) => return &mut leaves[leaf][position],
+            (leaf, Err(position)) => (leaf, position),
+        };
+        if leaves[leaf].len() == LEAF_CHANGES {
+            // Ascending keys would leave every leaf half empty if it were split in the middle.
+            let split = if position == LEAF_CHANGES { position } else { LEAF_CHANGES / 2 };
+            let mut upper = Vec::with_capacity(LEAF_CHANGES);
+            upper.extend(leaves[leaf].drain(split..));
+            leaves.insert(leaf + 1, upper);
+            if position >= split {
+                (leaf, position) = (leaf + 1, position - split);
+            }
+        }
+        self.count += 1;
+        let leaf = &mut leaves[leaf];
+        leaf.insert(position, KeyChange { key: self.arena.copy(key), ..KeyChange::default() });
+        &mut leaf[position]
+    }
+
+    /// Records that [`KeyChange::unchecked_row`] has been set for some key.
+    pub fn note_unchecked(&mut self) {
+        self.unchecked_from = Some((BucketId(0), 0));
+    }
+
+    pub fn has_unchecked(&self) -> bool {
+        self.unchecked_from.is_some()
+    }
+
+    /// Examines about `limit` more changes, and returns their unchecked keys in ascending order.
+    /// These keys count as checked afterward.
+    pub fn take_unchecked(&mut self, limit: usize) -> Vec<UncheckedKey> {
+        let (mut keys, mut examined) = (Vec::new(), 0);
+        let Some((first_bucket, mut first_leaf)) = self.unchecked_from.take() else { return keys };
+        for (&bucket, leaves) in self.buckets.range_mut(first_bucket..) {
+            for (at, leaf) in leaves.iter_mut().enumerate().skip(std::mem::take(&mut first_leaf)) {
+                if examined >= limit {
+                    self.unchecked_from = Some((bucket, at));
+                    return keys;
+                }
+                examined += leaf.len();
+                for change in leaf {
+                    if let Some(row) = change.unchecked_row.take() {
+                        keys.push(UncheckedKey { row, bucket, key: change.key.clone() });
+                    }
+                }
+            }
+        }
+        keys
+    }
+
+    /// Removes and returns the first few changes and their bucket, or `None` if none are left.
+    pub fn pop_leaf(&mut self) -> Option<(BucketId, Vec<KeyChange>)> {
+        let mut first = self.buckets.first_entry()?;
+        let (bucket, leaf) = (*first.key(), first.get_mut().pop_front()?);
+        if first.get().is_empty() {
+            first.remove();
+        }
+        self.count -= leaf.len();
+        Some((bucket, leaf))
+    }
+}
+
+/// Returns the leaf for `key`, and the position at which the key is or would be inserted.
+fn search(leaves: &VecDeque<Vec<KeyChange>>, key: &[u8]) -> (usize, Result<usize, usize>) {
+    let precedes_key =
+        |leaf: &Vec<KeyChange>| leaf.last().is_none_or(|last| compare(&last.key, key).is_lt());
+    let last = leaves.len() - 1;
+    if precedes_key(&leaves[last]) {
+        return (last, Err(leaves[last].len()));
+    }
+    let leaf = leaves.partition_point(precedes_key);
+    (leaf, leaves[leaf].binary_search_by(|change| compare(&change.key, key)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn matches_an_ordered_map(
+            keys in vec((0..3_u16, vec(0..4_u8, 0..4)), 0..200),
+            limit in 1..20_usize,
+        ) {
+            let (mut map, mut model) = (ChangeMap::default(), BTreeMap::new());
+            for (row, (bucket, key)) in (0..).zip(keys) {
+                let bucket = BucketId(bucket);
+                let found = map.get(bucket, &key).and_then(|change| change.unchecked_row);
+                map.entry(bucket, &key).unchecked_row = Some(row);
+                map.note_unchecked();
+                assert_eq!(found, model.insert((bucket, Bytes::from(key)), row));
+            }
+            assert_eq!(map.count(), model.len());
+            let (mut unchecked, mut popped) = (Vec::new(), Vec::new());
+            while map.has_unchecked() {
+                let keys = map.take_unchecked(limit);
+                assert!(keys.len() < limit + LEAF_CHANGES);
+                unchecked.extend(keys.into_iter().map(|new| ((new.bucket, new.key), new.row)));
+            }
+            while let Some((bucket, leaf)) = map.pop_leaf() {
+                popped.extend(leaf.into_iter().map(|change| (bucket, change.key)));
+            }
+            assert!(popped.iter().eq(model.keys()));
+            assert_eq!(unchecked, Vec::from_iter(model));
+        }
+    }
+}

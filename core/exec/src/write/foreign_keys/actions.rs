@@ -1,0 +1,132 @@
+//! The referential actions `CASCADE`, `SET NULL` and `SET DEFAULT`.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_catalog::ddl::partition_bounds::same_column;
+use basalt_expr::cast::convert;
+use basalt_plan::foreign_key::{FkAction, ForeignKeyPlan, RemovedKey, RemovedKeys};
+use basalt_types::schema::TableDef;
+use basalt_types::trigger::TriggerEvent;
+use basalt_types::typmod;
+
+use super::parents::ForeignKey;
+use crate::ExecContext;
+use crate::memory::row_bytes;
+use crate::operator::Row;
+use crate::write::StatementWrites;
+use crate::write::row_rules::RowRules;
+use crate::write::statement::assign;
+use crate::write::table_writer::{TableWriter, WriteMode};
+
+/// The command that applies one foreign key's action to the children of some removed keys.
+pub struct ActionExec<'p> {
+    key: ForeignKey<'p>,
+    /// The position of `key` in the plan.
+    position: usize,
+    removed: Arc<RemovedKeys>,
+    pub writer: TableWriter<'p>,
+}
+
+impl<'p> ActionExec<'p> {
+    /// Begins the action of the foreign key at `position` in `plan` for the `removed` keys.
+    pub fn begin(
+        plan: &'p ForeignKeyPlan,
+        position: usize,
+        removed: Arc<RemovedKeys>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<ActionExec<'p>> {
+        let key = ForeignKey::new(plan, position);
+        let (child, constraint) = (key.child(), key.constraint);
+        let root = constraint.child_root.as_ref().zip(writes.prepared.hosted.as_ref());
+        let root = root.and_then(|(root, hosted)| hosted.table(root.id));
+        let rules = root.map_or(child, |root| RowRules::new(&root.table, &root.layout, &[]));
+        let mut writer = TableWriter::new(rules, &[], WriteMode::default(), writes);
+        let deletes = matches!(constraint.on_delete, FkAction::Cascade)
+            && removed.values().next().is_some_and(|first| first.new_values.is_none());
+        let event = if deletes { TriggerEvent::Delete } else { TriggerEvent::Update };
+        let columns =
+            constraint.columns.iter().map(|at| same_column(child.table, *at, rules.table));
+        as_owner(child.table, context, &mut || {
+            writer.begin(event, columns.clone().collect(), writes, context)
+        })?;
+        Ok(ActionExec { key, position, removed, writer })
+    }
+
+    /// Changes `children`, whose memory is reserved, until the time slice runs out.
+    pub fn apply(
+        &mut self,
+        children: &mut std::vec::IntoIter<Row>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        as_owner(self.key.child().table, context, &mut || {
+            for child in children.by_ref() {
+                context.memory.release(row_bytes(&child));
+                self.change(&child, writes, context)?;
+                context.slice.charge_write();
+                if context.slice.check_steps() || context.slice.is_exhausted() {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn change(
+        &mut self,
+        old: &Row,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let encoded = self.key.referenced_by(old, context)?;
+        let found = encoded.and_then(|encoded| self.removed.get_key_value(&encoded));
+        let (encoded, removed) =
+            found.ok_or_else(|| SqlError::internal("a child has no removed key"))?;
+        let mut new = self.new_version(old, removed, context)?;
+        let is_changed =
+            self.writer.change_in(self.key.child().table, old, new.as_mut(), writes, context)?;
+        // A trigger, a default or a rounding assignment can leave the reference as it was. As in
+        // PostgreSQL, a trigger that prevents a cascading delete leaves an orphan instead.
+        if new.is_some_and(|new| !is_changed || self.key.values_of(&new) == self.key.values_of(old))
+        {
+            writes.events.keys.add_unresolved(self.position, encoded.clone(), removed.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns the child `old` after the action for the `removed` key, or `None` if it is deleted.
+    fn new_version(
+        &self,
+        old: &Row,
+        removed: &RemovedKey,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Row>> {
+        let key = self.key.constraint;
+        if let FkAction::Set(assignments) = key.action_for(removed) {
+            return assign(old, assignments, old, context).map(Some);
+        }
+        let Some(values) = &removed.new_values else { return Ok(None) };
+        let mut new = old.clone();
+        for ((value, own), referenced) in values.iter().zip(&key.columns).zip(&key.referenced) {
+            let from = self.key.parent().table.columns[usize::from(*referenced)].ty;
+            let to = &self.key.child().table.columns[usize::from(*own)];
+            let value = convert(value.clone(), from, to.ty, &context.eval.text())?;
+            new[usize::from(*own)] = typmod::apply(to.ty, to.typmod, value, false)?;
+        }
+        Ok(Some(new))
+    }
+}
+
+/// Runs `body`, whose user code has the privileges of the owner of `table`, as in PostgreSQL.
+fn as_owner(
+    table: &TableDef,
+    context: &ExecContext<'_>,
+    body: &mut dyn FnMut() -> SqlResult<()>,
+) -> SqlResult<()> {
+    match context.hosted {
+        Some(hosted) => hosted.host().as_owner(table.owner, body),
+        None => body(),
+    }
+}

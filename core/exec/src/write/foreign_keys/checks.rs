@@ -1,0 +1,254 @@
+//! The searches for parents and children. They read the snapshot overlaid with the write sets, which
+//! are empty in the internal statement that searches for a hosted one.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use basalt_base::SqlResult;
+use basalt_expr::EvalContext;
+use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask, NewReference, RemovedKeys};
+use basalt_plan::{Physical, Plan};
+use basalt_types::Datum;
+
+use super::parents::{DeferredFkCheck, ForeignKey};
+use super::values::Side;
+use crate::operator::{ExecNode, Row, open};
+use crate::write::StatementWrites;
+use crate::write::row_rules::RowLocation;
+use crate::{ExecContext, RowSink, constraint_locks, prefetch};
+
+/// An executing [`KeyTask`].
+pub struct KeyTaskExec<'p> {
+    plan: &'p Arc<ForeignKeyPlan>,
+    task: Arc<KeyTask>,
+    /// The last removed key whose search has been prepared.
+    prepared_key: Option<Vec<u8>>,
+    /// The locations in the write set that remain to be examined.
+    written: BTreeSet<RowLocation>,
+    /// The parameters of the remaining scans of the child table. There is one scan for all removed
+    /// keys, unless an index can look up each key.
+    scans: VecDeque<Vec<Datum>>,
+    /// The first of `scans`, once it has started.
+    scan: Option<ExecNode<'p>>,
+}
+
+impl<'p> KeyTaskExec<'p> {
+    pub fn new(plan: &'p Arc<ForeignKeyPlan>, task: Arc<KeyTask>) -> KeyTaskExec<'p> {
+        let (written, scans) = Default::default();
+        KeyTaskExec { plan, task, prepared_key: None, written, scans, scan: None }
+    }
+
+    /// Runs until the task is done or the slice runs out. Children that need an action go to `sink`.
+    ///
+    /// # Errors
+    /// 23503 for a violation that is not deferred.
+    pub fn advance(
+        &mut self,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<()>> {
+        let task = self.task.clone();
+        let (position, removed, purpose) = match &*task {
+            KeyTask::FindParents(references) => {
+                return Poll::Ready(self.find_parents(references, writes, context));
+            }
+            KeyTask::FindChildren { key, removed, purpose } => (*key, removed, *purpose),
+        };
+        let key = ForeignKey::new(self.plan, position);
+        ready!(self.prepare_search(&key, position, removed, writes, context))?;
+        while let Some(rows) = ready!(self.next_children(&key, removed, writes, context))? {
+            for (_, row) in rows.iter().filter(|_| purpose == ChildUse::NoAction) {
+                key.announce(&key.values_of(row), &mut writes.sets, context);
+            }
+            for (location, row) in rows {
+                match purpose {
+                    ChildUse::Restrict => Err(key.still_referenced(&location, &row, context))?,
+                    ChildUse::NoAction => {
+                        let check = DeferredFkCheck {
+                            lost_parent: true,
+                            ..self.check_of(position, location)
+                        };
+                        require_parent(&key, check, &row, writes, context)?;
+                    }
+                    ChildUse::Action(mode) => {
+                        // Unless this statement writes the row, it must stay current for a later one.
+                        if matches!(writes.prepared.plan, Plan::Step(_)) {
+                            context.reader.lock_row(
+                                key.child().table,
+                                location.0,
+                                &location.1,
+                                mode.into(),
+                            )?;
+                        }
+                        sink.row(&row)?;
+                    }
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn check_of(&self, key: usize, location: RowLocation) -> DeferredFkCheck {
+        let references = self.plan.clone();
+        DeferredFkCheck { references, key, location, lost_parent: false, ends_with_copy: false }
+    }
+
+    /// Checks that the children in `references` have parents, and locks the parents.
+    fn find_parents(
+        &self,
+        references: &[(usize, Vec<NewReference>)],
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        for (position, references) in references.iter().filter(|_| context.reader.is_remote()) {
+            let key = ForeignKey::new(self.plan, *position);
+            for reference in references {
+                key.announce(&reference.values, &mut writes.sets, context);
+            }
+        }
+        for (position, references) in references {
+            let (key, mut orphans) = (ForeignKey::new(self.plan, *position), Vec::new());
+            context.slice.charge_rows(references.len());
+            for siblings in references.chunk_by(|first, second| first.values == second.values) {
+                if !key.is_satisfied(&siblings[0].values, &mut writes.sets, context)? {
+                    orphans.extend(siblings);
+                }
+            }
+            // An action or a trigger may have changed these children since they were written.
+            for NewReference { child, .. } in &orphans {
+                let children = writes.sets.of(key.child());
+                prefetch::announce(context, |context| children.current_row(child, context));
+            }
+            for NewReference { child, values } in orphans {
+                let children = writes.sets.of(key.child());
+                match children.current_row(child, context)? {
+                    Some(row) => {
+                        let check = self.check_of(*position, child.clone());
+                        require_parent(&key, check, &row, writes, context)?;
+                    }
+                    // The row may have moved, and a `NOT VALID` key has then not checked it again.
+                    None if !key.constraint.rechecks_moved_children() => {
+                        return Err(key.no_parent(values.clone()));
+                    }
+                    None => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the locks, scans and written rows for the `removed` keys, and announces the scans.
+    fn prepare_search(
+        &mut self,
+        key: &ForeignKey<'p>,
+        position: usize,
+        removed: &RemovedKeys,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<()>> {
+        let (constraint, after) = (key.constraint, self.prepared_key.clone());
+        if after.is_none() && !constraint.finds_by_key {
+            self.scans.push_back(Vec::new());
+        }
+        let remaining = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        for (encoded, removed) in removed.range(remaining) {
+            writes.sets.locks.insert(constraint_locks::removed_key(
+                key.child().table,
+                &constraint.columns,
+                key.parent().table,
+                &constraint.referenced,
+                &removed.values,
+            )?);
+            self.written
+                .extend(writes.events.keys.written_children(position, encoded).iter().cloned());
+            // A key that the child's column types cannot represent has no children.
+            if constraint.finds_by_key
+                && let Some(params) =
+                    key.types.counterpart(Side::Parent, &removed.values, &context.eval)?
+            {
+                if let Physical::Scan(scan) = &constraint.children {
+                    prefetch::announce_scan(scan, &params, context);
+                }
+                self.scans.push_back(params);
+            }
+            self.prepared_key = Some(encoded.clone());
+            context.slice.charge_rows(1);
+            if context.slice.is_exhausted() {
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns more rows that reference a `removed` key, which may be none, or `None` at the end.
+    fn next_children(
+        &mut self,
+        key: &ForeignKey<'p>,
+        removed: &RemovedKeys,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<Option<Children>>> {
+        if context.slice.is_exhausted() {
+            return Poll::Pending;
+        }
+        let (set, mut children) = (writes.sets.of(key.child()), Vec::new());
+        let is_child = |row: &Row| {
+            let referenced = key.referenced_by(row, context);
+            referenced.map(|encoded| encoded.is_some_and(|encoded| removed.contains_key(&encoded)))
+        };
+        if let Some(location) = self.written.pop_first() {
+            if let Some(row) = set.current_row(&location, context)?
+                && is_child(&row)?
+            {
+                children.push((location, row));
+            }
+        } else {
+            let Some(params) = self.scans.front() else { return Poll::Ready(Ok(None)) };
+            let scan = self.scan.get_or_insert_with(|| open(&key.constraint.children));
+            let eval = EvalContext { params, ..context.eval };
+            let batch = ready!(scan.next(&ExecContext { eval, ..*context }))?;
+            if batch.is_none() {
+                self.scan = None;
+                self.scans.pop_front();
+            }
+            for row in batch.into_iter().flatten() {
+                if is_child(&row)? {
+                    children.push((key.child().locate(&row)?, row));
+                }
+            }
+            children.retain(|(location, _)| !set.has_removed(location));
+        }
+        context.slice.charge_rows(1);
+        Poll::Ready(Ok(Some(children)))
+    }
+}
+
+/// Child rows with their locations.
+type Children = Vec<(RowLocation, Row)>;
+
+/// Fails with 23503 if the child `row` has no parent, unless its `check` can wait for the commit or
+/// for the end of a `COPY`.
+fn require_parent<'p>(
+    key: &ForeignKey<'p>,
+    mut check: DeferredFkCheck,
+    row: &Row,
+    writes: &mut StatementWrites<'p>,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
+    if key.is_satisfied(&key.values_of(row), &mut writes.sets, context)? {
+        return Ok(());
+    }
+    let (modes, constraint) = (&writes.modes, key.constraint);
+    check.ends_with_copy =
+        !check.lost_parent && modes.waits_for_copy(&check.references, constraint);
+    if !check.ends_with_copy
+        && !modes.is_deferred(key.child().table, &constraint.name, constraint.deferral)
+    {
+        return Err(check.violation(row, context));
+    }
+    writes.deferred_checks.push(check);
+    Ok(())
+}

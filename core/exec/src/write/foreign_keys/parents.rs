@@ -1,0 +1,216 @@
+//! The lookup of a child row's parent, at the end of a statement or at commit.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_plan::ColumnsRead;
+use basalt_plan::foreign_key::{FkConstraint, ForeignKeyPlan, ReferencedPartitions};
+use basalt_types::Datum;
+use basalt_types::schema::ColumnIndex;
+
+use super::modes::ConstraintName;
+use super::values::{KeyTypes, Side};
+use crate::write::row_rules::{RowLocation, RowRules};
+use crate::write::write_set::WriteSets;
+use crate::{ConstraintLocks, ExecContext, constraint_errors, prefetch};
+
+/// One foreign key of a plan, with the types of its columns.
+pub struct ForeignKey<'p> {
+    plan: &'p ForeignKeyPlan,
+    pub constraint: &'p FkConstraint,
+    pub types: KeyTypes,
+}
+
+impl<'p> ForeignKey<'p> {
+    /// Returns the foreign key at `position` in `plan`.
+    pub fn new(plan: &'p ForeignKeyPlan, position: usize) -> ForeignKey<'p> {
+        let key = &plan.keys[position];
+        let (child, parent) = (&plan.tables[key.child].table, &plan.tables[key.parent].table);
+        let types = KeyTypes::new(child, &key.columns, parent, &key.referenced);
+        ForeignKey { plan, constraint: key, types }
+    }
+
+    pub fn child(&self) -> RowRules<'p> {
+        self.rules(self.constraint.child)
+    }
+
+    pub fn parent(&self) -> RowRules<'p> {
+        self.rules(self.constraint.parent)
+    }
+
+    fn rules(&self, table: usize) -> RowRules<'p> {
+        let related = &self.plan.tables[table];
+        RowRules::new(&related.table, &related.layout, &related.checks)
+    }
+
+    /// Returns the values of the referencing columns in `child`.
+    pub fn values_of(&self, child: &[Datum]) -> Vec<Datum> {
+        key_values(child, &self.constraint.columns)
+    }
+
+    /// Returns the encoded key that `child` references, or `None` if it references none.
+    pub fn referenced_by(
+        &self,
+        child: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Vec<u8>>> {
+        self.types.encode(Side::Child, &self.values_of(child), &context.eval)
+    }
+
+    /// Returns whether a child whose referencing columns hold `values` satisfies the key after the
+    /// changes in `sets`, and adds the lock on its parent to `sets`. A NULL needs no parent, but
+    /// `MATCH FULL` requires all values to be NULL or none.
+    pub fn is_satisfied(
+        &self,
+        values: &[Datum],
+        sets: &mut WriteSets<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        let key = self.constraint;
+        let nulls = values.iter().filter(|value| value.is_null()).count();
+        if nulls > 0 {
+            return Ok(!key.match_full || nulls == values.len());
+        }
+        let Some(values) = self.types.counterpart(Side::Child, values, &context.eval)? else {
+            return Ok(false);
+        };
+        let row = row_with(self.parent(), &key.referenced, values);
+        if let Some(ReferencedPartitions { routing, leaves }) = key.partitions.as_deref()
+            && let Ok(leaf) = routing.route(&row, &context.eval)?
+            && let Some(arbiter) = routing.leaves[leaf].own_key(key.arbiter)
+        {
+            let row = routing.leaves[leaf].own_row(&row);
+            return sets.lock_parent(self.rules(leaves[leaf].0), arbiter, &row, context);
+        }
+        // A partitioned table has no rows of its own, but reading it detects a stale plan.
+        sets.lock_parent(self.parent(), key.arbiter, &row, context)
+    }
+
+    /// Announces the reads of [`ForeignKey::is_satisfied`].
+    pub fn announce(&self, values: &[Datum], sets: &mut WriteSets<'p>, context: &ExecContext<'_>) {
+        prefetch::announce(context, |context| self.is_satisfied(values, sets, context));
+    }
+
+    /// Returns the error (23503) for writing a child that references the missing key `values`.
+    pub fn no_parent(&self, values: Vec<Datum>) -> SqlError {
+        let FkConstraint { name, columns, .. } = self.constraint;
+        let row = row_with(self.child(), columns, values);
+        constraint_errors::no_parent(self.child().table, self.parent().table, name, columns, &row)
+    }
+
+    /// Returns the error (23503) for removing the parent of `child`. Reports the child to the reader,
+    /// because the error is not final if another transaction is about to change that row.
+    pub fn still_referenced(
+        &self,
+        location: &RowLocation,
+        child: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlError {
+        let FkConstraint { name, columns, referenced, .. } = self.constraint;
+        let (table, parent) = (self.child().table, self.parent().table);
+        context.reader.note_conflict(table, location.0, &location.1);
+        constraint_errors::still_referenced(table, parent, name, columns, referenced, child)
+    }
+}
+
+/// Returns the values of `row` in `columns`.
+pub fn key_values(row: &[Datum], columns: &[ColumnIndex]) -> Vec<Datum> {
+    columns.iter().map(|column| row[usize::from(*column)].clone()).collect()
+}
+
+/// Returns a row that has `values` in `columns`, and NULL in all other columns.
+fn row_with(rules: RowRules<'_>, columns: &[ColumnIndex], values: Vec<Datum>) -> Vec<Datum> {
+    let mut row = vec![Datum::Null; rules.table.columns.len()];
+    for (column, value) in columns.iter().zip(values) {
+        row[usize::from(*column)] = value;
+    }
+    row
+}
+
+/// A child row that violates a deferred foreign key. By commit, it must have a parent or be
+/// deleted.
+#[derive(Clone, Debug)]
+pub struct DeferredFkCheck {
+    pub(super) references: Arc<ForeignKeyPlan>,
+    pub(super) key: usize,
+    pub(super) location: RowLocation,
+    /// Whether the parent was removed, as opposed to the child being written without one. This
+    /// selects the error message.
+    pub(super) lost_parent: bool,
+    /// Whether the check is due at the end of the running `COPY` instead.
+    pub ends_with_copy: bool,
+}
+
+impl DeferredFkCheck {
+    /// Runs `checks` in order, with their remote reads batched. Returns the locks on the parents.
+    ///
+    /// # Errors
+    /// 23503 for the first child row that still exists and has no parent.
+    pub fn check_all(
+        checks: &[DeferredFkCheck],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<ConstraintLocks> {
+        for check in checks {
+            prefetch::announce(context, |context| check.check(context));
+        }
+        for check in checks {
+            let key = ForeignKey::new(&check.references, check.key);
+            if let Some(row) = key.child().stored_row(&check.location, context)? {
+                key.announce(&key.values_of(&row), &mut WriteSets::default(), context);
+            }
+        }
+        let mut locks = ConstraintLocks::new();
+        for check in checks {
+            locks.extend(check.check(context)?);
+        }
+        Ok(locks)
+    }
+
+    /// Fails with 23503 if the child row still exists and has no parent. Otherwise returns the lock
+    /// on its parent, if any.
+    pub fn check(&self, context: &ExecContext<'_>) -> SqlResult<ConstraintLocks> {
+        let (key, mut sets) = (ForeignKey::new(&self.references, self.key), WriteSets::default());
+        match key.child().stored_row(&self.location, context)? {
+            Some(row) if !key.is_satisfied(&key.values_of(&row), &mut sets, context)? => {
+                Err(self.violation(&row, context))
+            }
+            _ => Ok(sets.locks),
+        }
+    }
+
+    /// Returns the error for the child `row`, which has no parent.
+    pub(super) fn violation(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlError {
+        let key = ForeignKey::new(&self.references, self.key);
+        if self.lost_parent {
+            key.still_referenced(&self.location, row, context)
+        } else {
+            key.no_parent(key.values_of(row))
+        }
+    }
+
+    /// Adds the columns that this check depends on to `read`.
+    pub fn add_columns_to(&self, read: &mut ColumnsRead) {
+        let ForeignKeyPlan { tables, keys } = &*self.references;
+        let key = &keys[self.key];
+        read.add(&tables[key.child].table, key.columns.iter().copied());
+        key.add_parents_to(&self.references, read);
+    }
+
+    /// Returns the definitions of the tables for which this check was planned.
+    pub fn tables(&self) -> impl Iterator<Item = &basalt_types::schema::TableDef> {
+        self.references.tables.iter().map(|planned| &*planned.table)
+    }
+
+    /// Returns the referencing table and the name of this check's foreign key.
+    pub fn constraint(&self) -> (TableId, &str) {
+        let key = &self.references.keys[self.key];
+        (self.references.tables[key.child].table.id, &key.name)
+    }
+
+    /// Returns whether any of `names` matches this check's foreign key.
+    pub fn matches_any(&self, names: &[ConstraintName]) -> bool {
+        let key = &self.references.keys[self.key];
+        let table = &self.references.tables[key.child].table;
+        names.iter().any(|name| name.matches(table, &key.name))
+    }
+}

@@ -1,0 +1,208 @@
+//! The queue of a statement's changes to referencing and referenced columns.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use basalt_base::SqlResult;
+use basalt_plan::RowLock;
+use basalt_plan::foreign_key::{
+    ChildUse, FkAction, FkConstraint, ForeignKeyPlan, KeyTask, NewReference, RemovedKey,
+    RemovedKeys,
+};
+use basalt_types::Datum;
+use basalt_types::schema::ColumnIndex;
+
+use super::parents::{ForeignKey, key_values};
+use super::values::{KeyTypes, Side};
+use crate::write::row_rules::{RowLocation, RowRules};
+use crate::write::write_set::Change;
+use crate::{ExecContext, prefetch};
+
+/// The foreign key work that a statement has yet to do.
+#[derive(Default)]
+pub struct KeyQueue {
+    /// The state of each foreign key in the plan, by position. Empty until the first change.
+    keys: Vec<KeyState>,
+    /// The parent keys that finished commands have removed, each set with its foreign key. A set has
+    /// only deleted keys or only updated ones.
+    removals: VecDeque<(usize, RemovedKeys)>,
+}
+
+struct KeyState {
+    types: KeyTypes,
+    /// The parent keys that the running command has deleted or updated, and that need an action.
+    deleted: RemovedKeys,
+    updated: RemovedKeys,
+    /// All parent keys that an update has had an action for. A cycle of cascades ends at a repetition.
+    cascaded: BTreeSet<Vec<u8>>,
+    /// The removed parent keys whose children must have another parent in the end.
+    unresolved: RemovedKeys,
+    references: VecDeque<NewReference>,
+    /// The children in the write set, which no scan finds, by the key that they reference.
+    written_children: BTreeMap<Vec<u8>, Vec<RowLocation>>,
+}
+
+impl KeyQueue {
+    /// Queues the work for a `change` of the table at position `table` in `plan`.
+    pub fn add(
+        &mut self,
+        plan: &ForeignKeyPlan,
+        table: usize,
+        change: Change<'_>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let missing = self.keys.len()..plan.keys.len();
+        self.keys.extend(missing.map(|key| KeyState::new(ForeignKey::new(plan, key).types)));
+        let rules = RowRules::new(&plan.tables[table].table, &plan.tables[table].layout, &[]);
+        for (key, state) in plan.keys.iter().zip(&mut self.keys) {
+            if key.child == table {
+                state.add_child(key, rules, change, context)?;
+            }
+            if let Some(referenced) = key.referenced_in(table) {
+                state.add_parent(key, referenced, change, context)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the actions for the parent keys that the finished command has removed.
+    pub fn end_command(&mut self) {
+        for (key, state) in self.keys.iter_mut().enumerate() {
+            for removed in [&mut state.deleted, &mut state.updated] {
+                if !removed.is_empty() {
+                    self.removals.push_back((key, std::mem::take(removed)));
+                }
+            }
+        }
+    }
+
+    /// Takes the next task, or returns `None` if all foreign keys hold.
+    pub(super) fn next_task(
+        &mut self,
+        plan: &ForeignKeyPlan,
+        context: &ExecContext<'_>,
+    ) -> Option<KeyTask> {
+        if let Some((key, removed)) = self.removals.pop_front() {
+            let first = removed.values().next().expect("a queued set is not empty");
+            let purpose = match plan.keys[key].action_for(first) {
+                FkAction::Restrict => ChildUse::Restrict,
+                FkAction::Cascade if first.new_values.is_none() => {
+                    ChildUse::Action(RowLock::Update)
+                }
+                _ => ChildUse::Action(RowLock::NoKeyUpdate),
+            };
+            return Some(KeyTask::FindChildren { key, removed: Arc::new(removed), purpose });
+        }
+        let mut references = Vec::new();
+        for (key, state) in self.keys.iter_mut().enumerate() {
+            let count = state.references.len().min(prefetch::window_rows(context));
+            if count > 0 {
+                references.push((key, state.references.drain(..count).collect()));
+            }
+        }
+        if !references.is_empty() {
+            return Some(KeyTask::FindParents(references));
+        }
+        let key = self.keys.iter().position(|state| !state.unresolved.is_empty())?;
+        let removed = Arc::new(std::mem::take(&mut self.keys[key].unresolved));
+        Some(KeyTask::FindChildren { key, removed, purpose: ChildUse::NoAction })
+    }
+
+    /// Records that an action of the foreign `key` has left a child of the `removed` key in place.
+    pub(super) fn add_unresolved(&mut self, key: usize, encoded: Vec<u8>, removed: RemovedKey) {
+        self.keys[key].unresolved.insert(encoded, removed);
+    }
+
+    /// Returns the locations at which the statement has written children of the `encoded` key.
+    pub(super) fn written_children(&self, key: usize, encoded: &[u8]) -> &[RowLocation] {
+        let children = self.keys.get(key).and_then(|state| state.written_children.get(encoded));
+        children.map_or(&[], Vec::as_slice)
+    }
+
+    /// Frees a few entries. Returns their number, or `None` if none were left.
+    pub fn free_some(&mut self) -> Option<usize> {
+        let free = |state: &mut KeyState| {
+            let removed = [&mut state.deleted, &mut state.updated, &mut state.unresolved];
+            removed.into_iter().any(|keys| keys.pop_first().is_some())
+                || state.references.pop_front().is_some()
+                || state.cascaded.pop_first().is_some()
+                || state.written_children.pop_first().is_some()
+        };
+        let has_freed = self.keys.iter_mut().any(free)
+            || self.removals.iter_mut().any(|(_, removed)| removed.pop_first().is_some());
+        has_freed.then_some(1)
+    }
+}
+
+impl KeyState {
+    fn new(types: KeyTypes) -> KeyState {
+        let (deleted, updated, cascaded, unresolved, references, written_children) =
+            Default::default();
+        KeyState { types, deleted, updated, cascaded, unresolved, references, written_children }
+    }
+
+    fn add_child(
+        &mut self,
+        key: &FkConstraint,
+        rules: RowRules<'_>,
+        change: Change<'_>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let Some(new) = change.new else { return Ok(()) };
+        // A hosted statement writes its rows before it searches for children.
+        if key.may_lose_parents
+            && context.hosted.is_none()
+            && let Some(encoded) =
+                self.types.encode(Side::Child, &key_values(new, &key.columns), &context.eval)?
+        {
+            context.memory.reserve_key(&encoded)?;
+            self.written_children.entry(encoded).or_default().push(rules.locate(new)?);
+        }
+        let is_unchanged = change.old.is_some_and(|old| {
+            are_equal(old, new, &key.columns)
+                && (!key.rechecks_moved_children() || rules.has_same_key(old, new))
+        });
+        if !is_unchanged {
+            let (child, values) = (rules.locate(new)?, key_values(new, &key.columns));
+            context.memory.reserve_row(&values)?;
+            self.references.push_back(NewReference { child, values });
+        }
+        Ok(())
+    }
+
+    fn add_parent(
+        &mut self,
+        key: &FkConstraint,
+        referenced: &[ColumnIndex],
+        change: Change<'_>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let Some(old) = change.old else { return Ok(()) };
+        // A referenced key includes the partition key, so a moved row that keeps its key has left the
+        // referenced table.
+        let moved =
+            change.moved.filter(|row| key.partitions.is_some() && !are_equal(old, row, referenced));
+        let new = change.new.or(moved);
+        if new.is_some_and(|new| are_equal(old, new, referenced)) {
+            return Ok(());
+        }
+        let values = key_values(old, referenced);
+        let Some(encoded) = self.types.encode(Side::Parent, &values, &context.eval)? else {
+            return Ok(());
+        };
+        context.memory.reserve_row(&values)?;
+        let removed = RemovedKey { values, new_values: new.map(|new| key_values(new, referenced)) };
+        let keys = match key.action_for(&removed) {
+            FkAction::NoAction => &mut self.unresolved,
+            _ if new.is_none() => &mut self.deleted,
+            _ if self.cascaded.insert(encoded.clone()) => &mut self.updated,
+            _ => &mut self.unresolved,
+        };
+        keys.insert(encoded, removed);
+        Ok(())
+    }
+}
+
+fn are_equal(old: &[Datum], new: &[Datum], columns: &[ColumnIndex]) -> bool {
+    columns.iter().all(|column| old[usize::from(*column)] == new[usize::from(*column)])
+}

@@ -1,0 +1,156 @@
+//! The write pipeline, through which `INSERT`, `UPDATE`, `DELETE`, `MERGE`, `COPY` and referential
+//! actions change the rows of every kind of table.
+//!
+//! ```text
+//!   per row      source ─► partition ─► BEFORE triggers ─► generated columns, policies, checks
+//!                       ─► ON CONFLICT ─► write set ─► RETURNING
+//!   per command  unique keys
+//!   at the end   foreign keys (whose actions reenter the pipeline) ─► exclusions ─► AFTER triggers
+//! ```
+//!
+//! A [hosted](basalt_plan::hosted) statement runs the same stages. It cannot access tables itself, so
+//! it sends the stages that do, such as a batch for the write set, to [internal
+//! statements](crate::step).
+//!
+//! | module | contents |
+//! |---|---|
+//! | `statement`, `row_query` | the commands, with `ON CONFLICT` and `RETURNING` |
+//! | `table_writer`, `partitions` | the path of one row into a table, or into its partition |
+//! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
+//! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
+//! | `foreign_keys`, `exclusions`, `triggers` | the stages at the end of the statement |
+
+mod change_map;
+mod exclusions;
+pub mod foreign_keys;
+mod partitions;
+mod row_builder;
+mod row_query;
+pub mod row_rules;
+pub mod statement;
+mod table_writer;
+pub mod triggers;
+mod unique_key;
+pub mod write_set;
+
+use std::task::{Poll, ready};
+
+use basalt_base::SqlResult;
+use basalt_plan::Prepared;
+use basalt_types::RowWrite;
+
+use crate::{CommandTag, ExecContext, ExecOutcome, Slice};
+use foreign_keys::{ConstraintModes, DeferredFkCheck, KeyQueue, KeyStage};
+use triggers::TriggerQueue;
+use write_set::WriteSets;
+
+/// The number of changes that can be converted to writes for the time slice cost of reading a row.
+const CHANGES_PER_ROW: usize = 4;
+
+/// The work that a statement's changes leave for its end. The batches of a hosted `COPY` share it.
+#[derive(Default)]
+pub struct StatementEvents {
+    pub(crate) triggers: TriggerQueue,
+    keys: KeyQueue,
+}
+
+impl StatementEvents {
+    /// Returns whether no command has begun.
+    pub fn is_empty(&self) -> bool {
+        self.triggers.groups.is_empty()
+    }
+}
+
+impl std::fmt::Debug for StatementEvents {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StatementEvents").finish_non_exhaustive()
+    }
+}
+
+/// The state that all commands of a statement share: the main one, those in `WITH`, and referential
+/// actions.
+pub struct StatementWrites<'p> {
+    pub prepared: &'p Prepared,
+    pub sets: WriteSets<'p>,
+    pub events: StatementEvents,
+    modes: ConstraintModes,
+    /// The foreign key checks that wait for the commit.
+    pub deferred_checks: Vec<DeferredFkCheck>,
+    key_stage: Option<Box<KeyStage<'p>>>,
+    /// The memory of the changes that a hosted statement has queued since it last wrote them.
+    queued_bytes: usize,
+    /// The writes that have left `sets`.
+    output: Vec<RowWrite>,
+}
+
+impl<'p> StatementWrites<'p> {
+    pub fn new(prepared: &'p Prepared, modes: ConstraintModes) -> StatementWrites<'p> {
+        StatementWrites {
+            prepared,
+            sets: WriteSets::default(),
+            events: StatementEvents::default(),
+            modes,
+            deferred_checks: Vec::new(),
+            key_stage: None,
+            queued_bytes: 0,
+            output: Vec::new(),
+        }
+    }
+
+    /// Enforces the unique keys for all changes so far. A hosted statement does so by writing them.
+    pub fn check_unique_keys(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        match context.hosted {
+            Some(_) => Poll::Ready(self.flush(context)),
+            None => self.sets.check_keys(context),
+        }
+    }
+
+    /// Writes the changes that a hosted statement has queued.
+    fn flush(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        context.host()?.flush()?;
+        context.memory.release(std::mem::take(&mut self.queued_bytes));
+        Ok(())
+    }
+
+    /// Runs the stages that follow the last command.
+    pub fn finish(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        if let Some(plan) = &self.prepared.foreign_keys {
+            ready!(self.enforce_foreign_keys(plan, context))?;
+        }
+        if !self.events.is_empty() {
+            exclusions::enforce(&self.events.triggers, context)?;
+            self.events.triggers.fire_queued(context)?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the writes and locks of the [finished](StatementWrites::finish) statement with its
+    /// command `tag`, or `Pending` if the time `slice` runs out first.
+    pub fn take_outcome(&mut self, tag: CommandTag, slice: &Slice) -> Poll<ExecOutcome> {
+        while let Some(count) = self.sets.drain_some(&mut self.output) {
+            slice.charge_rows(count.div_ceil(CHANGES_PER_ROW));
+            if slice.is_exhausted() {
+                return Poll::Pending;
+            }
+        }
+        let (writes, locks) =
+            (std::mem::take(&mut self.output), std::mem::take(&mut self.sets.locks));
+        Poll::Ready(ExecOutcome { tag, writes, locks })
+    }
+
+    /// Frees about `count` buffered changes. Returns false once none are left.
+    pub fn free(&mut self, count: usize) -> bool {
+        let mut freed = self.output.len().min(count);
+        self.output.truncate(self.output.len() - freed);
+        while freed < count {
+            let changes = self.sets.drain_some(&mut self.output);
+            let lock = || self.sets.locks.pop_first().map(|_| 1);
+            let Some(more) = changes.or_else(lock).or_else(|| self.events.keys.free_some()) else {
+                return false;
+            };
+            self.output.clear();
+            freed += more;
+        }
+        true
+    }
+}

@@ -1,0 +1,260 @@
+//! The routing stage of the write pipeline (PostgreSQL manual, "Table Partitioning").
+//!
+//! The writer of a partitioned table fires its statement triggers, and hands each row to a writer for
+//! its leaf. An update that takes a row out of its leaf's bound becomes a delete there and an insert in
+//! another leaf, with the row triggers of both.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_plan::hosted::{ChangedPartitions, ConflictTarget};
+use basalt_plan::logical::Scan;
+use basalt_plan::partition::{Leaf, Unrouted};
+use basalt_plan::row_security::CheckedRow;
+use basalt_plan::{CheckKind, Logical, Plan, TableAccess, lower};
+use basalt_types::Datum;
+use basalt_types::schema::TableDef;
+
+use super::StatementWrites;
+use super::row_rules::{RowLocation, RowRules};
+use super::table_writer::{Insertion, KeyDependence, TableWriter};
+use super::write_set::Change;
+use crate::operator::Row;
+use crate::{ExecContext, NullSink, constraint_errors};
+
+/// A row in the columns of its leaf, with the leaf's position.
+struct LeafRow {
+    leaf: usize,
+    row: Row,
+}
+
+fn rules_of(leaf: &Leaf) -> RowRules<'_> {
+    RowRules::new(&leaf.table, &leaf.layout, &leaf.checks)
+}
+
+/// Returns the existing `row` as its leaf stores it.
+fn stored(
+    partitions: &ChangedPartitions,
+    row: &[Datum],
+    context: &ExecContext<'_>,
+) -> SqlResult<LeafRow> {
+    let (leaf, mut row) = partitions.routing.stored_row(row, &context.eval)?;
+    rules_of(&partitions.routing.leaves[leaf]).generate_columns(&mut row, context)?;
+    Ok(LeafRow { leaf, row })
+}
+
+impl<'p> TableWriter<'p> {
+    /// Returns the writer for the leaf at `position` of this table's `partitions`.
+    fn leaf(
+        &mut self,
+        partitions: &'p ChangedPartitions,
+        position: usize,
+        writes: &StatementWrites<'p>,
+    ) -> &mut TableWriter<'p> {
+        self.leaves.entry(position).or_insert_with(|| {
+            let leaf = &partitions.routing.leaves[position];
+            let mut writer = TableWriter::new(rules_of(leaf), self.policies, self.mode, writes);
+            writer.assigned = leaf.own_columns(self.assigned.iter().copied());
+            writer.routed = Some(leaf);
+            writer
+        })
+    }
+
+    /// Returns the table or leaf that stores the existing `row`, and its location there.
+    pub(super) fn locate(
+        &self,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<(RowRules<'p>, RowLocation)> {
+        let Some(partitions) = self.partitions() else {
+            return Ok((self.rules, self.rules.locate(row)?));
+        };
+        let (leaf, row) = partitions.routing.stored_row(row, &context.eval)?;
+        let rules = rules_of(&partitions.routing.leaves[leaf]);
+        Ok((rules, rules.locate(&row)?))
+    }
+
+    /// Returns the position of the leaf for the new `row`.
+    fn route(
+        &self,
+        partitions: &ChangedPartitions,
+        row: &Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<usize> {
+        if let Some(bound) =
+            self.rules.checks.iter().find(|check| check.kind == CheckKind::Partition)
+            && !bound.condition.eval_condition(row, &context.eval)?
+        {
+            return Err(constraint_errors::partition(self.rules.table, row));
+        }
+        partitions.routing.route(row, &context.eval)?.or_else(|Unrouted { table, key }| {
+            // Reading the table fails if the plan is stale, so that it may have a partition by now.
+            let mut access = TableAccess::default();
+            access.read(table.id);
+            let plan = Plan::Query(lower(Logical::Scan(Scan::of_table(table))));
+            let host = context.host()?;
+            host.run(&Arc::new(host.statement().internal(plan, access)), &[], &mut NullSink)?;
+            Err(constraint_errors::no_partition(table, key))
+        })
+    }
+
+    /// Returns the new `row` as its leaf will store it.
+    fn place(
+        &self,
+        partitions: &ChangedPartitions,
+        row: &Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<LeafRow> {
+        let leaf = self.route(partitions, row, context)?;
+        Ok(LeafRow { leaf, row: partitions.routing.leaves[leaf].new_row(row, &context.eval)? })
+    }
+
+    /// Implements [`TableWriter::change`].
+    pub(super) fn change_routed(
+        &mut self,
+        partitions: &'p ChangedPartitions,
+        old: Option<&[Datum]>,
+        mut new: Option<&mut Row>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        let before = old.map(|row| stored(partitions, row, context)).transpose()?;
+        let changed = match (before, new.as_deref()) {
+            (Some(old), Some(new)) => self.update_routed(partitions, &old, new, writes, context)?,
+            (Some(old), None) => {
+                let leaf = self.leaf(partitions, old.leaf, writes);
+                leaf.change(Some(&old.row), None, writes, context)?.then_some(old)
+            }
+            (None, Some(new)) => {
+                let mut new = self.place(partitions, new, context)?;
+                let leaf = self.leaf(partitions, new.leaf, writes);
+                leaf.change(None, Some(&mut new.row), writes, context)?.then_some(new)
+            }
+            (None, None) => unreachable!("a change has a row"),
+        };
+        let Some(LeafRow { leaf, row }) = changed else { return Ok(false) };
+        if let Some(new) = new.as_deref_mut() {
+            *new = partitions.routing.leaves[leaf].routed_row(&row);
+        }
+        // The partitioned table's own transition tables have the changes of all leaves.
+        self.record(Change::new(old, new.map(|row| &row[..])), writes, context)?;
+        Ok(true)
+    }
+
+    /// Updates `old`, and returns the row that was written unless a trigger has suppressed it.
+    fn update_routed(
+        &mut self,
+        partitions: &'p ChangedPartitions,
+        old: &LeafRow,
+        new: &Row,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<LeafRow>> {
+        let source = &partitions.routing.leaves[old.leaf];
+        let mut row = source.own_row(new);
+        let leaf = self.leaf(partitions, old.leaf, writes);
+        if !leaf.fire_before(Some(&old.row), Some(&mut row), writes, context)? {
+            return Ok(None);
+        }
+        let routed = source.routed_row(&row);
+        if self.route(partitions, &routed, context)? != old.leaf {
+            return self.move_row(partitions, old, &routed, writes, context);
+        }
+        let leaf = self.leaf(partitions, old.leaf, writes);
+        leaf.complete(&mut row, CheckedRow::Updated, context)?;
+        leaf.write(Change::new(Some(&old.row), Some(&row)), writes, context)?;
+        Ok(Some(LeafRow { leaf: old.leaf, row }))
+    }
+
+    /// Deletes `old` from its leaf, and inserts its `new` version into another. Returns the inserted
+    /// row unless a trigger has suppressed it.
+    fn move_row(
+        &mut self,
+        partitions: &'p ChangedPartitions,
+        old: &LeafRow,
+        new: &Row,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<LeafRow>> {
+        // `ON CONFLICT` has searched only the old leaf.
+        if self.mode.keys == KeyDependence::Sequential {
+            let detail =
+                "The result tuple would appear in a different partition than the original tuple.";
+            let message = "invalid ON UPDATE specification";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail));
+        }
+        let source = self.leaf(partitions, old.leaf, writes);
+        if !source.fire_before(Some(&old.row), None, writes, context)? {
+            return Ok(None);
+        }
+        let mut new = self.place(partitions, new, context)?;
+        let target = self.leaf(partitions, new.leaf, writes);
+        let is_inserted = target.fire_before(None, Some(&mut new.row), writes, context)?;
+        if is_inserted {
+            target.complete(&mut new.row, CheckedRow::Updated, context)?;
+        }
+        basalt_runtime::sometimes!("statement: an update moves a row to another partition");
+        let leaves = &partitions.routing.leaves;
+        let moved =
+            is_inserted.then(|| leaves[old.leaf].own_row(&leaves[new.leaf].routed_row(&new.row)));
+        let delete = Change { moved: moved.as_deref(), ..Change::new(Some(&old.row), None) };
+        self.leaf(partitions, old.leaf, writes).write(delete, writes, context)?;
+        if is_inserted {
+            let target = self.leaf(partitions, new.leaf, writes);
+            target.write(Change::new(None, Some(&new.row)), writes, context)?;
+        }
+        Ok(is_inserted.then_some(new))
+    }
+
+    /// Implements [`TableWriter::insert_unless_conflict`].
+    pub(super) fn insert_routed(
+        &mut self,
+        partitions: &'p ChangedPartitions,
+        row: &mut Row,
+        target: ConflictTarget,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Insertion> {
+        let mut new = self.place(partitions, row, context)?;
+        let leaf = &partitions.routing.leaves[new.leaf];
+        let arbiter = target.arbiter.map(|key| leaf.own_key(key).ok_or_else(no_arbiter));
+        let target = ConflictTarget { arbiter: arbiter.transpose()?, ..target };
+        let writer = self.leaf(partitions, new.leaf, writes);
+        let mut insertion = writer.insert_unless_conflict(&mut new.row, target, writes, context)?;
+        *row = leaf.routed_row(&new.row);
+        match &mut insertion {
+            Insertion::Written => self.record(Change::new(None, Some(row)), writes, context)?,
+            Insertion::Conflict(existing) => *existing = leaf.routed_row(existing),
+            Insertion::Skipped => {}
+        }
+        Ok(insertion)
+    }
+
+    /// Like [`TableWriter::change`], for rows in the columns of `table`, which is this writer's table
+    /// or one of its leaves.
+    pub(super) fn change_in(
+        &mut self,
+        table: &TableDef,
+        old: &[Datum],
+        new: Option<&mut Row>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        let routing = self.partitions().map(|partitions| &partitions.routing);
+        let leaf = routing.and_then(|routing| Some(&routing.leaves[routing.position(table.id)?]));
+        let Some(leaf) = leaf else { return self.change(Some(old), new, writes, context) };
+        let mut routed = new.as_deref().map(|row| leaf.routed_row(row));
+        let is_changed =
+            self.change(Some(&leaf.routed_row(old)), routed.as_mut(), writes, context)?;
+        if let (Some(new), Some(routed)) = (new, routed) {
+            *new = leaf.own_row(&routed);
+        }
+        Ok(is_changed)
+    }
+}
+
+fn no_arbiter() -> SqlError {
+    let message =
+        "there is no unique or exclusion constraint matching the ON CONFLICT specification";
+    SqlError::new(SqlState::InvalidColumnReference, message)
+}

@@ -1,0 +1,125 @@
+//! The stages of the write pipeline that need only the row itself: its location, its generated
+//! columns and its constraints.
+
+use basalt_base::{BucketId, SqlResult};
+use basalt_expr::domain_violation;
+use basalt_plan::{CheckKind, RowCheckStep};
+use basalt_types::schema::TableDef;
+use basalt_types::{Datum, RowLayout, RowRef};
+
+use crate::key_encoding::{bucket, primary_key};
+use crate::operator::Row;
+use crate::{ExecContext, constraint_errors};
+
+/// The location of a row: its bucket and encoded primary key.
+pub type RowLocation = (BucketId, Vec<u8>);
+
+/// A table, with the checks that one statement applies to its new rows.
+#[derive(Clone, Copy)]
+pub struct RowRules<'p> {
+    pub table: &'p TableDef,
+    pub layout: &'p RowLayout,
+    pub checks: &'p [RowCheckStep],
+}
+
+impl<'p> RowRules<'p> {
+    pub fn new(table: &'p TableDef, layout: &'p RowLayout, checks: &'p [RowCheckStep]) -> Self {
+        RowRules { table, layout, checks }
+    }
+
+    /// Computes the bucket and encoded primary key of a row.
+    pub fn locate(&self, row: &[Datum]) -> SqlResult<RowLocation> {
+        let bucket = bucket(self.table, |column| &row[usize::from(column)])?;
+        Ok((bucket, primary_key(self.table, row)?))
+    }
+
+    /// Gives a statement's first new `row` a hidden key whose bucket the reader prefers if
+    /// that key alone distributes the table. A transaction that appends to a log then needs no
+    /// further replica set. Later rows keep their random keys, so bulk loads spread evenly.
+    pub fn place_nearby(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
+        let &[column] = self.table.distribution_columns() else { return Ok(()) };
+        let column = usize::from(column);
+        let (true, &Datum::Uuid(key)) = (self.table.columns[column].hidden, &row[column]) else {
+            return Ok(());
+        };
+        for offset in 0..u128::from(self.table.buckets().count()) {
+            let key = Datum::Uuid(u128::from_be_bytes(key).wrapping_add(offset).to_be_bytes());
+            if context.reader.prefers_bucket(bucket(self.table, |_| &key)?) {
+                row[column] = key;
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the hidden column that completes the primary key of a table that declares none.
+    pub fn hidden_key(&self) -> Option<usize> {
+        let mut key = self.table.primary_key.iter().map(|column| usize::from(*column));
+        key.find(|column| self.table.columns[*column].hidden)
+    }
+
+    /// Returns whether two versions of a row have identical primary keys.
+    pub fn has_same_key(&self, old: &[Datum], new: &[Datum]) -> bool {
+        let mut key = self.table.primary_key.iter().map(|column| usize::from(*column));
+        key.all(|column| old[column] == new[column])
+    }
+
+    /// Returns the row at `location` in the snapshot, ignoring this statement's changes.
+    pub fn stored_row(
+        &self,
+        location: &RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Row>> {
+        let stored = context.reader.get(self.table, location.0, &location.1)?;
+        stored.map(|bytes| RowRef::new(self.layout, &bytes)?.datums()).transpose()
+    }
+
+    /// Computes the generated columns of a new row and checks its NOT NULL, CHECK and domain
+    /// constraints.
+    ///
+    /// # Errors
+    /// 23502 or 23514 for a violated constraint, and any error from evaluating the expressions.
+    pub fn complete_row(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
+        self.generate_columns(row, context)?;
+        self.check_row(row, context)
+    }
+
+    /// Computes the generated columns of `row`.
+    pub fn generate_columns(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
+        for check in self.checks {
+            let Some(column) = check.generates else { break };
+            row[usize::from(column)] = check.condition.eval(row, &context.eval)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the policies and constraints of a `row` whose generated columns are computed.
+    pub fn check_row(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
+        for check in self.checks.iter().filter(|check| check.kind == CheckKind::Policy) {
+            if !check.condition.eval_condition(row, &context.eval)? {
+                return Err(constraint_errors::policy(&check.name));
+            }
+        }
+        let columns = self.table.columns.iter().zip(row);
+        if let Some((column, _)) = columns.into_iter().find(|(c, v)| !c.nullable && v.is_null()) {
+            return Err(constraint_errors::not_null(self.table, &column.name, row));
+        }
+        let is_constraint =
+            |of: &&RowCheckStep| of.generates.is_none() && of.kind != CheckKind::Policy;
+        for check in self.checks.iter().filter(is_constraint) {
+            if check.condition.eval(row, &context.eval)? == Datum::Bool(false) {
+                return Err(match &check.domain {
+                    Some(domain) => {
+                        let constraint = Some(&*check.name).filter(|name| !name.is_empty());
+                        domain_violation(domain, constraint)
+                    }
+                    None if check.kind == CheckKind::Partition => {
+                        constraint_errors::partition(self.table, row)
+                    }
+                    None => constraint_errors::check(self.table, &check.name, row),
+                });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,428 @@
+//! The path of one row into a table: its `BEFORE` triggers, its policies and constraints, and the
+//! write set.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_plan::RowCheckStep;
+use basalt_plan::hosted::{ChangedPartitions, ChangedTable, ConflictTarget, RowChange};
+use basalt_plan::partition::Leaf;
+use basalt_plan::row_security::{CheckedRow, PolicyCheck, PolicyTest};
+use basalt_types::Datum;
+use basalt_types::schema::ColumnIndex;
+use basalt_types::trigger::{TriggerEvent, TriggerTiming};
+
+use super::row_query::RowQueryExec;
+use super::row_rules::RowRules;
+use super::write_set::{Change, KeyCheck, ROUTING_ROWS};
+use super::{StatementWrites, exclusions};
+use crate::hosted::PendingWrites;
+use crate::memory::row_bytes;
+use crate::operator::{BATCH_BYTES, Row};
+use crate::{ExecContext, constraint_errors};
+
+/// The properties of a command that determine how its rows are buffered.
+#[derive(Clone, Copy, Default)]
+pub struct WriteMode {
+    pub keys: KeyDependence,
+    /// Whether the statement can find a stored row that it has already changed.
+    pub revisits_old_rows: bool,
+    /// Whether `ON CONFLICT DO UPDATE` can find a row that the statement has written.
+    pub revisits_new_rows: bool,
+}
+
+/// The way in which the unique keys of a command's rows depend on each other.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum KeyDependence {
+    /// A row may take a key that a later row gives up, so keys are checked after the last row.
+    #[default]
+    Simultaneous,
+    /// No row takes the key of another, so keys can be checked at any time.
+    Independent,
+    /// `ON CONFLICT` must see the keys of all earlier rows, so keys are checked at once.
+    Sequential,
+}
+
+/// The writer of one command's changes to one table, partition or view.
+pub struct TableWriter<'p> {
+    pub rules: RowRules<'p>,
+    /// The policy checks, over the columns of the table that the statement names.
+    pub(super) policies: &'p [PolicyCheck],
+    pub(super) mode: WriteMode,
+    /// The triggers, partitions and exclusion constraints, which only a hosted statement has.
+    hosted: Option<&'p Arc<ChangedTable>>,
+    /// The table's position in the statement's foreign key plan, if it is listed there.
+    related: Option<usize>,
+    /// The trigger groups that have begun, in the order of their `BEFORE` statement triggers.
+    groups: Vec<(TriggerEvent, usize)>,
+    /// The columns that updates assign, if the statement is hosted.
+    pub(super) assigned: Vec<ColumnIndex>,
+    /// This table as a leaf of the partitioned table that the statement names, if it names one.
+    pub(super) routed: Option<&'p Leaf>,
+    /// The writers for the leaves that have had rows, by position.
+    pub(super) leaves: BTreeMap<usize, TableWriter<'p>>,
+    /// The number of changed rows.
+    pub count: u64,
+}
+
+/// The outcome of inserting a row with `ON CONFLICT`.
+pub enum Insertion {
+    Written,
+    /// The row conflicts with this existing row.
+    Conflict(Row),
+    /// A trigger or an exclusion constraint has kept the row out.
+    Skipped,
+}
+
+impl<'p> TableWriter<'p> {
+    pub fn new(
+        rules: RowRules<'p>,
+        policies: &'p [PolicyCheck],
+        mode: WriteMode,
+        writes: &StatementWrites<'p>,
+    ) -> TableWriter<'p> {
+        let (prepared, id) = (writes.prepared, rules.table.id);
+        let keys = prepared.foreign_keys.as_ref().filter(|_| !rules.table.is_partitioned());
+        TableWriter {
+            rules,
+            policies,
+            mode,
+            hosted: prepared.hosted.as_ref().and_then(|plan| plan.table(id)),
+            related: keys
+                .and_then(|plan| plan.tables.iter().position(|listed| listed.table.id == id)),
+            groups: Vec::new(),
+            assigned: Vec::new(),
+            routed: None,
+            leaves: BTreeMap::new(),
+            count: 0,
+        }
+    }
+
+    pub(super) fn partitions(&self) -> Option<&'p ChangedPartitions> {
+        self.hosted?.partitions.as_ref()
+    }
+
+    pub fn is_view(&self) -> bool {
+        self.hosted.is_some() && self.rules.table.view().is_some()
+    }
+
+    /// Returns whether no stage before [`TableWriter::write`] needs the values of a new row, apart
+    /// from `NOT NULL` constraints.
+    pub fn accepts_encoded_rows(&self) -> bool {
+        self.hosted.is_none()
+            && self.rules.checks.is_empty()
+            && self.policies.is_empty()
+            && !self.mode.revisits_old_rows
+    }
+
+    /// Fires the `BEFORE` statement triggers for `event`. An update assigns `columns`.
+    pub fn begin(
+        &mut self,
+        event: TriggerEvent,
+        mut columns: Vec<ColumnIndex>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let Some(table) = self.hosted else { return Ok(()) };
+        // A `BEFORE` trigger can change the input of any generated column.
+        let changes_any = event == TriggerEvent::Update
+            && table.table.constraints.triggers.iter().any(|def| {
+                def.is_per_row && def.timing == TriggerTiming::Before && def.events.contains(&event)
+            });
+        let is_affected = |check: &&RowCheckStep| {
+            changes_any
+                || check.condition.columns().any(|at| columns.contains(&(at as ColumnIndex)))
+        };
+        let checks = self.rules.checks.iter().filter(is_affected);
+        let generated: Vec<ColumnIndex> = checks.filter_map(|check| check.generates).collect();
+        columns.extend(generated);
+        let group = writes.events.triggers.begin_group(table, event, &columns, context)?;
+        self.groups.push((event, group));
+        self.assigned.extend(columns);
+        Ok(())
+    }
+
+    /// Queues the command's referential actions and `AFTER` statement triggers.
+    pub fn end(&self, writes: &mut StatementWrites<'p>) {
+        writes.events.keys.end_command();
+        for (_, group) in self.groups.iter().rev() {
+            writes.events.triggers.end_group(*group);
+        }
+    }
+
+    /// Returns whether the statement has already updated or deleted the stored `row`.
+    pub fn has_changed(
+        &self,
+        row: &[Datum],
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        if !self.mode.revisits_old_rows || self.is_view() {
+            return Ok(false);
+        }
+        let (rules, location) = self.locate(row, context)?;
+        Ok(writes.sets.of(rules).has_removed(&location))
+    }
+
+    /// Returns whether the statement itself has written the current `row`.
+    pub fn has_written(
+        &self,
+        row: &[Datum],
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        let (rules, location) = self.locate(row, context)?;
+        Ok(writes.sets.of(rules).has_written(&location))
+    }
+
+    /// Checks `row` against the policies and view conditions for its `version`.
+    ///
+    /// # Errors
+    /// 42501 for a policy, and 44000 for `WITH CHECK OPTION`.
+    #[inline]
+    pub fn check_policies(
+        &self,
+        version: CheckedRow,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        for check in self.policies {
+            if check.row == version {
+                self.check_policy(check, row, context)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_policy(
+        &self,
+        check: &PolicyCheck,
+        own: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let row = &self.routed.map_or_else(|| own.to_vec(), |leaf| leaf.routed_row(own));
+        let holds = match &check.test {
+            PolicyTest::Condition(condition) => condition.eval_condition(row, &context.eval)?,
+            PolicyTest::Query(query) => {
+                let mut running = RowQueryExec::new(query, row, context)?;
+                context.drive(|context| running.poll_row(context))?.is_some()
+            }
+        };
+        match check.row {
+            _ if holds => Ok(()),
+            CheckedRow::Written => {
+                Err(constraint_errors::check_option(&check.violation, self.rules.table, own))
+            }
+            _ => Err(constraint_errors::policy(&check.violation)),
+        }
+    }
+
+    /// Inserts, updates or deletes a row, and leaves the version that was written in `new`. Returns
+    /// false if a trigger has suppressed the change.
+    pub fn change(
+        &mut self,
+        old: Option<&[Datum]>,
+        mut new: Option<&mut Row>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        if let Some(partitions) = self.partitions() {
+            return self.change_routed(partitions, old, new, writes, context);
+        }
+        if !self.fire_before(old, new.as_deref_mut(), writes, context)? {
+            return Ok(false);
+        }
+        if let Some(row) = new.as_deref_mut() {
+            let version = if old.is_some() { CheckedRow::Updated } else { CheckedRow::Inserted };
+            self.complete(row, version, context)?;
+        }
+        self.write(Change::new(old, new.map(|row| &row[..])), writes, context)?;
+        Ok(true)
+    }
+
+    /// Inserts `row` unless it has a conflict in `target`, and leaves its completed version there.
+    pub fn insert_unless_conflict(
+        &mut self,
+        row: &mut Row,
+        target: ConflictTarget,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Insertion> {
+        if let Some(partitions) = self.partitions() {
+            return self.insert_routed(partitions, row, target, writes, context);
+        }
+        if !self.fire_before(None, Some(row), writes, context)? {
+            return Ok(Insertion::Skipped);
+        }
+        self.complete(row, CheckedRow::Inserted, context)?;
+        let existing = match self.hosted {
+            None => writes.sets.of(self.rules).insert_unless_conflict(row, target, context)?,
+            Some(table) => {
+                // The outcome decides which triggers fire, so the row cannot wait for a batch.
+                writes.flush(context)?;
+                if exclusions::is_excluded(table, target.arbiter, row, context)? {
+                    return Ok(Insertion::Skipped);
+                }
+                let step = PendingWrites::upsert(writes.prepared, table, row, target);
+                let mut found: Vec<Row> = Vec::new();
+                context.host()?.run(&step, &[], &mut found)?;
+                found.pop()
+            }
+        };
+        if let Some(existing) = existing {
+            return Ok(Insertion::Conflict(existing));
+        }
+        self.after_write(Change::new(None, Some(row)), writes, context)?;
+        Ok(Insertion::Written)
+    }
+
+    /// Returns the trigger group for `event` on the hosted `table`.
+    fn group(
+        &mut self,
+        table: &Arc<ChangedTable>,
+        event: TriggerEvent,
+        writes: &mut StatementWrites<'p>,
+    ) -> SqlResult<usize> {
+        if let Some((_, group)) = self.groups.iter().find(|(known, _)| *known == event) {
+            return Ok(*group);
+        }
+        if self.routed.is_none() {
+            return Err(SqlError::internal("a row is changed before its command has begun"));
+        }
+        let group = writes.events.triggers.group(table, event, &self.assigned);
+        self.groups.push((event, group));
+        Ok(group)
+    }
+
+    /// Fires the row triggers that precede a change, which may replace `new`. Returns false if one
+    /// has suppressed the change.
+    #[inline]
+    pub(super) fn fire_before(
+        &mut self,
+        old: Option<&[Datum]>,
+        new: Option<&mut Row>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        let Some(table) = self.hosted else { return Ok(true) };
+        let group = self.group(table, event_of(old, new.as_deref().map(Vec::as_slice)), writes)?;
+        writes.events.triggers.groups[group].fire_before(old, new, context)
+    }
+
+    /// Computes the generated columns of a new `row`, and checks it with the policies for `version`.
+    pub(super) fn complete(
+        &self,
+        row: &mut Row,
+        version: CheckedRow,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        if self.is_view() {
+            return Ok(());
+        }
+        if version == CheckedRow::Inserted && self.count == 0 {
+            self.rules.place_nearby(row, context)?;
+        }
+        self.rules.generate_columns(row, context)?;
+        self.check_policies(version, row, context)?;
+        self.rules.check_row(row, context)
+    }
+
+    /// Buffers a `change` whose new row is [complete](TableWriter::complete).
+    pub fn write(
+        &mut self,
+        change: Change<'_>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        match self.hosted {
+            None => writes.sets.of(self.rules).apply(change, self.key_check(context), context)?,
+            Some(_) if self.is_view() => {}
+            Some(table) => self.queue(table, change, writes, context)?,
+        }
+        self.after_write(change, writes, context)
+    }
+
+    fn key_check(&self, context: &ExecContext<'_>) -> KeyCheck {
+        match self.mode.keys {
+            KeyDependence::Sequential => KeyCheck::Immediate,
+            // A statement whose rows belong to other replica sets should find out early.
+            KeyDependence::Independent
+                if self.count < ROUTING_ROWS && !context.reader.is_remote() =>
+            {
+                KeyCheck::Immediate
+            }
+            _ => KeyCheck::Batched,
+        }
+    }
+
+    /// Adds `change` to the host's pending writes, and writes them if they fill a batch.
+    fn queue(
+        &self,
+        table: &Arc<ChangedTable>,
+        change: Change<'_>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let bytes = change.old.into_iter().chain(change.new).map(row_bytes).sum();
+        context.memory.reserve(bytes)?;
+        writes.queued_bytes += bytes;
+        context.host()?.queue(table, RowChange::new(change.old, change.new))?;
+        if writes.queued_bytes >= batch_bytes() && self.mode.keys != KeyDependence::Simultaneous {
+            writes.flush(context)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a buffered `change` against `WITH CHECK OPTION`, and queues its foreign keys.
+    fn after_write(
+        &mut self,
+        change: Change<'_>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        if let Some(row) = change.new {
+            self.check_policies(CheckedRow::Written, row, context)?;
+        }
+        if let (Some(table), Some(plan)) = (self.related, &writes.prepared.foreign_keys) {
+            writes.events.keys.add(plan, table, change, context)?;
+        }
+        if self.hosted.is_some() && !self.is_view() {
+            let old = change.old.filter(|_| self.mode.revisits_old_rows);
+            let new = change.new.filter(|_| self.mode.revisits_new_rows);
+            writes.sets.of(self.rules).record_locations(Change::new(old, new), context)?;
+        }
+        self.record(change, writes, context)
+    }
+
+    /// Counts `change`, and queues its `AFTER` row triggers.
+    #[inline]
+    pub(super) fn record(
+        &mut self,
+        change: Change<'_>,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        self.count += 1;
+        let Some(table) = self.hosted else { return Ok(()) };
+        let group = self.group(table, event_of(change.old, change.new), writes)?;
+        writes.events.triggers.record(group, change, context)
+    }
+}
+
+/// Returns the size of the rows at which a hosted statement writes a batch.
+fn batch_bytes() -> usize {
+    if basalt_runtime::buggify!("statement: a batch of writes ends early") {
+        0
+    } else {
+        BATCH_BYTES
+    }
+}
+
+fn event_of(old: Option<&[Datum]>, new: Option<&[Datum]>) -> TriggerEvent {
+    match (old, new) {
+        (None, _) => TriggerEvent::Insert,
+        (_, None) => TriggerEvent::Delete,
+        _ => TriggerEvent::Update,
+    }
+}

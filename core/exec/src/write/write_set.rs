@@ -1,0 +1,454 @@
+//! The write set of one statement: its buffered row changes and the enforcement of unique keys.
+//!
+//! A [`WriteSet`] overlays the snapshot with one [`ChangeMap`] for the rows of a table, and one for
+//! each unique index. Two new rows with the same key fail at once. The snapshot is normally searched
+//! for the new keys after the last row, in key order, which visits each bucket once and needs few
+//! round trips. The order of the rows thus causes no conflicts: `UPDATE t SET id = id + 1` succeeds,
+//! as the SQL standard requires.
+
+use std::task::{Poll, ready};
+
+use basalt_base::{BucketId, SqlError, SqlResult};
+use basalt_plan::Arbiter;
+use basalt_plan::hosted::ConflictTarget;
+use basalt_types::schema::TableDef;
+use basalt_types::{Datum, RowRef, RowWrite};
+
+use super::change_map::{ChangeMap, KeyChange, UncheckedKey};
+use super::row_rules::{RowLocation, RowRules};
+use super::unique_key::UniqueKey;
+use crate::operator::Row;
+use crate::{ConstraintLocks, ExecContext, prefetch};
+
+/// The number of leading rows whose keys always reach the reader, which thereby learns the buckets
+/// and the table version that a statement needs.
+pub const ROUTING_ROWS: u64 = 16;
+/// The number of bytes that can be buffered for the time slice cost of reading a row.
+const BYTES_PER_ROW: usize = 256;
+
+/// An insert, update or delete of one row.
+#[derive(Clone, Copy)]
+pub struct Change<'r> {
+    /// The values of the row before and after the change, or `None` if it does not exist then.
+    pub old: Option<&'r [Datum]>,
+    pub new: Option<&'r [Datum]>,
+    /// The encoding of the new row, if it is known. `old` and `new` then need only the columns of
+    /// unique and foreign keys.
+    pub encoded: Option<&'r [u8]>,
+    /// The new version, in this table's columns, of a row that is deleted because an update has moved
+    /// it to another partition.
+    pub moved: Option<&'r [Datum]>,
+}
+
+impl<'r> Change<'r> {
+    pub fn new(old: Option<&'r [Datum]>, new: Option<&'r [Datum]>) -> Change<'r> {
+        Change { old, new, encoded: None, moved: None }
+    }
+}
+
+/// The time at which the snapshot is searched for the unique keys of a new row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyCheck {
+    /// As the row is written.
+    Immediate,
+    /// In [`WriteSets::check_keys`], which must run before the write set is read.
+    Batched,
+}
+
+/// An existing row that has the same unique key as a new row.
+pub struct Conflict {
+    pub location: RowLocation,
+    pub row: Row,
+}
+
+/// The write sets of a statement, at most one per table, and the locks that its checks rely on.
+#[derive(Default)]
+pub struct WriteSets<'p> {
+    tables: Vec<WriteSet<'p>>,
+    pub locks: ConstraintLocks,
+}
+
+/// The buffered changes of one statement to one table.
+pub struct WriteSet<'p> {
+    rules: RowRules<'p>,
+    rows: ChangeMap,
+    /// The changed entries of each index, by position. Indexes without changes may be missing.
+    indexes: Vec<ChangeMap>,
+    /// The number of changes so far.
+    count: u32,
+    /// The earliest row that the running batched check has found to duplicate a stored key.
+    duplicate: Option<(Arbiter, UncheckedKey)>,
+    buffer: Vec<u8>,
+}
+
+impl<'p> WriteSets<'p> {
+    /// Returns the write set for the table of `rules`.
+    pub fn of(&mut self, rules: RowRules<'p>) -> &mut WriteSet<'p> {
+        let known = self.tables.iter().position(|set| set.rules.table.id == rules.table.id);
+        let position = known.unwrap_or(self.tables.len());
+        if known.is_none() {
+            let (rows, indexes, buffer) = Default::default();
+            self.tables.push(WriteSet { rules, rows, indexes, count: 0, duplicate: None, buffer });
+        }
+        &mut self.tables[position]
+    }
+
+    /// Returns whether the table of `rules` has a row that equals `row` in the columns of `key`. If
+    /// so, records that the row must be locked as the parent of a foreign key.
+    pub fn lock_parent(
+        &mut self,
+        rules: RowRules<'p>,
+        key: Arbiter,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        let set = self.of(rules);
+        let Some((bucket, key)) = set.find(key, row, context)? else { return Ok(false) };
+        if set.rows.get(bucket, &key).is_none() {
+            self.locks.insert((rules.table.id, bucket, key));
+        }
+        Ok(true)
+    }
+
+    /// Searches the snapshot for the keys of all [batched](KeyCheck::Batched) changes.
+    ///
+    /// # Errors
+    /// 23505 for the first row, in the order of writing, that duplicates a stored key.
+    pub fn check_keys(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        for set in &mut self.tables {
+            ready!(set.check_keys(context))?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Moves a few changes to `writes`, in the order of table, bucket and key. Returns the number of
+    /// changes, or `None` if none were left.
+    pub fn drain_some(&mut self, writes: &mut Vec<RowWrite>) -> Option<usize> {
+        loop {
+            if let Some(count) = self.tables.last_mut()?.drain_some(writes) {
+                return Some(count);
+            }
+            self.tables.pop();
+        }
+    }
+}
+
+impl<'p> WriteSet<'p> {
+    fn changes(&self, key: Arbiter) -> Option<&ChangeMap> {
+        match key {
+            Arbiter::PrimaryKey => Some(&self.rows),
+            Arbiter::Index(position) => self.indexes.get(position),
+        }
+    }
+
+    fn changes_mut(&mut self, key: Arbiter) -> &mut ChangeMap {
+        let Arbiter::Index(position) = key else { return &mut self.rows };
+        if self.indexes.len() <= position {
+            self.indexes.resize_with(position + 1, ChangeMap::default);
+        }
+        &mut self.indexes[position]
+    }
+
+    /// Returns whether the statement has updated or deleted the stored row at `location`.
+    pub fn has_removed(&self, (bucket, key): &RowLocation) -> bool {
+        self.rows.get(*bucket, key).is_some_and(|change| change.removes_stored)
+    }
+
+    /// Returns whether the statement has written the row that is now at `location`.
+    pub fn has_written(&self, (bucket, key): &RowLocation) -> bool {
+        self.rows.get(*bucket, key).is_some_and(|change| change.value.is_some())
+    }
+
+    /// Records only the locations of a `change` that an internal statement writes, for
+    /// [`WriteSet::has_removed`] and [`WriteSet::has_written`].
+    pub fn record_locations(
+        &mut self,
+        change: Change<'_>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        for (row, is_new) in [(change.old, false), (change.new, true)] {
+            let Some(row) = row else { continue };
+            let (bucket, key) = self.rules.locate(row)?;
+            context.memory.reserve_key(&key)?;
+            let entry = self.rows.entry(bucket, &key);
+            if is_new {
+                entry.value = Some(Default::default());
+            } else {
+                entry.removes_stored = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the row at `location` with this statement's changes applied.
+    pub fn current_row(
+        &self,
+        location: &RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Row>> {
+        let Some(change) = self.rows.get(location.0, &location.1) else {
+            return self.rules.stored_row(location, context);
+        };
+        change.value.as_ref().map(|row| RowRef::new(self.rules.layout, row)?.datums()).transpose()
+    }
+
+    /// Returns the location of the current row that equals `row` in the columns of `arbiter`.
+    fn find(
+        &self,
+        arbiter: Arbiter,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RowLocation>> {
+        let unique = UniqueKey::new(self.rules, arbiter);
+        let Some(entry) = unique.locate(row)? else { return Ok(None) };
+        match self.changes(arbiter).and_then(|changes| changes.get(entry.0, &entry.1)) {
+            Some(change) => {
+                change.value.as_ref().map(|value| unique.target(entry, value)).transpose()
+            }
+            None => unique.find_stored(entry, context),
+        }
+    }
+
+    /// Returns the first current row that the new `row` conflicts with in the key `arbiter`, or in
+    /// any unique key for `None`.
+    pub fn conflict(
+        &self,
+        arbiter: Option<Arbiter>,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Conflict>> {
+        for key in unique_keys(self.rules.table) {
+            let location = match key {
+                _ if arbiter.is_some_and(|arbiter| arbiter != key) => None,
+                Arbiter::PrimaryKey => Some(self.rules.locate(row)?),
+                Arbiter::Index(_) => self.find(key, row, context)?,
+            };
+            // If an index entry is outdated and its row is gone, the statement fails validation.
+            if let Some(location) = location
+                && let Some(row) = self.current_row(&location, context)?
+            {
+                return Ok(Some(Conflict { location, row }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Inserts `row`, or returns the row that it conflicts with in `target`.
+    ///
+    /// # Errors
+    /// 23505 for a conflict in another unique key.
+    pub fn insert_unless_conflict(
+        &mut self,
+        row: &[Datum],
+        target: ConflictTarget,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Row>> {
+        let Some(Conflict { location, row }) = self.conflict(target.arbiter, row, context)? else {
+            self.apply(Change::new(None, Some(row)), KeyCheck::Immediate, context)?;
+            return Ok(None);
+        };
+        // Even if the row stays as it is, the decision must not rest on a version that another
+        // transaction is replacing.
+        if let Some(mode) = target.lock
+            && !self.has_written(&location)
+        {
+            context.reader.lock_row(self.rules.table, location.0, &location.1, mode.into())?;
+        }
+        Ok(Some(row))
+    }
+
+    /// Buffers `change`, whose new row must have passed its own constraints.
+    ///
+    /// # Errors
+    /// 23505 for a duplicate key, 54000 if a key or row is too large, and 53200.
+    pub fn apply(
+        &mut self,
+        change: Change<'_>,
+        check: KeyCheck,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let (Change { old, new, .. }, rules) = (change, self.rules);
+        self.count = self.count.saturating_add(1);
+        let in_place = old.zip(new).filter(|(old, new)| rules.has_same_key(old, new));
+        if let (Some(old), None) = (old, in_place) {
+            self.remove_key(Arbiter::PrimaryKey, rules.locate(old)?, context)?;
+        }
+        if let Some(row) = new {
+            let (location, mut buffer) = (rules.locate(row)?, std::mem::take(&mut self.buffer));
+            buffer.clear();
+            if change.encoded.is_none() {
+                rules.layout.encode(row, &mut buffer)?;
+            }
+            let (value, replaces) = (change.encoded.unwrap_or(&buffer), in_place.is_some());
+            self.add_key(
+                Arbiter::PrimaryKey,
+                NewEntry { location, value, row, replaces },
+                check,
+                context,
+            )?;
+            self.buffer = buffer;
+        }
+        for (position, index) in rules.table.indexes.iter().enumerate() {
+            let mut columns = index.columns.iter().map(|key| usize::from(key.column));
+            if index.unique
+                && !in_place.is_some_and(|(old, new)| columns.all(|at| old[at] == new[at]))
+            {
+                self.apply_to_index(Arbiter::Index(position), change, check, context)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_to_index(
+        &mut self,
+        arbiter: Arbiter,
+        change: Change<'_>,
+        check: KeyCheck,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let unique = UniqueKey::new(self.rules, arbiter);
+        context.slice.charge_rows(1);
+        if let Some(location) = change.old.map_or(Ok(None), |row| unique.locate(row))? {
+            self.remove_key(arbiter, location, context)?;
+        }
+        let Some(row) = change.new else { return Ok(()) };
+        let Some(location) = unique.locate(row)? else { return Ok(()) };
+        crate::key_encoding::check_length(&location.1)?;
+        let entry = NewEntry { location, value: &unique.index_value(row)?, row, replaces: false };
+        self.add_key(arbiter, entry, check, context)
+    }
+
+    fn remove_key(
+        &mut self,
+        arbiter: Arbiter,
+        (bucket, key): RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        self.changes_mut(arbiter).entry(bucket, &key).remove();
+        context.memory.reserve_key(&key)
+    }
+
+    fn add_key(
+        &mut self,
+        arbiter: Arbiter,
+        new: NewEntry<'_>,
+        check: KeyCheck,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let (NewEntry { location, value, row, replaces }, rules, number) =
+            (new, self.rules, self.count);
+        context.memory.reserve(2 * location.1.len() + value.len())?;
+        context.slice.charge_rows(value.len() / BYTES_PER_ROW);
+        let changes = self.changes_mut(arbiter);
+        let value = changes.copy(value);
+        let change = changes.entry(location.0, &location.1);
+        if replaces {
+            change.remove();
+        }
+        if change.value.is_some() {
+            return Err(UniqueKey::new(rules, arbiter).violation(row));
+        }
+        change.value = Some(value);
+        // A hidden key is random, so no stored row has it.
+        let is_random = || arbiter == Arbiter::PrimaryKey && rules.hidden_key().is_some();
+        if change.removes_stored || u64::from(number) > ROUTING_ROWS && is_random() {
+            return Ok(());
+        }
+        if check == KeyCheck::Immediate {
+            return UniqueKey::new(rules, arbiter).require_absent(location, row, context);
+        }
+        change.unchecked_row = Some(number);
+        changes.note_unchecked();
+        Ok(())
+    }
+
+    fn check_keys(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        while self.rows.has_unchecked() || self.indexes.iter().any(ChangeMap::has_unchecked) {
+            if context.slice.is_exhausted() {
+                return Poll::Pending;
+            }
+            self.check_batch(context)?;
+        }
+        let Some((arbiter, duplicate)) = self.duplicate.take() else { return Poll::Ready(Ok(())) };
+        let (unique, entry) =
+            (UniqueKey::new(self.rules, arbiter), (duplicate.bucket, duplicate.key.to_vec()));
+        let missing = || SqlError::internal("a duplicate key has no row in the write set");
+        let change = self.changes(arbiter).and_then(|changes| changes.get(entry.0, &entry.1));
+        let value = change.and_then(|change| change.value.as_ref()).ok_or_else(missing)?;
+        let location = unique.target(entry.clone(), value)?;
+        let row = self.current_row(&location, context)?.ok_or_else(missing)?;
+        // This lookup tells the reader which stored row caused the error.
+        unique.require_absent(entry, &row, context)?;
+        Poll::Ready(Err(unique.violation(&row)))
+    }
+
+    /// Checks the next keys of the table and of each index, whose remote reads share a round trip.
+    fn check_batch(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        let (rules, mut batches) = (self.rules, Vec::new());
+        for arbiter in unique_keys(rules.table) {
+            let changes = self.changes_mut(arbiter);
+            let limit = prefetch::window_rows(context).min(changes.count());
+            let keys = changes.take_unchecked(limit);
+            context.slice.charge_rows(keys.len().max(limit / 16));
+            UniqueKey::new(rules, arbiter).announce(&keys, context);
+            batches.push((arbiter, keys));
+        }
+        for (arbiter, mut keys) in batches {
+            let stored =
+                UniqueKey::new(rules, arbiter).stored_among(&keys, self.rows.count(), context)?;
+            let Some(first) = stored.into_iter().min_by_key(|at| keys[*at].row) else { continue };
+            // PostgreSQL checks the keys of one row in the order of the indexes.
+            let found = (keys[first].row, arbiter);
+            if self.duplicate.as_ref().is_none_or(|(arbiter, key)| found < (key.row, *arbiter)) {
+                self.duplicate = Some((arbiter, keys.swap_remove(first)));
+            }
+        }
+        Ok(())
+    }
+
+    fn drain_some(&mut self, writes: &mut Vec<RowWrite>) -> Option<usize> {
+        if self.rows.count() > 0 {
+            writes.reserve(self.rows.count());
+            return Some(append_writes(self.rules.table, self.rows.pop_leaf()?, writes));
+        }
+        let position = self.indexes.iter().position(|changes| changes.count() > 0)?;
+        let leaf = self.indexes[position].pop_leaf()?;
+        // Storage maintains the local indexes itself.
+        Some(match UniqueKey::new(self.rules, Arbiter::Index(position)).entry_table() {
+            Some(table) => append_writes(table, leaf, writes),
+            None => leaf.1.len(),
+        })
+    }
+}
+
+/// A row or index entry to add to a [`ChangeMap`].
+struct NewEntry<'r> {
+    location: RowLocation,
+    value: &'r [u8],
+    /// The values of the row, for error messages.
+    row: &'r [Datum],
+    /// Whether the entry is a new version of the current one.
+    replaces: bool,
+}
+
+/// Returns the primary key and the unique indexes of `table`.
+fn unique_keys(table: &TableDef) -> impl Iterator<Item = Arbiter> {
+    let indexes = table.indexes.iter().enumerate().filter(|(_, index)| index.unique);
+    std::iter::once(Arbiter::PrimaryKey)
+        .chain(indexes.map(|(position, _)| Arbiter::Index(position)))
+}
+
+/// Appends the changes of `leaf` that have an effect to `writes`, and returns the size of `leaf`.
+fn append_writes(
+    table: &TableDef,
+    leaf: (BucketId, Vec<KeyChange>),
+    writes: &mut Vec<RowWrite>,
+) -> usize {
+    let (bucket, count) = (leaf.0, leaf.1.len());
+    for KeyChange { key, value, removes_stored, .. } in leaf.1 {
+        if value.is_some() || removes_stored {
+            writes.push(RowWrite { table: table.id, bucket, key, row: value });
+        }
+    }
+    count
+}

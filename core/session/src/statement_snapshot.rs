@@ -1,0 +1,74 @@
+//! The snapshot of a client statement that runs as several statements of its transaction.
+//!
+//! The parts of a hosted statement, the queries of its `STABLE` functions and the pages of a
+//! `COPY TO` must all see the same rows (PostgreSQL manual, "Visibility of Data Changes"):
+//!
+//! | changes by | are hidden because |
+//! |---|---|
+//! | the transaction itself | each has a statement number, which is compared with the command ID |
+//! | others, at `SERIALIZABLE` | all reads of the transaction are validated together |
+//! | others, at `READ COMMITTED` | each leader retains the snapshot and its reads in a slot |
+//!
+//! A retained snapshot behaves like that of a read-only serializable transaction. If its reads on
+//! several replica sets stop agreeing, the client statement restarts, in the end on a global snapshot.
+
+use std::rc::{Rc, Weak};
+
+use basalt_base::{SnapshotRef, SnapshotSlot};
+
+/// One snapshot of a transaction. Dropping it frees its slot.
+#[derive(Debug)]
+pub struct StatementSnapshot {
+    /// The number of the last statement whose writes are visible.
+    pub command_id: u64,
+    pub(crate) slot: Option<Rc<SnapshotSlot>>,
+    pub(crate) extent: SnapshotExtent,
+}
+
+/// The way in which a retained snapshot covers the replica sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotExtent {
+    /// Each leader takes its share when it is first read, and validation shows that they agree.
+    Optimistic,
+    /// The next read takes a global snapshot.
+    GlobalWanted,
+    Global,
+}
+
+impl StatementSnapshot {
+    /// Returns whether leaders keep state for this snapshot once it has been read.
+    pub fn is_retained(&self) -> bool {
+        self.slot.is_some()
+    }
+
+    /// Returns a snapshot with the same command ID that hides no commit of another transaction.
+    pub fn with_newest_commits(&self) -> StatementSnapshot {
+        StatementSnapshot { slot: None, ..*self }
+    }
+}
+
+/// The allocator of a transaction's slots.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotSlots {
+    slots: Vec<Weak<SnapshotSlot>>,
+    generation: u32,
+}
+
+impl SnapshotSlots {
+    /// Returns the slot above all that are in use.
+    pub fn allocate(&mut self) -> Rc<SnapshotSlot> {
+        let index = self.current().slots_in_use;
+        self.generation = self.generation.wrapping_add(1);
+        let slot = Rc::new(SnapshotSlot { index, generation: self.generation });
+        self.slots.push(Rc::downgrade(&slot));
+        slot
+    }
+
+    /// Returns the reference of a statement that takes a new snapshot.
+    pub fn current(&mut self) -> SnapshotRef {
+        while self.slots.pop_if(|slot| slot.strong_count() == 0).is_some() {}
+        let slots_in_use =
+            u16::try_from(self.slots.len()).expect("the call depth bounds the slots");
+        SnapshotRef { slots_in_use, ..SnapshotRef::NEWEST }
+    }
+}
