@@ -459,6 +459,24 @@ impl Logical {
         is_volatile
     }
 
+    /// Returns whether any expression in the plan calls a function that is not inlined.
+    pub fn calls_user_code(&mut self) -> bool {
+        let mut is_found = false;
+        self.rewrite_exprs(&mut |expr| is_found |= expr.calls_user_code());
+        is_found
+    }
+
+    /// Returns the strongest mode in which rows of the plan are locked, if any are.
+    pub fn strongest_lock(&mut self) -> Option<crate::RowLock> {
+        let own = match self {
+            Logical::Scan(scan) => scan.locking,
+            Logical::LockRows { tables, .. } => tables.iter().map(|table| table.locking).max(),
+            _ => None,
+        };
+        let below = self.inputs_mut().into_iter().filter_map(Logical::strongest_lock);
+        below.chain(own.map(|locking| locking.mode)).max()
+    }
+
     /// Returns the child nodes, left before right.
     pub fn inputs_mut(&mut self) -> Vec<&mut Logical> {
         match self {

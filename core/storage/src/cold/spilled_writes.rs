@@ -379,7 +379,7 @@ impl SpilledRows {
             let Some(entry) = self.cursor.peek()? else { return Ok(true) };
             let unversioned = without_version(entry.key);
             if unversioned != self.last
-                && let Some(row) = valid_write(&self.positions, entry, ts)
+                && let Some(row) = valid_write(&self.positions, entry, Timestamp::MAX)
             {
                 unversioned.clone_into(&mut self.last);
                 let (bucket, key) = decode_key(unversioned);
