@@ -16,9 +16,8 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 
 use super::ExecContext;
-use super::operator::eval_exprs;
 use crate::constraint_errors;
-use crate::row_builder::RowBuilder;
+use crate::write::row_builder::DerivedRow;
 use crate::write::row_rules::RowRules;
 
 /// A conversion of a table's rows from its old definition to a new one.
@@ -27,9 +26,9 @@ pub struct TableRewrite {
     into: TableRef,
     layout: Arc<RowLayout>,
     columns: Vec<Expr>,
-    /// The builder that applies `columns`, if no column is filled from a sequence.
-    builder: RowBuilder,
-    pub sequence_columns: Vec<SequenceColumn>,
+    /// The row that `columns` compute, and its encoding.
+new: DerivedRow, encoded: Vec<u8>,
+pub sequence_columns: Vec<SequenceColumn>,
     checks: Vec<RowCheckStep>,
     arena: ByteArena,
     /// Whether the table, or an ancestor, is becoming a partition.
@@ -60,9 +59,8 @@ impl TableRewrite {
         let checks = RowCheckStep::for_generated_columns(&into)?.into_iter().chain(constraints);
         let checks = checks.chain(RowCheckStep::for_partition(&into)?).collect();
         let (from_layout, layout) = (layout_of(from), layout_of(&into));
-        let builder = RowBuilder::new(columns.iter().cloned().enumerate(), &from_layout, &layout);
-        Ok(TableRewrite {
-            builder,
+        let new = DerivedRow::new(columns.iter().cloned().enumerate().collect(), &from_layout, &layout);
+        Ok(TableRewrite { new, encoded: Vec::new(),
             is_attach: from.partitioning.ancestors != into.partitioning.ancestors,
             from_layout,
             into,
@@ -101,29 +99,22 @@ impl TableRewrite {
             return Ok(None);
         }
         let old = RowRef::new(&self.from_layout, row)?;
-        if self.sequence_columns.is_empty() {
-            let built = self.builder.build(old, &rules, context);
-            let ((bucket, key), row) = built.map_err(reword)?;
-            let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(row)));
-            return Ok(Some(RowWrite { table: self.into.id, bucket, key, row }));
-        }
-        let old = old.datums()?;
-        let mut row = eval_exprs(self.columns.iter(), &old, context)?;
-        for serial in &mut self.sequence_columns {
-            row[serial.column] = serial.next(&self.into)?;
-        }
-        rules.complete_row(&mut row, context).map_err(reword)?;
-        let (bucket, key) = rules.locate(&row)?;
-        let mut encoded = Vec::new();
-        self.layout.encode(&row, &mut encoded)?;
-        Ok(Some(RowWrite {
-            table: self.into.id,
-            bucket,
-            key: key.into(),
-            row: Some(encoded.into()),
-        }))
-    }
-}
+        self.new.compute(old, context).map_err(reword)?;
+ let is_plain = self.sequence_columns.is_empty() && self.checks.is_empty();
+ let row = if is_plain && self.new.encode(old, rules, &mut self.encoded)? {
+   self.new.decode(old, self.into.primary_key.iter().map(|column| usize::from(*column)))?
+ } else {
+   let row = self.new.decode(old, 0..self.layout.len())?;
+   for serial in &mut self.sequence_columns { row[serial.column] = serial.next(&self.into)?; }
+   rules.complete_row(row, context).map_err(reword)?;
+   self.encoded.clear();
+   self.layout.encode(row, &mut self.encoded)?;
+   row
+ };
+ let (bucket, key) = rules.locate(row)?;
+ let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(&self.encoded)));
+ Ok(Some(RowWrite { table: self.into.id, bucket, key, row }))
+}}
 
 /// Returns the `CHECK` and domain constraints of `into` that were not validated in `from`, or that
 /// read a `converted` column. The others must not run again, because a condition that is not

@@ -313,7 +313,7 @@ impl<E: Engine> Session<E> {
             }
             _ => needs_block(prepared),
         };
-        if needs_block || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
+        if needs_block || !is_last {
             self.begin_implicit();
         }
         Ok(())

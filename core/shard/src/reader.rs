@@ -480,8 +480,6 @@ impl Reader for StoreReader<'_> {
                 return Ok(false);
             }
             reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);
-        } else if basalt_runtime::canary!(LockNothing) {
-            return Ok(true);
         }
         context.rows.borrow_mut().push(request);
         Ok(true)

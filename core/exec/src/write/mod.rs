@@ -24,7 +24,7 @@ mod change_map;
 mod exclusions;
 pub mod foreign_keys;
 mod partitions;
-mod row_builder;
+pub mod row_builder;
 mod row_query;
 pub mod row_rules;
 pub mod statement;

@@ -36,13 +36,12 @@ pub struct RowBuilder<'p> {
     old: DerivedRow,
     new: DerivedRow,
     rules: RowRules<'p>,
-    assembler: RowAssembler,
     encoded: Vec<u8>,
 }
 
 /// One version of a table row, as a function of the source row.
 #[derive(Default)]
-struct DerivedRow {
+pub struct DerivedRow {
     /// For each column of the table, the source column that it is a copy of, if any.
     copies: Vec<Option<usize>>,
     /// The other columns with their expressions over the source row, in evaluation order.
@@ -50,7 +49,7 @@ struct DerivedRow {
     /// The UUID column whose value is only computed for the first row, and counts up from there.
     counter: Option<usize>,
     /// The values of the current row. Copied columns are only filled in when they are needed.
-    values: Row,
+    values: Row,assembler: RowAssembler,
 }
 
 impl<'p> RowBuilder<'p> {
@@ -70,7 +69,6 @@ impl<'p> RowBuilder<'p> {
             old: DerivedRow::default(),
             new: DerivedRow::default(),
             rules,
-            assembler: RowAssembler::default(),
             encoded: Vec::new(),
         }
     }
@@ -165,13 +163,11 @@ impl<'p> RowBuilder<'p> {
         }
         self.new.compute(source, context)?;
         if !writer.accepts_encoded_rows()
-            || !self.new.assemble(source, self.rules.table, &mut self.assembler)?
+            || !self.new.encode(source, self.rules, &mut self.encoded)?
         {
             let new = self.new.decode(source, 0..self.rules.layout.len())?;
             return writer.change(old, Some(new), writes, context).map(drop);
         }
-        self.encoded.clear();
-        self.assembler.encode(self.rules.layout, &mut self.encoded)?;
         let change = Change::new(old, Some(self.new.decode(source, keys)?));
         writer.write(Change { encoded: Some(&self.encoded), ..change }, writes, context)
     }
@@ -180,7 +176,7 @@ impl<'p> RowBuilder<'p> {
 impl DerivedRow {
     /// Returns the row whose columns have the values of `exprs`. A later expression for a column
     /// overrides an earlier one that is a plain copy.
-    fn new(exprs: Vec<(usize, Expr)>, source: &RowLayout, target: &RowLayout) -> DerivedRow {
+    pub fn new(exprs: Vec<(usize, Expr)>, source: &RowLayout, target: &RowLayout) -> DerivedRow {
         let (mut copies, mut computed) = (vec![None; target.len()], Vec::new());
         for (at, expr) in exprs {
             copies[at] = match expr {
@@ -195,11 +191,11 @@ impl DerivedRow {
                 }
             };
         }
-        DerivedRow { copies, computed, counter: None, values: vec![Datum::Null; target.len()] }
+        DerivedRow { copies, computed, values: vec![Datum::Null; target.len()], ..DerivedRow::default() }
     }
 
     /// Evaluates the columns that are not copied from `source`.
-    fn compute(&mut self, source: RowRef<'_>, context: &ExecContext<'_>) -> SqlResult<()> {
+    pub fn compute(&mut self, source: RowRef<'_>, context: &ExecContext<'_>) -> SqlResult<()> {
         for (at, expr) in &self.computed {
             self.values[*at] = match self.values[*at] {
                 Datum::Uuid(last) if self.counter == Some(*at) => {
@@ -212,7 +208,7 @@ impl DerivedRow {
     }
 
     /// Fills in those `columns` that are copied from `source`, and returns the row.
-    fn decode(
+    pub fn decode(
         &mut self,
         source: RowRef<'_>,
         columns: impl Iterator<Item = usize>,
@@ -225,14 +221,11 @@ impl DerivedRow {
         Ok(&mut self.values)
     }
 
-    /// Passes all values to `assembler`. Returns false if one violates a `NOT NULL` constraint.
-    fn assemble(
-        &self,
-        source: RowRef<'_>,
-        table: &TableDef,
-        assembler: &mut RowAssembler,
-    ) -> SqlResult<bool> {
-        assembler.clear();
+    /// Replaces the contents of `encoded` with the computed row, without decoding its copied columns.
+ /// Returns false instead if a value violates a `NOT NULL` constraint.
+ pub fn encode(&mut self, source: RowRef<'_>, rules: RowRules<'_>, encoded: &mut Vec<u8>) -> SqlResult<bool> {
+ let (table, assembler) = (rules.table, &mut self.assembler);
+assembler.clear();
         for (at, column) in table.columns.iter().enumerate() {
             match self.copies[at] {
                 Some(from) => assembler.push_stored(source.raw(from)?),
@@ -240,9 +233,10 @@ impl DerivedRow {
             }
             if !column.nullable && assembler.is_null(at) {
                 return Ok(false);
-            }
-        }
-        Ok(true)
+            } }
+encoded.clear();
+assembler.encode(rules.layout, encoded)?;
+Ok(true)
     }
 }
 
