@@ -27,8 +27,9 @@ pub struct TableRewrite {
     layout: Arc<RowLayout>,
     columns: Vec<Expr>,
     /// The row that `columns` compute, and its encoding.
-new: DerivedRow, encoded: Vec<u8>,
-pub sequence_columns: Vec<SequenceColumn>,
+    new: DerivedRow,
+    encoded: Vec<u8>,
+    pub sequence_columns: Vec<SequenceColumn>,
     checks: Vec<RowCheckStep>,
     arena: ByteArena,
     /// Whether the table, or an ancestor, is becoming a partition.
@@ -59,8 +60,11 @@ impl TableRewrite {
         let checks = RowCheckStep::for_generated_columns(&into)?.into_iter().chain(constraints);
         let checks = checks.chain(RowCheckStep::for_partition(&into)?).collect();
         let (from_layout, layout) = (layout_of(from), layout_of(&into));
-        let new = DerivedRow::new(columns.iter().cloned().enumerate().collect(), &from_layout, &layout);
-        Ok(TableRewrite { new, encoded: Vec::new(),
+        let new =
+            DerivedRow::new(columns.iter().cloned().enumerate().collect(), &from_layout, &layout);
+        Ok(TableRewrite {
+            new,
+            encoded: Vec::new(),
             is_attach: from.partitioning.ancestors != into.partitioning.ancestors,
             from_layout,
             into,
@@ -100,21 +104,24 @@ impl TableRewrite {
         }
         let old = RowRef::new(&self.from_layout, row)?;
         self.new.compute(old, context).map_err(reword)?;
- let is_plain = self.sequence_columns.is_empty() && self.checks.is_empty();
- let row = if is_plain && self.new.encode(old, rules, &mut self.encoded)? {
-   self.new.decode(old, self.into.primary_key.iter().map(|column| usize::from(*column)))?
- } else {
-   let row = self.new.decode(old, 0..self.layout.len())?;
-   for serial in &mut self.sequence_columns { row[serial.column] = serial.next(&self.into)?; }
-   rules.complete_row(row, context).map_err(reword)?;
-   self.encoded.clear();
-   self.layout.encode(row, &mut self.encoded)?;
-   row
- };
- let (bucket, key) = rules.locate(row)?;
- let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(&self.encoded)));
- Ok(Some(RowWrite { table: self.into.id, bucket, key, row }))
-}}
+        let is_plain = self.sequence_columns.is_empty() && self.checks.is_empty();
+        let row = if is_plain && self.new.encode(old, rules, &mut self.encoded)? {
+            self.new.decode(old, self.into.primary_key.iter().map(|column| usize::from(*column)))?
+        } else {
+            let row = self.new.decode(old, 0..self.layout.len())?;
+            for serial in &mut self.sequence_columns {
+                row[serial.column] = serial.next(&self.into)?;
+            }
+            rules.complete_row(row, context).map_err(reword)?;
+            self.encoded.clear();
+            self.layout.encode(row, &mut self.encoded)?;
+            row
+        };
+        let (bucket, key) = rules.locate(row)?;
+        let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(&self.encoded)));
+        Ok(Some(RowWrite { table: self.into.id, bucket, key, row }))
+    }
+}
 
 /// Returns the `CHECK` and domain constraints of `into` that were not validated in `from`, or that
 /// read a `converted` column. The others must not run again, because a condition that is not

@@ -501,8 +501,7 @@ impl<'a> Planner<'a> {
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
         let changed = self.changed_tables.iter().flatten().find(|of| of.table.id == table.id);
         let routing = changed.and_then(|of| Some(of.partitions.as_ref()?.routing.clone()));
-        let is_locked = self.changed_tables.is_some()
-            && table.view().is_none();
+        let is_locked = self.changed_tables.is_some() && table.view().is_none();
         self.plan_with(
             plan,
             is_locked.then(|| LockedTable::at(offset, table, routing, mode.into())),

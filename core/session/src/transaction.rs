@@ -84,9 +84,9 @@ pub struct Transaction {
     pub draft: RefCell<Option<Box<Draft>>>,
     /// The IDs of the storage that table rewrites have filled, even if they were rolled back.
     pub rewritten_storage: RefCell<BTreeSet<TableId>>,
-        /// The definitions that the transaction has used, if it is serializable.
+    /// The definitions that the transaction has used, if it is serializable.
     pub definitions: RefCell<Option<basalt_plan::definition_reads::TransactionDefinitions>>,
-pub followers: RefCell<TransactionFollowers>,
+    pub followers: RefCell<TransactionFollowers>,
     pub routines: Cell<RoutineState>,
     /// The number of function calls whose effects outlast a rollback, such as `setval` and the
     /// acquisition of a session-level advisory lock.
@@ -174,8 +174,8 @@ impl Transaction {
             last_executor: Cell::default(),
             clock: Cell::default(),
             draft: RefCell::default(),
-                        definitions: RefCell::default(),
-followers: RefCell::default(),
+            definitions: RefCell::default(),
+            followers: RefCell::default(),
             rewritten_storage: RefCell::default(),
             routines: Cell::default(),
             lasting_calls: Cell::new(0),

@@ -49,7 +49,8 @@ pub struct DerivedRow {
     /// The UUID column whose value is only computed for the first row, and counts up from there.
     counter: Option<usize>,
     /// The values of the current row. Copied columns are only filled in when they are needed.
-    values: Row,assembler: RowAssembler,
+    values: Row,
+    assembler: RowAssembler,
 }
 
 impl<'p> RowBuilder<'p> {
@@ -191,7 +192,12 @@ impl DerivedRow {
                 }
             };
         }
-        DerivedRow { copies, computed, values: vec![Datum::Null; target.len()], ..DerivedRow::default() }
+        DerivedRow {
+            copies,
+            computed,
+            values: vec![Datum::Null; target.len()],
+            ..DerivedRow::default()
+        }
     }
 
     /// Evaluates the columns that are not copied from `source`.
@@ -222,10 +228,15 @@ impl DerivedRow {
     }
 
     /// Replaces the contents of `encoded` with the computed row, without decoding its copied columns.
- /// Returns false instead if a value violates a `NOT NULL` constraint.
- pub fn encode(&mut self, source: RowRef<'_>, rules: RowRules<'_>, encoded: &mut Vec<u8>) -> SqlResult<bool> {
- let (table, assembler) = (rules.table, &mut self.assembler);
-assembler.clear();
+    /// Returns false instead if a value violates a `NOT NULL` constraint.
+    pub fn encode(
+        &mut self,
+        source: RowRef<'_>,
+        rules: RowRules<'_>,
+        encoded: &mut Vec<u8>,
+    ) -> SqlResult<bool> {
+        let (table, assembler) = (rules.table, &mut self.assembler);
+        assembler.clear();
         for (at, column) in table.columns.iter().enumerate() {
             match self.copies[at] {
                 Some(from) => assembler.push_stored(source.raw(from)?),
@@ -233,10 +244,11 @@ assembler.clear();
             }
             if !column.nullable && assembler.is_null(at) {
                 return Ok(false);
-            } }
-encoded.clear();
-assembler.encode(rules.layout, encoded)?;
-Ok(true)
+            }
+        }
+        encoded.clear();
+        assembler.encode(rules.layout, encoded)?;
+        Ok(true)
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::ops::RangeBounds;
 
-use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, TableId};
 use basalt_exec::{IndexUse, ScanPosition, ScanRequest, ScanSink, ScanSource};
 use basalt_plan::ColumnSet;
 use basalt_storage::cold::{

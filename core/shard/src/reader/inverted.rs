@@ -8,7 +8,7 @@
 //! having one of them, which prevents phantoms.
 
 use basalt_base::codec::Reader as WireReader;
-use basalt_base::{BucketId, IndexId, SqlError, SqlResult, Timestamp, Wire};
+use basalt_base::{BucketId, IndexId, SqlError, SqlResult, Wire};
 use basalt_exec::{ScanPosition, ScanRequest, ScanSink};
 use basalt_storage::Store;
 use basalt_storage::cold::{ColdError, ColdWait};
