@@ -1,25 +1,36 @@
 //! The parts of a session and its transaction that functions, procedures and triggers use.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
 use basalt_base::SqlResult;
 use basalt_exec::hosted::{DeferredTrigger, StatementEvents};
 use basalt_exec::{ConstraintModes, Memory};
+use basalt_plan::Prepared;
+use basalt_sysviews::virtual_table::{CursorRow, SessionObjects};
 use basalt_types::schema::Deferral;
 
 use crate::cursors::Cursors;
-use crate::engine::{Engine, Notice, RoutineState};
+use crate::engine::{Engine, Notice};
 use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
+use crate::portal::Statements;
 use crate::result_rows::ResultFormats;
+use crate::statement_snapshot::StatementSnapshot;
 use crate::temporary_tables::TempTables;
+use crate::transaction::RoutineState;
 
 /// The state that a session shares with the routines that it calls.
 #[derive(Debug, Default)]
 pub struct SessionRoutines {
     /// The notices of a statement that has failed, which are sent before its error.
     pub notices: RefCell<Vec<Notice>>,
+    pub statements: RefCell<Statements>,
     pub cursors: RefCell<Cursors>,
+    /// The portals of the extended protocol, as of the start of the client's statement.
+    pub portals: RefCell<Vec<CursorRow>>,
+    /// The number of statements with effects other than their results that routines have run.
+    pub side_effects: Cell<u64>,
     pub temporary: RefCell<TempTables>,
     /// The state of a `COPY FROM` that fires triggers, between its `INSERT` statements.
     pub copy: RefCell<Option<CopyEvents>>,
@@ -27,10 +38,28 @@ pub struct SessionRoutines {
     pub has_committed: Cell<bool>,
 }
 
+impl SessionRoutines {
+    /// Returns the stored plan of the prepared statement `name`, or `None` for an empty statement.
+    /// Fails with SQLSTATE 26000 if it does not exist.
+    #[inline]
+    pub fn statement(&self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
+        self.statements.borrow().get(name).cloned()
+    }
+
+    /// Returns the rows of `pg_prepared_statements` and `pg_cursors`.
+    pub(crate) fn objects(&self) -> SessionObjects {
+        let mut cursors = self.portals.borrow().clone();
+        cursors.extend(self.cursors.borrow().rows());
+        SessionObjects { statements: self.statements.borrow().rows(), cursors }
+    }
+}
+
 /// The changes of a `COPY FROM`, whose `INSERT` statements fire triggers as if they were one.
 #[derive(Debug, Default)]
 pub struct CopyEvents {
     pub events: StatementEvents,
+    /// The snapshot of all batches, once the first has accessed a table.
+    pub snapshot: Option<StatementSnapshot>,
     /// The reservation for `events`, from the first statement on.
     pub memory: Option<Memory>,
     /// Whether the next statement ends the `COPY`.
@@ -117,9 +146,7 @@ impl DeferredTriggers {
             self.entries[at].has_fired = false;
         }
         let kept = self.entries.partition_point(|entry| entry.statement <= done);
-        if kept < self.entries.len() && !basalt_runtime::canary!(KeepDeferredTriggers) {
-            self.entries.truncate(kept);
-        }
+        self.entries.truncate(kept);
     }
 }
 
@@ -141,7 +168,7 @@ impl<E: Engine> Session<E> {
             let execution = execution(&self.context, &self.settings, &prepared, &[], &formats);
             execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
                 .await?;
-            self.queue_channel_actions(None).await
+            self.queue_channel_actions().await
         })
         .await
     }

@@ -29,9 +29,7 @@ impl OpenTransaction {
         let last = self.last.min(done);
         let position = LogIndex(write_position(last + 1, 0).0 - 1);
         self.writes.undo_above(position, usize::MAX);
-        if !basalt_runtime::canary!(KeepSpilledWrites) {
-            self.writes.undo_spilled_above(position);
-        }
+        self.writes.undo_spilled_above(position);
         self.spill.note_change();
         let retained = self.write_bytes_before.partition_point(|(statement, _)| *statement <= last);
         if let Some((_, bytes)) = self.write_bytes_before.drain(retained..).next() {
@@ -84,8 +82,13 @@ impl Transactions {
             self.locks.release_above(progress.id, progress.completed_statements);
             self.table_locks.release_rolled_back(progress);
             if open.is_read_committed {
+                let had_global_snapshot = open.has_global_snapshot();
+                open.switch_snapshot(progress.snapshot);
                 open.is_pinned &= progress.has_global_snapshot;
                 open.forget_statement();
+                if had_global_snapshot && !open.has_global_snapshot() {
+                    self.bucket_pins.remove(&progress.id);
+                }
             }
         }
     }

@@ -18,4 +18,3 @@ pub mod reader;
 pub mod row_cache;
 mod selected_rows;
 pub mod stages;
-mod waiting_reader;

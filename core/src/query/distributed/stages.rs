@@ -36,10 +36,6 @@ impl State {
     /// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs
     /// none.
     pub fn distribute(&self, prepared: &Prepared, context: &SessionContext) -> Option<Prepared> {
-        // That bug is in the index scans of the coordinator, which fragments would replace.
-        if basalt_runtime::canary!(LocalIndexOnly) {
-            return None;
-        }
         let groups = self.bucket_map.groups_in(prepared.fragment_tier()?);
         let copies = self.bucket_map.global_copies();
         // Buckets are spread evenly, so the local replica is a sample of each sharded table.
@@ -51,7 +47,13 @@ impl State {
             replica_sets: groups.len(),
             copies_global_tables: groups.iter().all(|group| copies.contains(group)),
             // The constraints of an uncommitted definition are known only to the coordinator.
-            allows_remote_writes: !context.transaction.as_ref().is_some_and(|own| own.has_draft()),
+            // A fragment locks only the rows that it writes, and relies on validation for conflicts.
+            allows_remote_writes: !(context
+                .transaction
+                .as_ref()
+                .is_some_and(|own| own.has_draft())
+                || prepared.access.locks_conflicts
+                    && context.settings.borrow().is_read_committed()),
             table_bytes: &table_bytes,
         })
     }
