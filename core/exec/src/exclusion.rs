@@ -70,7 +70,12 @@ impl<'p> ExclusionExec<'p> {
             } else if let Some((bucket, key)) = self.locks.pop_first() {
                 // The read makes the lock's replica set check that it owns the bucket.
                 context.reader.has_row(&self.plan.table, bucket, &key)?;
-                context.reader.lock(&self.plan.table, bucket, &key);
+                context.reader.lock_row(
+                    &self.plan.table,
+                    bucket,
+                    &key,
+                    basalt_plan::RowLock::Update.into(),
+                )?;
             } else if self.action != ExclusionAction::Lock && self.done < 2 * rows.len() {
                 // Like PostgreSQL, blame the later of two new rows.
                 self.begin_search(&rows[2 * rows.len() - 1 - self.done], context)?;
@@ -166,7 +171,7 @@ impl<'p> ExclusionExec<'p> {
             }
             if self.action == ExclusionAction::Fail {
                 // The violation is not final if another transaction is about to change that row.
-                context.reader.note_conflict(&self.plan.table, location.0, &location.1);
+                context.reader.lock_before_error(&self.plan.table, location.0, &location.1);
                 return Poll::Ready(Err(violation(self.plan, row, &other)));
             }
             sink.row(row)?;

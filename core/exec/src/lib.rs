@@ -411,7 +411,13 @@ impl<'p> Execution<'p> {
         self.memory.take_disk_wait();
         ready!(poll_sink(sink, &self.memory))?;
         if self.prepared.analyze.is_none() {
-            return self.advance_plan(reader, eval, slice, sink);
+            let advanced = self.advance_plan(reader, eval, slice, sink);
+            if let (Poll::Ready(Err(error)), Some(writes)) = (&advanced, &self.writes)
+                && error.state.is_data_error()
+            {
+                writes.sets.lock_before_error(reader);
+            }
+            return advanced;
         }
         let outcome = ready!(self.advance_plan(reader, eval, slice, &mut NullSink))?;
         if let Some(instrumentation) = &self.instrumentation {

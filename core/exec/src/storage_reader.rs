@@ -129,10 +129,6 @@ pub trait Reader {
     /// with other reads. Never waits.
     fn prefetch(&self, _table: &TableDef, _read: Prefetch<'_>) {}
 
-    /// Records that the transaction must lock this row, in the mode of
-    /// [`TableAccess::locks_targets`].
-    fn lock(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
-
     /// Selects a row that the statement has read for locking. Returns false if the row is to be
     /// skipped. The statement takes its locks before it ends, and restarts if a row has changed.
     fn lock_row(
@@ -160,9 +156,10 @@ pub trait Reader {
     /// Returns all rows of a virtual table, with all its columns.
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>>;
 
-    /// Reports the existing row that caused a unique or foreign key violation. The failure is not
-    /// final if a concurrent transaction is about to delete or update that row.
-    fn note_conflict(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
+    /// Reports a row on which the statement's error depends. The error is not final until the row
+    /// could be locked in `mode`, because a concurrent transaction may be about to change it.
+    fn lock_before_error(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8], _mode: RowLock) {
+    }
 
     /// Returns whether the reader can use a filter condition in a scan request to omit rows early,
     /// so that serializing the condition is worthwhile.

@@ -112,8 +112,8 @@ impl ExclusionPlan {
         action: ExclusionAction,
         rows: Vec<Arc<[Datum]>>,
     ) -> Arc<Prepared> {
-        let locks_targets = (action == ExclusionAction::Lock).then_some(RowLock::Update);
-        let mut access = TableAccess { locks_targets, ..TableAccess::default() };
+        let strongest_lock = (action == ExclusionAction::Lock).then_some(RowLock::Update);
+        let mut access = TableAccess { strongest_lock, ..TableAccess::default() };
         access.add_with_indexes(&self.table, false);
         let step = Step::Exclude { constraint: self.clone(), action, rows };
         Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))

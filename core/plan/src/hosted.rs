@@ -158,7 +158,7 @@ impl Prepared {
     pub fn key_statement(&self, task: Arc<KeyTask>) -> Arc<Prepared> {
         let mut access = TableAccess::default();
         if let KeyTask::FindChildren { purpose: ChildUse::Action(mode), .. } = *task {
-            access.locks_targets = Some(mode);
+            access.add_lock(mode);
         }
         for related in self.foreign_keys.iter().flat_map(|plan| &plan.tables) {
             access.add_with_indexes(&related.table, false);

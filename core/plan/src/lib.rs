@@ -284,8 +284,6 @@ pub struct TableAccess {
     pub strongest_lock: Option<RowLock>,
     /// Whether the statement was planned with `session_replication_role` set to `replica`.
     pub is_replica_session: bool,
-    /// The mode in which a [step](hosted::Step) locks the rows that it finds for a later change.
-    pub locks_targets: Option<RowLock>,
     /// Whether the statement is a piece of a [hosted] one. It has no text, so it is never
     /// forwarded.
     pub is_internal: bool,
@@ -335,12 +333,12 @@ impl TableAccess {
 
     /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
     pub fn locks_any_rows(&self) -> bool {
-        self.strongest_lock.is_some() || self.locks_targets.is_some()
+        self.strongest_lock.is_some()
     }
 
     /// Returns the strongest mode in which the statement locks rows that it selects, if it does.
     pub fn row_lock_mode(&self) -> Option<RowLock> {
-        self.strongest_lock.max(self.locks_targets)
+        self.strongest_lock
     }
 
     /// Returns the tables that the statement reads or writes. A table may appear twice.

@@ -19,6 +19,7 @@ use basalt_plan::{
 };
 use basalt_types::SqlType;
 use basalt_types::schema::{ColumnIndex, TableRef};
+use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 
 use super::bind::{
     BindContext, Binder, BoundCall, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM,
@@ -180,10 +181,21 @@ fn plan_statement(
     Ok(planner.statement(bound, prepared))
 }
 
-/// Returns the mode in which an update of the columns `assigned` locks a row of `table`.
+/// Returns the mode in which an update of the columns `assigned` locks a row of `table` in advance.
+/// The write upgrades the lock if a key does change. As in PostgreSQL, a `BEFORE` trigger already
+/// runs under the stronger lock if a key is assigned.
 fn update_lock(table: &TableRef, mut assigned: impl Iterator<Item = ColumnIndex>) -> RowLock {
-    let is_key = |column| table.primary_key.contains(&column);
-    if assigned.any(is_key) { RowLock::Update } else { RowLock::NoKeyUpdate }
+    let has_trigger = table.constraints.triggers.iter().any(|def| {
+        def.is_per_row
+            && def.timing == TriggerTiming::Before
+            && def.events.contains(&TriggerEvent::Update)
+    });
+    let is_key = |column| {
+        let unique = table.indexes.iter().filter(|index| index.unique);
+        table.primary_key.contains(&column)
+            || unique.flat_map(|index| &index.columns).any(|key| key.column == column)
+    };
+    if has_trigger && assigned.any(is_key) { RowLock::Update } else { RowLock::NoKeyUpdate }
 }
 
 fn collect_partitions(plan: &mut Logical, found: &mut BTreeSet<TableId>) {

@@ -40,7 +40,7 @@ use basalt_types::schema::TableDef;
 use bytes::Bytes;
 use itertools::Either;
 
-use super::row_locks::{LockKey, LockRequest, RowLocks};
+use super::row_locks::{LockRequest, RowLocks};
 use crate::replica::ShardReplica;
 use crate::txn::{ReadSet, ReadSource};
 
@@ -63,10 +63,8 @@ pub struct StoreReader<'a> {
     coverage: BucketCoverage,
     /// The columns to record with each read. `None` stands for all columns of every table.
     columns: Option<&'a ColumnsRead>,
-    /// The mode in which [`Reader::lock`] locks rows.
-    lock_mode: RowLock,
-    /// The existing row that caused a uniqueness conflict. See [`Reader::note_conflict`].
-    conflicting_row: RefCell<Option<LockKey>>,
+    /// The locks to wait for before the statement's error is final, the most recent last.
+    error_locks: RefCell<Vec<LockRequest>>,
     /// The cluster activity and session objects that virtual tables expose.
     view_context: Option<(&'a Activity, &'a SessionObjects)>,
     inputs: Option<FragmentInputs<'a>>,
@@ -126,7 +124,7 @@ impl<'a> StoreReader<'a> {
     ) -> StoreReader<'a> {
         let observed = Cell::new(LogIndex(0));
         let (overlay, view_context, coverage) = (None, None, BucketCoverage::All);
-        let conflicting_row = RefCell::default();
+        let error_locks = RefCell::default();
         StoreReader {
             shard,
             ring,
@@ -139,17 +137,16 @@ impl<'a> StoreReader<'a> {
             overlay,
             coverage,
             columns: None,
-            lock_mode: RowLock::Update,
-            conflicting_row,
+            error_locks,
             view_context,
             inputs: None,
             wait: RefCell::default(),
         }
     }
 
-    /// Takes the existing row that caused the statement's uniqueness conflict, if any.
-    pub fn take_conflict(&self) -> Option<LockKey> {
-        self.conflicting_row.take()
+    /// Takes the requests of [`Reader::lock_before_error`].
+    pub fn take_error_locks(&self) -> Vec<LockRequest> {
+        self.error_locks.take()
     }
 
     /// Sets the current time for virtual tables, in microseconds since 2000-01-01 UTC.
@@ -174,10 +171,9 @@ impl<'a> StoreReader<'a> {
         StoreReader { columns: Some(columns), ..self }
     }
 
-    /// Sets the recorded columns and the row lock mode from a statement's `access`.
+    /// Sets the recorded columns from a statement's `access`.
     pub fn with_access(self, access: &'a TableAccess) -> StoreReader<'a> {
-        let lock_mode = access.locks_targets.unwrap_or(self.lock_mode);
-        StoreReader { lock_mode, ..self.with_columns(&access.columns_read) }
+        self.with_columns(&access.columns_read)
     }
 
     fn columns_of(&self, table: TableId) -> ColumnSet {
@@ -315,8 +311,10 @@ impl Reader for StoreReader<'_> {
         probe.filter(|bucket, key| Ok(self.get_unvalidated(table, bucket, key)?.is_some()))
     }
 
-    fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        *self.conflicting_row.borrow_mut() = Some((table.id, bucket, Key::new(key)));
+    fn lock_before_error(&self, table: &TableDef, bucket: BucketId, key: &[u8], mode: RowLock) {
+        self.error_locks
+            .borrow_mut()
+            .push(LockRequest::new((table.id, bucket, Key::new(key)), mode));
     }
 
     fn get_unvalidated(
@@ -451,11 +449,6 @@ impl Reader for StoreReader<'_> {
 
     fn spans_replica_sets(&self) -> bool {
         self.coverage == BucketCoverage::All && self.shard.is_some_and(|own| !own.ledger.owns_all())
-    }
-
-    fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        // This fails only in a statement that locks no rows.
-        drop(self.lock_row(table, bucket, key, self.lock_mode.into()));
     }
 
     fn lock_row(

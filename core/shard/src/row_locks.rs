@@ -56,12 +56,6 @@ impl LockRequest {
         let mode = if *bucket == UNIQUE_VALUES { RowLock::Update } else { RowLock::KeyShare };
         LockRequest::new((*table, *bucket, Key::new(key)), mode)
     }
-
-    /// Returns a request that conflicts with every writer of the row, for a statement that needs to
-    /// know whether the row will survive.
-    pub fn against_writers(key: LockKey) -> LockRequest {
-        LockRequest::new(key, RowLock::NoKeyUpdate)
-    }
 }
 
 /// A lock requester: a transaction and its current statement. Rolling back to a savepoint before

@@ -14,7 +14,7 @@ use basalt_exec::{
 use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
-use basalt_shard::row_locks::{LockKey, LockRequest};
+use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::{BucketHold, own_writes_ts};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
@@ -61,8 +61,8 @@ pub struct StatementAttempt<'a> {
     pub rows_to_lock: RefCell<Vec<LockRequest>>,
     /// Whether any of the rows that were taken from `rows_to_lock` was selected by `SKIP LOCKED`.
     pub has_claims: Cell<bool>,
-    /// The existing row that caused a uniqueness violation, if any.
-    pub conflicting_row: Option<LockKey>,
+    /// The locks to wait for before the statement's error is final, the most recent last.
+    pub error_locks: Vec<LockRequest>,
     /// The owner of the row locks that do not block this statement.
     pub lock_owner: Option<TransactionId>,
     /// Whether the statement is likely to wait or is a batch of `COPY`, so that its writes are
@@ -203,7 +203,7 @@ impl<'a> StatementAttempt<'a> {
             reads: RefCell::default(),
             rows_to_lock: RefCell::default(),
             has_claims: Cell::new(false),
-            conflicting_row: None,
+            error_locks: Vec::new(),
             lock_owner: None,
         })
     }
@@ -282,12 +282,12 @@ impl State {
             let advance = |eval: EvalContext<'_>| execution.advance(reader, eval, &slice, sink);
             let advanced = calls.evaluate(time, &slice, advance);
             let advanced = if reader.take_wait().is_some() { Poll::Pending } else { advanced };
-            (advanced, reader.observed(), reader.take_conflict())
+            (advanced, reader.observed(), reader.take_error_locks())
         });
         attempt.execution = Some(execution);
-        let (advanced, observed, conflicting_row) = read?;
+        let (advanced, observed, error_locks) = read?;
         attempt.observed = attempt.observed.max(observed).max(calls.observed.get());
-        attempt.conflicting_row = conflicting_row;
+        attempt.error_locks = error_locks;
         if calls.was_stopped.get() { Poll::Pending } else { advanced }
     }
 

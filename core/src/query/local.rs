@@ -31,7 +31,7 @@ use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{ExecOutcome, Execution, RowSink};
 use basalt_plan::{Prepared, WaitPolicy};
 use basalt_session::{Interrupt, SessionContext};
-use basalt_shard::row_locks::{LockRequest, Locker};
+use basalt_shard::row_locks::Locker;
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions;
 
@@ -469,9 +469,9 @@ impl State {
             Poll::Ready(result) => {
                 // The holder of the lock on the conflicting row may still delete it, so wait before
                 // reporting the error.
-                let conflicting_row = attempt.conflicting_row.take().filter(|_| result.is_err());
+                let error_locks = std::mem::take(&mut attempt.error_locks);
                 let locked = self.transactions.locks.first_conflict(
-                    conflicting_row.map(LockRequest::against_writers),
+                    error_locks.into_iter().rev().filter(|_| result.is_err()),
                     attempt.lock_owner,
                 );
                 if let Some(row) = locked {

@@ -12,10 +12,10 @@ use basalt_exec::{
     ExecOutcome, KeyProbe, Prefetch, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
 };
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::{Physical, RowLocking, TableAccess};
+use basalt_plan::{Physical, RowLock, RowLocking, TableAccess};
 use basalt_session::Interrupt;
 use basalt_shard::reader::StoreReader;
-use basalt_shard::row_locks::LockKey;
+use basalt_shard::row_locks::LockRequest;
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
@@ -73,8 +73,8 @@ impl LocalSlice<'_, '_> {
                 Slice::new(attempt.slice_rows),
             )
         };
-        let (observed, conflicting_row) = (Cell::default(), RefCell::default());
-        let store = &AttemptRows { attempt: self.attempt, observed, conflicting_row };
+        let (observed, error_locks) = (Cell::default(), RefCell::default());
+        let store = &AttemptRows { attempt: self.attempt, observed, error_locks };
         let reader = LocalReader { fiber, store };
         let calls = CallContext::new(CallMode::Local(fiber), statement);
         let advanced =
@@ -82,7 +82,7 @@ impl LocalSlice<'_, '_> {
         let attempt = &mut *self.attempt.borrow_mut();
         attempt.execution = Some(execution);
         attempt.observed = attempt.observed.max(store.observed.get()).max(calls.observed.get());
-        attempt.conflicting_row = store.conflicting_row.take();
+        attempt.error_locks = store.error_locks.take();
         advanced
     }
 
@@ -138,7 +138,7 @@ struct AttemptRows<'s, 'a> {
     attempt: &'s RefCell<StatementAttempt<'a>>,
     /// The highest log index of any row version that was read.
     observed: Cell<LogIndex>,
-    conflicting_row: RefCell<Option<LockKey>>,
+    error_locks: RefCell<Vec<LockRequest>>,
 }
 
 impl StoreAccess for AttemptRows<'_, '_> {
@@ -151,9 +151,7 @@ impl StoreAccess for AttemptRows<'_, '_> {
         self.attempt.borrow().with_reader(state, settings, |reader| {
             let output = read(reader);
             self.observed.set(self.observed.get().max(reader.observed()));
-            if let Some(row) = reader.take_conflict() {
-                self.conflicting_row.replace(Some(row));
-            }
+            self.error_locks.borrow_mut().append(&mut reader.take_error_locks());
             output
         })
     }
@@ -246,10 +244,6 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.fiber.host.instance.borrow().owns(bucket)
     }
 
-    fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        drop(self.with_store(&[], |reader| reader.lock(table, bucket, key)));
-    }
-
     fn lock_row(
         &self,
         table: &TableDef,
@@ -269,8 +263,8 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.with_store(&settings, |reader| reader.virtual_rows(table))?
     }
 
-    fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        drop(self.with_store(&[], |reader| reader.note_conflict(table, bucket, key)));
+    fn lock_before_error(&self, table: &TableDef, bucket: BucketId, key: &[u8], mode: RowLock) {
+        drop(self.with_store(&[], |reader| reader.lock_before_error(table, bucket, key, mode)));
     }
 
     fn supports_filters(&self) -> bool {

@@ -382,7 +382,9 @@ fn large_update_keeps_the_row_lock_it_waited_for() {
             (table.id, bucket, Key::new(&key_encoding::primary_key(table, &row).unwrap()))
         };
         let locks = &s.transactions.locks;
-        let request = |id: i32| basalt_shard::row_locks::LockRequest::against_writers(row(id));
+        let request = |id: i32| {
+            basalt_shard::row_locks::LockRequest::new(row(id), basalt_plan::RowLock::NoKeyUpdate)
+        };
         let is_free = |id: &i32| locks.first_conflict([request(*id)], None).is_none();
         (1..=ROWS as i32).filter(is_free).max_by_key(|id| row(*id).1).unwrap()
     });

@@ -1,5 +1,5 @@
 //! Tests of which rows a statement locks and in which order, on one replica set and on three. The
-//! expected results are those of PostgreSQL.
+//! expected results are those of PostgreSQL, except that it also locks the row that follows any ties.
 
 use super::isolation::{Cluster, READ_COMMITTED, SERIALIZABLE, on_both};
 
@@ -141,6 +141,21 @@ fn a_row_that_changes_after_user_code_has_chosen_it_is_read_again() {
              b: select '<' || due || '>' from job where same(id) = 1 for update => ...
              a: commit => COMMIT
              b => <10>",
+        );
+    });
+}
+
+#[test]
+fn a_key_violation_waits_only_for_the_transactions_that_could_resolve_it() {
+    on_both(|cluster| {
+        cluster.run(
+            "c: insert into h values ($1, 1); create table child (id int references h) => CREATE
+             c: insert into child values ($1) => INSERT
+             a: begin; select from h for update => SELECT 1
+             b: insert into h values ($1, 2) => 23505
+             b: delete from h where v = 1 => ...
+             a: delete from child; commit => COMMIT
+             b => DELETE 1",
         );
     });
 }

@@ -38,8 +38,8 @@ pub struct FragmentResponse {
     pub buckets: u16,
     /// The error that the rows have caused, if any.
     pub error: Option<SqlError>,
-    /// The table, bucket and key of the existing row, if `error` is a uniqueness violation.
-    pub conflicting_row: Option<(TableId, (BucketId, Bytes))>,
+    /// The locks to wait for before the statement's error is final, the most recent last.
+    pub error_locks: Vec<(RowLocator, basalt_plan::RowLock)>,
     /// The rows for each receiver.
     pub shipments: Vec<Shipment>,
     pub sent: Traffic,
@@ -55,10 +55,13 @@ wire_struct!(FragmentInput { shipments, error });
 wire_struct!(FragmentResponse {
     buckets,
     error,
-    conflicting_row,
+    error_locks,
     shipments,
     sent,
     count,
     writes,
     nodes
 });
+
+/// The table, bucket and key of a row.
+type RowLocator = (TableId, (BucketId, Bytes));

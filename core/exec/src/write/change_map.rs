@@ -68,6 +68,13 @@ impl ChangeMap {
         self.count
     }
 
+    /// Iterates over the changes in the order of bucket and key.
+    pub fn changes(&self) -> impl Iterator<Item = (BucketId, &KeyChange)> {
+        self.buckets
+            .iter()
+            .flat_map(|(bucket, leaves)| leaves.iter().flatten().map(|change| (*bucket, change)))
+    }
+
     /// Returns a copy of `value` that shares an allocation with its neighbors.
     pub fn copy(&mut self, value: &[u8]) -> Bytes {
         self.arena.copy(value)

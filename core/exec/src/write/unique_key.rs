@@ -143,7 +143,12 @@ impl<'p> UniqueKey<'p> {
         let Some((bucket, key)) = stored else { return Ok(()) };
         // An index entry can point to another replica set, which has the row's locks.
         context.reader.has_row(self.rules.table, bucket, &key)?;
-        context.reader.note_conflict(self.rules.table, bucket, &key);
+        context.reader.lock_before_error(
+            self.rules.table,
+            bucket,
+            &key,
+            basalt_plan::RowLock::Instant,
+        );
         Err(self.violation(row))
     }
 

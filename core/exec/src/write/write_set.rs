@@ -9,8 +9,8 @@
 use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
-use basalt_plan::Arbiter;
 use basalt_plan::hosted::ConflictTarget;
+use basalt_plan::{Arbiter, RowLock};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowRef, RowWrite};
 
@@ -18,13 +18,15 @@ use super::change_map::{ChangeMap, KeyChange, UncheckedKey};
 use super::row_rules::{RowLocation, RowRules};
 use super::unique_key::UniqueKey;
 use crate::operator::Row;
-use crate::{ConstraintLocks, ExecContext, prefetch};
+use crate::{ConstraintLocks, ExecContext, Reader, prefetch};
 
 /// The number of leading rows whose keys always reach the reader, which thereby learns the buckets
 /// and the table version that a statement needs.
 pub const ROUTING_ROWS: u64 = 16;
 /// The number of bytes that can be buffered for the time slice cost of reading a row.
 const BYTES_PER_ROW: usize = 256;
+/// The number of changed rows per table whose locks a failed statement waits for.
+const ERROR_LOCKS_MAX: usize = 100;
 
 /// An insert, update or delete of one row.
 #[derive(Clone, Copy)]
@@ -119,6 +121,22 @@ impl<'p> WriteSets<'p> {
             ready!(set.check_keys(context))?;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Reports the rows that a failed statement would have written. PostgreSQL waits for their locks
+    /// before it checks their keys, and the statement may succeed on their next versions.
+    pub fn lock_before_error(&self, reader: &dyn Reader) {
+        for set in self.tables.iter().rev() {
+            let changes_keys = set.indexes.iter().any(|index| index.count() > 0);
+            for (bucket, change) in set.rows.changes().take(ERROR_LOCKS_MAX) {
+                let mode = match (change.removes_stored, &change.value) {
+                    (false, _) => RowLock::Instant,
+                    (true, Some(_)) if !changes_keys => RowLock::NoKeyUpdate,
+                    (true, _) => RowLock::Update,
+                };
+                reader.lock_before_error(set.rules.table, bucket, &change.key, mode);
+            }
+        }
     }
 
     /// Moves a few changes to `writes`, in the order of table, bucket and key. Returns the number of

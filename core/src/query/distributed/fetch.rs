@@ -196,8 +196,12 @@ impl RemoteExecutor<'_> {
             return error;
         }
         let confirmed = async {
-            if let Some(row) = cache.conflicting_row.take() {
-                self.wait_for_locks(cache, vec![row], RowLock::NoKeyUpdate).await?;
+            self.lock_selected(cache).await?;
+            let mut requests = cache.error_locks.take();
+            // The changed rows have the stronger modes, and come before those that they conflict with.
+            while let Some(mode) = requests.iter().map(|(_, mode)| *mode).max() {
+                let rows = requests.extract_if(.., |request| request.1 == mode).map(|(row, _)| row);
+                self.wait_for_locks(cache, rows.collect(), mode).await?;
             }
             let mut parts = self.transaction.participants();
             if self.transaction.has_consistent_reads() || parts.len() == 1 {

@@ -24,7 +24,7 @@ use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, session_values};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
-use basalt_shard::row_locks::LockKey;
+use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::{BucketHold, own_writes_ts, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
@@ -184,10 +184,9 @@ impl FragmentRunner<'_> {
             (instance.borrow().statement_memory(), instance.borrow().spool_space());
         let mut execution = Execution::of_fragment(fragment, memory, request.is_instrumented)?;
         let inputs = request.inputs.iter().map(|input| Some(self.open(input))).collect();
-        let (inputs, (reads, observed, conflicting_row)) =
-            (RefCell::new(inputs), Default::default());
+        let (inputs, (reads, observed, error_locks)) = (RefCell::new(inputs), Default::default());
         let mut running = RunningFragment {
-            rows: FragmentRows { fragment, snapshot, inputs, reads, observed, conflicting_row },
+            rows: FragmentRows { fragment, snapshot, inputs, reads, observed, error_locks },
             session: session_with(&request.settings)?,
             sender: MotionSender::new(&fragment.output, request.receivers.clone().into(), &space),
         };
@@ -197,8 +196,8 @@ impl FragmentRunner<'_> {
             next_turn(instance).await;
         }
         let RunningFragment { mut sender, rows, .. } = running;
-        let (reads, observed, conflicting_row) =
-            (rows.reads, rows.observed.get(), rows.conflicting_row.take());
+        let (reads, observed, error_locks) =
+            (rows.reads, rows.observed.get(), rows.error_locks.take());
         let outcome = match result {
             Ok(outcome) => sender.finish().map(|()| Some(outcome))?,
             // Such an error tells the client about the rows, so their reads must be validated.
@@ -208,8 +207,10 @@ impl FragmentRunner<'_> {
             }
             Err(error) => return Err(error),
         };
-        response.conflicting_row = conflicting_row
-            .map(|(table, bucket, key)| (table, (bucket, Bytes::copy_from_slice(key.as_slice()))));
+        let locator = |LockRequest { key: (table, bucket, key), mode, .. }| {
+            ((table, (bucket, Bytes::copy_from_slice(key.as_slice()))), mode)
+        };
+        response.error_locks = error_locks.into_iter().map(locator).collect();
         response.buckets = instance.borrow().covered_buckets(snapshot)?;
         let (is_gathered, reads) = (matches!(fragment.output, MotionKind::Gather), reads.take());
         Ok(FinishedFragment { response, sender, is_gathered, outcome, reads, observed })
@@ -271,7 +272,7 @@ struct FragmentRows<'a> {
     reads: RefCell<ReadSet>,
     /// The highest log index of any row version that was read.
     observed: Cell<LogIndex>,
-    conflicting_row: RefCell<Option<LockKey>>,
+    error_locks: RefCell<Vec<LockRequest>>,
 }
 
 impl StoreAccess for FragmentRows<'_> {
@@ -302,9 +303,7 @@ impl StoreAccess for FragmentRows<'_> {
             .with_inputs(&take_input);
         let output = read(&reader);
         self.observed.set(self.observed.get().max(reader.observed()));
-        if let Some(row) = reader.take_conflict() {
-            self.conflicting_row.replace(Some(row));
-        }
+        self.error_locks.borrow_mut().append(&mut reader.take_error_locks());
         Ok(output)
     }
 }
@@ -337,7 +336,7 @@ impl RunningFragment<'_> {
             let mut sink = MotionSink { sender, kind: &fragment.output, eval };
             advanced = execution.advance(reader, eval, slice, &mut sink);
         };
-        rows.conflicting_row.take();
+        rows.error_locks.take();
         if rows.snapshot.has_cold_tables {
             host.run(|fiber| advance(&LocalReader { fiber, store: &*rows })).await?;
             // The operators may have discarded the error of a read.

@@ -124,13 +124,8 @@ impl Reader for DistributedReader<'_> {
         true
     }
 
-    fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        let mode = self.executor.access.locks_targets.unwrap_or(RowLock::Update);
-        self.cache.rows_to_lock.borrow_mut().push((locator(table, bucket, key), mode.into()));
-    }
-
-    fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        *self.cache.conflicting_row.borrow_mut() = Some(locator(table, bucket, key));
+    fn lock_before_error(&self, table: &TableDef, bucket: BucketId, key: &[u8], mode: RowLock) {
+        self.cache.error_locks.borrow_mut().push((locator(table, bucket, key), mode));
     }
 
     fn lock_row(

@@ -55,8 +55,8 @@ pub struct RemoteRowCache {
     queues: RefCell<BTreeMap<QueueId, ReadQueue>>,
     /// The rows to lock when the statement ends, in the order in which it selected them.
     pub rows_to_lock: RefCell<Vec<(RowLocator, RowLocking)>>,
-    /// The existing row that caused a uniqueness violation, if any.
-    pub conflicting_row: RefCell<Option<RowLocator>>,
+    /// The locks to wait for before the statement's error is final, the most recent last.
+    pub error_locks: RefCell<Vec<(RowLocator, RowLock)>>,
     /// The hashes of the encoded rows that were read without being added to the read set.
     /// `SKIP LOCKED` compares them with the versions that it locks.
     seen: RefCell<BTreeSet<u128>>,
@@ -188,7 +188,7 @@ impl RemoteRowCache {
             consumed: RefCell::default(),
             queues: RefCell::default(),
             rows_to_lock: RefCell::default(),
-            conflicting_row: RefCell::default(),
+            error_locks: RefCell::default(),
             seen: RefCell::default(),
             queued_locks: RefCell::default(),
             locks: RefCell::default(),

@@ -196,7 +196,7 @@ impl StageRunner<'_> {
         let mut output = StageOutput::default();
         for (group, response) in self.cache.groups.iter().zip(responses) {
             if let Some(error) = response.error {
-                *self.cache.conflicting_row.borrow_mut() = response.conflicting_row;
+                *self.cache.error_locks.borrow_mut() = response.error_locks;
                 return Err(error);
             }
             stage.record(&response.nodes, response.sent);

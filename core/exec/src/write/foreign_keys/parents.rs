@@ -108,7 +108,12 @@ impl<'p> ForeignKey<'p> {
     ) -> SqlError {
         let FkConstraint { name, columns, referenced, .. } = self.constraint;
         let (table, parent) = (self.child().table, self.parent().table);
-        context.reader.note_conflict(table, location.0, &location.1);
+        context.reader.lock_before_error(
+            table,
+            location.0,
+            &location.1,
+            basalt_plan::RowLock::KeyShare,
+        );
         constraint_errors::still_referenced(table, parent, name, columns, referenced, child)
     }
 }
