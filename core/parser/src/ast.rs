@@ -703,17 +703,6 @@ pub struct TransactionModes {
     pub deferrable: Option<bool>,
 }
 
-impl TransactionModes {
-    /// Returns these modes, with unspecified ones taken from `others`.
-    pub fn or(self, others: TransactionModes) -> TransactionModes {
-        TransactionModes {
-            isolation: self.isolation.or(others.isolation),
-            read_only: self.read_only.or(others.read_only),
-            deferrable: self.deferrable.or(others.deferrable),
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
     ReadUncommitted,

@@ -12,7 +12,7 @@ use basalt_sysviews::virtual_table::SessionObjects;
 use basalt_types::FormatSettings;
 
 use super::sequences::SessionSequences;
-use super::settings::Settings;
+use super::settings::{SERVER_VERSION, Settings};
 use crate::follower_reads::SessionReads;
 use crate::listen_notify::Channels;
 use crate::routines::SessionRoutines;

@@ -21,7 +21,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Memory, RowSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_pgwire::{Encoding, Format};
-use basalt_plan::{Copy, Plan, Prepared, ResultColumn};
+use basalt_plan::{Prepared, ResultColumn};
 use basalt_sysviews::virtual_table::CursorRow;
 use basalt_types::Datum;
 

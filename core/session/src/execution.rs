@@ -7,7 +7,7 @@ use std::time::Duration;
 use basalt_base::SqlResult;
 use basalt_exec::RowSink;
 use basalt_pgwire::backend;
-use basalt_plan::{AnalyzeOptions, Copy, Plan, Prepared};
+use basalt_plan::{AnalyzeOptions, Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::{ClientStream, drive};
@@ -16,7 +16,6 @@ use super::handle::SessionShared;
 use super::sessions::Sessions;
 use crate::context::SessionContext;
 use crate::output_queue::{OutputSegment, outcome_unknown};
-use crate::portal::Portal;
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::runner;
 use crate::spooled_rows::SpooledRows;

@@ -24,7 +24,7 @@ use basalt_types::{Datum, FormatSettings, TextContext};
 use super::client_stream::{ClientStream, drive};
 use super::cursors::Cursors;
 use super::engine::{Engine, Notice};
-use super::execution::Execution;
+use super::execution::{self, Execution};
 use super::settings::{LoginInfo, Settings};
 use crate::context::{SessionContext, session_values};
 use crate::fairness::TurnQuota;

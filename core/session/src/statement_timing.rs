@@ -9,7 +9,7 @@ use std::time::Duration;
 use basalt_base::{SqlResult, SqlState, UserId};
 use basalt_cluster::statistics::StatementKey;
 use basalt_parser::SessionStmt;
-use basalt_plan::{Copy, Plan, Prepared};
+use basalt_plan::{Plan, Prepared};
 use basalt_runtime::Mono;
 
 use crate::engine::Engine;

@@ -21,16 +21,15 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Memory;
 use basalt_parser::{SessionStmt, SetScope, Stmt, TransactionModes};
-use basalt_plan::{Copy, Plan, Prepared};
+use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::IdleLimit;
 use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag};
-use super::execution;
 use super::settings::SettingOverrides;
 use crate::exported_snapshot;
 use crate::listen_notify::ChannelAction;
-use crate::message_loop::{Session, execution};
+use crate::message_loop::Session;
 use crate::result_rows::ResultFormats;
 use crate::runner::{self, only_in_block, standalone_command};
 use crate::transaction::Transaction;

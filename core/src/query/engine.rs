@@ -44,11 +44,11 @@ use crate::errors::failed;
 use crate::logical::session_slots::check_replication_role;
 use crate::logical::walsender;
 use crate::monitor::signals;
-use crate::rpc::{client, notifications};
+use crate::rpc::notifications;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, deferred_fk, exported_snapshot, table_admission};
-use crate::wait::{self, boxed};
+use crate::wait::boxed;
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
 ///

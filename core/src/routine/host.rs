@@ -32,7 +32,6 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, SqlType};
 
-use super::body;
 use super::frames::Frames;
 use crate::errors::{not_retried, outcome_unknown};
 use crate::query::engine::InstanceEngine;

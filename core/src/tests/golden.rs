@@ -54,7 +54,7 @@ impl Session {
     }
 
     /// Sends protocol messages and runs the cluster until the client reports an event.
-    fn exchange(&mut self, bytes: BytesMut) -> ClientEvent {
+    pub(super) fn exchange(&mut self, bytes: BytesMut) -> ClientEvent {
         self.world.send(0, self.conn, bytes.to_vec());
         for _ in 0..TIMEOUT_STEPS {
             self.world.run(STEP);
@@ -244,7 +244,7 @@ fn queries_over_replica_sets_script() {
 }
 
 /// Runs the golden script `script`, from the file `name`, on one replica set and on three.
-fn check_on_one_and_three_sets(name: &str, script: &str) {
+pub(super) fn check_on_one_and_three_sets(name: &str, script: &str) {
     for mut session in [Session::new(), Session::in_world(distributed::replica_sets(3))] {
         golden::check_rows(name, script, |statement| session.run(statement));
     }

@@ -69,6 +69,7 @@ mod snapshot_interval;
 mod spill;
 mod stale_catalog;
 mod statement_atomicity;
+mod statement_runner;
 mod statistics;
 mod suspension;
 mod temporary_tables;

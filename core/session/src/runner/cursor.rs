@@ -19,6 +19,7 @@ use crate::portal::cannot_run;
 const CHUNK_ROWS: usize = 256;
 /// The size of the rows, in bytes, after which a chunk ends early.
 const CHUNK_BYTES: usize = 1 << 20;
+const INVALID_CURSOR_STATE: SqlState = SqlState::Other(*b"24000");
 
 /// Executes `DECLARE`, which creates the cursor `name` for the query `sql`. `declared` is the
 /// `DECLARE` statement itself, which supplies the types of `params`.
@@ -170,7 +171,7 @@ pub(super) fn close_all(context: &SessionContext) -> SqlResult<()> {
     for (name, cursor) in &context.routines.cursors.borrow().by_name {
         if cursor.is_pinned {
             let message = format!("cannot drop pinned portal \"{name}\"");
-            return Err(SqlError::new(SqlState::InvalidCursorState, message));
+            return Err(SqlError::new(INVALID_CURSOR_STATE, message));
         }
         names.push(name.clone());
     }

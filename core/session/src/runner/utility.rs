@@ -20,6 +20,7 @@ use crate::engine::{Call, Engine, LockWait, Notice, Tag};
 use crate::listen_notify::ChannelAction;
 use crate::portal::no_statement;
 use crate::settings::{NO_ROLE, SESSION_AUTHORIZATION, Settings, is_transaction_mode};
+use crate::temporary_tables::drop_schema;
 
 /// Runs the utility statement `stmt`, whose [described](super::describe) plan is `prepared`. It must
 /// not begin or end a transaction or savepoint, which only a client's transaction block can do.

@@ -14,6 +14,7 @@ use basalt_expr::regex::RegexCache;
 use basalt_expr::step_budget::StepBudget;
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::scram::Verifier;
+use basalt_plan::catalog::Catalog;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::prepare;

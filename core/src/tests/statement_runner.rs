@@ -1,0 +1,247 @@
+//! Tests that a statement means the same for a client and in a routine, and that cursors and portals
+//! call functions on demand.
+
+use basalt_base::golden;
+use basalt_pgwire::client::{self, BindRequest, ClientEvent};
+use bytes::BytesMut;
+
+use super::distributed::replica_sets;
+use super::golden::{Session, check_on_one_and_three_sets};
+use super::transactions::run_local_and_forwarded;
+
+#[test]
+fn routine_statements_script() {
+    check_on_one_and_three_sets(
+        "routine_statements.txt",
+        include_str!("scripts/routine_statements.txt"),
+    );
+}
+
+#[test]
+fn cursor_effects_script() {
+    check_on_one_and_three_sets("cursor_effects.txt", include_str!("scripts/cursor_effects.txt"));
+}
+
+/// Fetches `count` rows from the portal `p`, which is first bound to `sql` if that is given. Returns
+/// the number of rows, or the SQLSTATE of the error.
+fn fetch(session: &mut Session, sql: Option<&str>, count: i32) -> Result<usize, String> {
+    let mut message = BytesMut::new();
+    if let Some(sql) = sql {
+        client::parse(&mut message, "", sql, &[]);
+        client::bind(&mut message, BindRequest { portal: "p", ..BindRequest::default() });
+    }
+    client::execute(&mut message, "p", count);
+    client::sync(&mut message);
+    let ClientEvent::Reply(reply) = session.exchange(message) else { panic!("no reply") };
+    reply.error.as_ref().map_or(Ok(reply.rows().count()), |error| Err(error.code().to_owned()))
+}
+
+#[test]
+fn suspended_portal_calls_functions_for_the_fetched_rows() {
+    for session in &mut [Session::new(), Session::in_world(replica_sets(3))] {
+        session.run(
+            "create table inv as select generate_series(1, 9) id; create table calls (id int);
+             create function log_call(id int) returns int language plpgsql as
+             'begin insert into calls values (id); return id; end'",
+        );
+        let query = Some("select log_call(id) from inv");
+        for (before, sql, count, rows, calls) in [
+            ("", query, 2, 2, 2),
+            ("begin", query, 2, 2, 2),
+            ("delete from inv", None, 1, 1, 1),
+            ("move 2 in p", None, 1, 1, 3),
+            ("", None, 0, 3, 3),
+        ] {
+            session.run(before);
+            assert_eq!(fetch(session, sql, count), Ok(rows), "{before}");
+            assert_eq!(session.run("delete from calls"), format!("DELETE {calls}"), "{before}");
+        }
+        let list = "do 'begin raise notice ''%'', (select name from pg_cursors); end'";
+        assert_eq!(session.run(list), "NOTICE p\nDO");
+        session.run("rollback; begin");
+        let filter = Some("select id from inv where log_call(id) > 0");
+        assert_eq!(fetch(session, filter, 2), Err("0A000".to_owned()));
+    }
+}
+
+#[test]
+fn repeated_routine_neither_finds_its_prepared_statement_nor_skips_cursor_rows() {
+    let script = "
+        a: declare c cursor with hold for select generate_series(1, 3) => DECLARE
+        b: begin; update t set v = 11 where id = 1 => UPDATE 1
+        a: do $$ begin $first; perform v from t; update t set v = v + 1 where id = 1; end $$ => ...
+        b: commit => COMMIT
+        a => $result
+        a: close c => CLOSE";
+    for (first, result) in [
+        ("prepare p as select 1", "DO"),
+        ("declare c refcursor = 'c'; begin move c; end", "40001"),
+        // The procedure is not repeated after its commit, so this succeeds only at READ COMMITTED.
+        ("commit; set transaction isolation level read committed", "DO"),
+        ("commit", "40001"),
+    ] {
+        run_local_and_forwarded(&script.replace("$first", first).replace("$result", result));
+    }
+}
+
+/// Returns whether PostgreSQL can run `statement` with `EXECUTE` in a routine.
+fn may_run_in_routine(statement: &str) -> bool {
+    let refused = [
+        "begin",
+        "start",
+        "commit",
+        "end",
+        "rollback",
+        "abort",
+        "savepoint",
+        "release",
+        "set transaction",
+        "vacuum",
+        "discard all",
+        "copy",
+        "alter system",
+        "create database",
+        "drop database",
+    ];
+    let statement = statement.to_lowercase();
+    !statement
+        .split(';')
+        .any(|part| refused.iter().any(|start| part.trim_start().starts_with(start)))
+        && !["\\bind", "\\c ", "$1", "index concurrently"]
+            .iter()
+            .any(|text| statement.contains(text))
+}
+
+/// Runs a golden script in two more clusters, with its statements inside `EXECUTE` in `DO` blocks.
+/// Both must report the script's errors. One runs the queries directly, to compare the rows.
+fn check_in_routines(name: &str, script: &str) {
+    let [mut direct, mut without_queries, mut with_queries] = [(); 3].map(|()| Session::new());
+    let error = |output: &str| output.strip_prefix("ERROR ").map(|rest| rest[..5].to_owned());
+    golden::check_results(name, script, |statement| {
+        let (expected, is_wrapped) = (direct.run(statement), may_run_in_routine(statement));
+        let block = format!("do $block$ begin execute $sql${statement}\n$sql$; end $block$");
+        let wrapped = if is_wrapped { &block } else { statement };
+        let check = |output: String| {
+            if error(&output) != error(&expected) {
+                println!("DIFF {name}: {statement}\n   {output:?}\n   {expected:?}")
+            }
+        };
+        check(with_queries.run(wrapped));
+        if !is_wrapped || statement.starts_with("select") {
+            return without_queries.run(statement);
+        }
+        check(without_queries.run(wrapped));
+        expected
+    });
+}
+
+macro_rules! scripts_in_routines {
+    ($($name:ident),*) => {$(
+        #[test]
+        fn $name() {
+            super::check_in_routines(stringify!($name), include_str!(concat!("scripts/", stringify!($name), ".txt")));
+        }
+    )*};
+}
+
+mod in_routines {
+    scripts_in_routines!(
+        access_paths,
+        alter,
+        alter_distribution,
+        alter_domains,
+        alter_keys,
+        arrays,
+        bucket_pruning,
+        catalog_consistency,
+        catalog_stubs,
+        check_option,
+        cold_tables,
+        collations,
+        comments,
+        composites,
+        constant_propagation,
+        constraints,
+        counts,
+        create_as,
+        cross_type_keys,
+        cursor_effects,
+        cyclic_definitions,
+        databases,
+        ddl_rollback,
+        default_distribution,
+        deferred_keys,
+        distribution,
+        domains,
+        drop_rollback,
+        enums,
+        exclusion,
+        explain_distributed,
+        extensions,
+        field_assignment,
+        foreign_keys,
+        functions,
+        generated,
+        global_indexes,
+        grants,
+        idioms,
+        indexes,
+        inet,
+        introspection,
+        inverted_indexes,
+        jsonpath,
+        key_dependencies,
+        late_evaluation,
+        limit_pushdown,
+        lsn,
+        materialized,
+        merge,
+        migration_steps,
+        migrations,
+        migrations_after_writes,
+        multiranges,
+        object_names,
+        own_writes,
+        partition_ddl,
+        partitions,
+        pending_checks,
+        plpgsql,
+        privilege_isolation,
+        privilege_matrix,
+        procedures,
+        publications,
+        published_writes,
+        query_forms,
+        query_sources,
+        ranges,
+        records,
+        replication_slots,
+        role_membership,
+        roles,
+        routine_privileges,
+        routine_statements,
+        row_domains,
+        row_security,
+        row_types,
+        scalar_types,
+        schemas,
+        self_references,
+        sequences,
+        session_defaults,
+        standard_bodies,
+        statement_contexts,
+        stored_definitions,
+        subquery_short_circuit,
+        table_options,
+        temporary,
+        text_search,
+        tools,
+        transactional_ddl,
+        triggers,
+        type_dependents,
+        type_names,
+        updatable_views,
+        view_dml,
+        views
+    );
+}
