@@ -35,9 +35,9 @@ use crate::frame::{self, FrameError, FrameKind};
 use crate::secret::{Secret, SecretName, Secrets};
 
 /// The protocol version of the framing and the handshake.
-pub const VERSION: u16 = 2;
-/// The oldest protocol version that this build can communicate with.
-pub const VERSION_OLDEST: u16 = 2;
+pub const VERSION: u16 = 3;
+/// The oldest protocol version that this build can communicate with. Release 0.1 has version 2.
+pub const VERSION_OLDEST: u16 = 3;
 
 const MAGIC: &[u8; 4] = b"BSLT";
 const PROOF_BYTES: usize = 32;
@@ -72,7 +72,7 @@ pub enum PeerRefusal {
     Secret,
     #[error("peer belongs to another cluster")]
     Cluster,
-    #[error("peer uses an incompatible protocol version")]
+    #[error("peer uses an incompatible protocol version, such as that of release 0.1 (see docs/upgrades.md)")]
     Version,
 }
 
@@ -96,7 +96,10 @@ impl PeerRefusal {
             PeerRefusal::Cluster => {
                 "the peer belongs to another cluster; --peer must name a member of this cluster"
             }
-            PeerRefusal::Version => "the peer runs an incompatible version of Basalt",
+            PeerRefusal::Version => {
+                "the peer runs an incompatible version of Basalt; release 0.1 cannot share a cluster with later \
+                 releases, so move its data with a backup or logical replication (see docs/upgrades.md)"
+            }
         }
     }
 }

@@ -165,11 +165,10 @@ def read_peer_frame(s):
     return body[0], body[1:]
 
 
-def peer_hello(address, secret):
+def peer_hello(address, secret, version=3):
     """Returns the hello payload of a peer that has one secret and has not joined a cluster."""
     name = hmac.digest(secret, b"basalt peer names", "sha256")[:8]
-    version = struct.pack("<HH", 2, 2)
-    header = b"BSLT" + version + bytes([len(address)]) + address
+    header = b"BSLT" + struct.pack("<HH", version, version) + bytes([len(address)]) + address
     return header + bytes(16) + os.urandom(32) + b"\1" + name
 
 

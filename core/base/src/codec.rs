@@ -41,7 +41,7 @@ pub type CodecResult<T> = Result<T, CodecError>;
 #[derive(Debug, Default)]
 pub struct Writer {
     buffer: Vec<u8>,
-    /// The format being written. Only a [frame](crate::format) can have a newer one than the first.
+    /// The format being written. Only a [frame](crate::format) can have a newer one than the base.
     format: FormatVersion,
     /// The oldest format that can represent everything written so far.
     required: FormatVersion,
@@ -224,7 +224,7 @@ pub struct Reader {
 impl Reader {
     #[inline]
     pub fn new(bytes: Bytes, subject: &'static str) -> Reader {
-        Reader { rest: bytes, subject, format: FormatVersion::FIRST, relocation: None }
+        Reader { rest: bytes, subject, format: FormatVersion::BASE, relocation: None }
     }
 
     /// Reads the byte that starts a [frame](crate::format), and continues in that format.
@@ -243,7 +243,7 @@ impl Reader {
         }
     }
 
-    /// Returns the format of the [frame](crate::format) being read, or else the first format.
+    /// Returns the format of the [frame](crate::format) being read, or else the base format.
     #[inline]
     pub fn format(&self) -> FormatVersion {
         self.format

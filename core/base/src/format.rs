@@ -3,10 +3,10 @@
 //! Every message, log entry and snapshot state is a *frame*: a format byte followed by fields.
 //!
 //! ```text
-//! wire_struct!(Quota { name, #[since(2)] limit });
+//! wire_struct!(Quota { name, #[since(3)] limit });
 //!
-//! Quota { name: "a", limit: 0 }    01 · 01 61         every release reads this
-//! Quota { name: "a", limit: 5 }    02 · 01 61 · 05    the release of format 1 refuses this
+//! Quota { name: "a", limit: 0 }    02 · 01 61         both releases read this
+//! Quota { name: "a", limit: 5 }    03 · 01 61 · 05    the release of format 2 refuses this
 //! ```
 //!
 //! A frame has the *oldest format that can represent its contents*. Encoding therefore depends only
@@ -58,6 +58,7 @@ impl FormatRange {
             _ if format > self.newest => {
                 Err(FormatMismatch::TooOld { format, newest: self.newest })
             }
+            _ if format < FormatVersion::BASE => Err(FormatMismatch::Retired),
             _ if format < self.oldest => {
                 Err(FormatMismatch::TooNew { format, oldest: self.oldest })
             }
@@ -91,10 +92,16 @@ pub enum FormatMismatch {
          format {oldest}; upgrade to each earlier release in turn, and finalize each upgrade"
     )]
     TooNew { format: FormatVersion, oldest: FormatVersion },
+    #[error(
+        "the data was written by release 0.1, which cannot be upgraded in place; start the instance \
+         with release 0.1, run `basalt backup`, and load the backup into a new cluster with `basalt \
+         restore`, or use logical replication (see docs/upgrades.md)"
+    )]
+    Retired,
 }
 
 /// Appends a frame with the fields that `write` encodes to `buffer`, and returns the buffer. `write`
-/// is called again if the fields need a newer format than the first.
+/// is called again if the fields need a newer format than the base format.
 #[inline]
 pub fn append_frame(buffer: Vec<u8>, write: impl Fn(&mut Writer)) -> Vec<u8> {
     let start = buffer.len();
@@ -120,12 +127,12 @@ pub fn encode(value: &impl Wire) -> Bytes {
     frame(|w| value.write(w))
 }
 
-/// Starts a frame whose fields all exist in the first format, in a buffer of `capacity` bytes.
+/// Starts a frame whose fields all exist in the base format, in a buffer of `capacity` bytes.
 /// Finishing the writer panics if one of them does not.
 #[inline]
-pub fn begin_first_format(capacity: usize) -> Writer {
+pub fn begin_base_format(capacity: usize) -> Writer {
     let mut w = Writer::with_capacity(capacity);
-    w.u8(FormatVersion::FIRST.0);
+    w.u8(FormatVersion::BASE.0);
     w
 }
 
@@ -158,7 +165,7 @@ pub mod probe {
 
     thread_local! {
         pub(super) static NEWEST_ENCODED: Cell<FormatVersion> =
-            const { Cell::new(FormatVersion::FIRST) };
+            const { Cell::new(FormatVersion::BASE) };
     }
 
     /// Returns the newest format of the frames that were encoded since the last call.
@@ -192,10 +199,10 @@ mod tests {
 
     wire_struct!(Quota {
         name,
-        #[since(2)]
+        #[since(3)]
         limit
     });
-    wire_enum!(Command { 0 = Set(quotas), #[since(2)] 1 = Reset, });
+    wire_enum!(Command { 0 = Set(quotas), #[since(3)] 1 = Reset, });
 
     fn set(limits: &[u32]) -> Command {
         Command::Set(limits.iter().map(|&limit| Quota { name: "a".into(), limit }).collect())
@@ -204,26 +211,26 @@ mod tests {
     #[test]
     fn frame_has_the_oldest_format_that_represents_it() {
         for (command, bytes) in [
-            (set(&[0, 0]), &[1, 0, 2, 1, b'a', 1, b'a'][..]),
-            (set(&[0, 5]), &[2, 0, 2, 1, b'a', 0, 1, b'a', 5]),
-            (Command::Reset, &[2, 1]),
+            (set(&[0, 0]), &[2, 0, 2, 1, b'a', 1, b'a'][..]),
+            (set(&[0, 5]), &[3, 0, 2, 1, b'a', 0, 1, b'a', 5]),
+            (Command::Reset, &[3, 1]),
         ] {
             assert_eq!(encode(&command), bytes);
             assert_eq!(probe::take_newest_encoded(), FormatVersion::of(bytes));
             assert_eq!(decode(Bytes::copy_from_slice(bytes), "command"), Ok(command));
         }
-        assert_eq!(append_frame(vec![9], |w| Command::Reset.write(w)), [9, 2, 1]);
+        assert_eq!(append_frame(vec![9], |w| Command::Reset.write(w)), [9, 3, 1]);
     }
 
     #[test]
     fn newer_variants_and_formats_are_refused() {
         let read = |bytes| decode::<Command>(Bytes::from_static(bytes), "command");
-        assert_eq!(read(&[1, 1]), Err(CodecError::UnknownTag { subject: "command", tag: 1 }));
-        assert_eq!(read(&[3, 1]), Err(CodecError::NewerVersion { subject: "command", version: 3 }));
+        assert_eq!(read(&[2, 1]), Err(CodecError::UnknownTag { subject: "command", tag: 1 }));
+        assert_eq!(read(&[4, 1]), Err(CodecError::NewerVersion { subject: "command", version: 4 }));
     }
 
     #[test]
-    #[should_panic(expected = "needs format 2")]
+    #[should_panic(expected = "needs format 3")]
     fn newer_field_is_not_dropped_outside_a_frame() {
         let mut w = Writer::new();
         set(&[5]).write(&mut w);
@@ -232,10 +239,10 @@ mod tests {
 
     #[test]
     fn build_joins_only_clusters_in_its_range_but_reads_older_frames() {
-        let range = FormatRange { oldest: FormatVersion(2), newest: FormatVersion(3) };
-        let accepted = [1, 2, 3, 4].map(|format| range.check(FormatVersion(format)).is_ok());
+        let range = FormatRange { oldest: FormatVersion(3), newest: FormatVersion(4) };
+        let accepted = [2, 3, 4, 5].map(|format| range.check(FormatVersion(format)).is_ok());
         assert_eq!(accepted, [false, true, true, false]);
-        let readable = [1, 2, 3, 4].map(|format| range.check_frame(&[format]).is_ok());
+        let readable = [2, 3, 4, 5].map(|format| range.check_frame(&[format]).is_ok());
         assert_eq!(readable, [true, true, true, false]);
     }
 }

@@ -4,31 +4,33 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A version of the formats of messages, log entries and files. The default is the first one.
+/// A version of the formats of messages, log entries and files. The default is the base format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FormatVersion(pub u8);
 
 impl FormatVersion {
-    /// The format of release 0.1.
-    pub const FIRST: FormatVersion = FormatVersion(1);
-    /// The format of the previous release, from which this one can upgrade a cluster.
-    pub const PREVIOUS: FormatVersion = FormatVersion(1);
+    /// The format of release 0.1, of which only backups can be read.
+    pub const RELEASE_0_1: FormatVersion = FormatVersion(1);
+    /// The format of every field and variant without `#[since(n)]`. No cluster can have an older one.
+    pub const BASE: FormatVersion = FormatVersion(2);
+    /// The oldest format from which this release can upgrade a running cluster.
+    pub const PREVIOUS: FormatVersion = FormatVersion(2);
     /// The format of this release, in which it creates clusters.
-    pub const CURRENT: FormatVersion = FormatVersion(1);
+    pub const CURRENT: FormatVersion = FormatVersion(2);
     /// The newest format that the decoders accept. Test builds also have a *trial format* after the
     /// current one, so that one build can play both releases of an upgrade.
     pub const NEWEST_READABLE: FormatVersion =
         FormatVersion(FormatVersion::CURRENT.0 + cfg!(feature = "testing") as u8);
 
-    /// Returns the format of an encoded frame, or the first format if `frame` is empty.
+    /// Returns the format of an encoded frame, or the base format if `frame` is empty.
     pub fn of(frame: &[u8]) -> FormatVersion {
-        frame.first().copied().map_or(FormatVersion::FIRST, FormatVersion)
+        frame.first().copied().map_or(FormatVersion::BASE, FormatVersion)
     }
 }
 
 impl Default for FormatVersion {
     fn default() -> FormatVersion {
-        FormatVersion::FIRST
+        FormatVersion::BASE
     }
 }
 

@@ -29,7 +29,7 @@ pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
     let bootstrap = Box::new(Bootstrap {
         cluster_uuid: uuid(1),
         cluster_name: "demo".into(),
-        version: FormatVersion::FIRST,
+        version: FormatVersion::BASE,
         tiers: [("default".into(), tier)].into(),
         replicaset: ReplicasetSeed {
             id: GroupId(1),
@@ -45,7 +45,7 @@ pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
             failure_domain: parse_failure_domain(domain).expect("the fixture is valid"),
             endpoints: endpoints(1),
             version: "0.1.0".into(),
-            format_version: FormatVersion::FIRST,
+            format_version: FormatVersion::BASE,
         },
         admin: None,
         at: Wall(1_000_000),

@@ -13,7 +13,7 @@ const NAMED_INSTANCES_MAX: usize = 5;
 impl RingState {
     /// Returns the newest format that any instance may write.
     pub fn format(&self) -> FormatVersion {
-        self.cluster.as_ref().map_or(FormatVersion::FIRST, |cluster| cluster.version)
+        self.cluster.as_ref().map_or(FormatVersion::BASE, |cluster| cluster.version)
     }
 
     /// Returns the format of the upgrade that has begun but is not finalized, if there is one.

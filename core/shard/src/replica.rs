@@ -213,7 +213,7 @@ basalt_base::wire_struct!(ShardSnapshotState {
     ledger,
     drafts,
     feed,
-    #[since(2)]
+    #[since(3)]
     format
 });
 

@@ -5,9 +5,8 @@
 //! also compares and replaces one *progress row*, so a batch takes effect exactly once, even if two
 //! appliers run or the outcome of a commit is unknown.
 
-use basalt_backup::protocol::invalid_message;
 use basalt_base::codec::Reader;
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp, Wire};
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_catalog::ddl::import::diverged;
 use basalt_exec::key_encoding;
 use basalt_plan::{TableAccess, layout_of};
@@ -61,6 +60,13 @@ impl<'a> Applier<'a> {
             transaction: &self.transaction,
             interrupt: self.interrupt,
         }
+    }
+
+    /// Returns the fingerprint of the catalog as the transaction sees it.
+    fn fingerprint(&self) -> SqlResult<u64> {
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.ring.as_ref(), Some(&self.transaction))?;
+        Ok(ring.catalog.portable()?.fingerprint())
     }
 
     /// Returns the table `id` as the transaction sees it.
@@ -123,7 +129,7 @@ impl<'a> Applier<'a> {
     pub async fn apply(&mut self, changes: Bytes, until: Timestamp) -> SqlResult<()> {
         let mut r = Reader::new(changes, "replication stream");
         while r.remaining() > 0 {
-            match r.begin_frame().and_then(|()| Message::read(&mut r)).map_err(invalid_message)? {
+            match super::importer::read_message(&mut r, || self.fingerprint())? {
                 Message::Transaction(stamp) if stamp > until => break,
                 Message::Transaction(_) => {}
                 Message::Catalog(request) => {

@@ -26,6 +26,7 @@
 //! | every instance | [`maintenance`], [`state`], [`message`] |
 
 pub mod applier;
+mod importer;
 pub mod maintenance;
 pub mod merge;
 pub mod message;

@@ -32,7 +32,7 @@ use uuid::Uuid;
 use super::atomic_file::{FileFraming, read_uuid};
 
 const FRAME: FileFraming =
-    FileFraming { description: "identity file", magic: *b"BSLTID\0\0", version: 1 };
+    FileFraming { description: "identity file", magic: *b"BSLTID\0\0", version: 2 };
 /// The name of the identity file.
 pub const FILE: &str = "identity";
 /// The name of the file that records the loss of acknowledged entries.
@@ -89,6 +89,11 @@ impl Identity {
     }
 }
 
+/// Returns whether `bytes` are an intact identity file of release 0.1.
+pub fn is_from_release_0_1(bytes: Bytes) -> bool {
+    FileFraming { version: 1, ..FRAME }.decode(bytes, |r| r.raw(r.remaining())).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -110,8 +115,8 @@ mod tests {
         let hex: String = sample().encode().iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(
             hex,
-            "42534c5449440000010000000000000000000000000000000100000000000000000000000000000002\
-             030101010b64656661756c745f315f33a95423d1"
+            "42534c5449440000020000000000000000000000000000000100000000000000000000000000000002\
+             030101010b64656661756c745f315f33dd23ba9b"
         );
         assert_eq!(Identity::decode(sample().encode()).unwrap(), sample());
     }

@@ -29,7 +29,7 @@ use crate::rpc::message::Body;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
-/// The file that has a lower bound of the cluster's format. It is absent for the first format.
+/// The file that has a lower bound of the cluster's format. It is absent for the base format.
 pub const FILE: &str = "format";
 const FRAME: FileFraming =
     FileFraming { description: "format file", magic: *b"BSLTFMT\0", version: 1 };
@@ -59,9 +59,9 @@ pub async fn check_data_directory(
                 return Ok(());
             }
         },
-        None if formats.oldest == FormatVersion::FIRST => return Ok(()),
         None => match atomic_file::read(disk, identity::FILE, identity::MAX_BYTES).await? {
-            Some(_) => FormatVersion::FIRST,
+            Some(bytes) if identity::is_from_release_0_1(bytes.clone()) => FormatVersion::RELEASE_0_1,
+            Some(_) => FormatVersion::BASE,
             None => return Ok(()),
         },
     };
@@ -140,7 +140,7 @@ impl State {
     /// and SQL features may be used once this has reached their format. Code that applies a replica
     /// set's log must use the replica set's format instead.
     pub fn cluster_format(&self) -> FormatVersion {
-        self.ring.as_ref().map_or(FormatVersion::FIRST, |ring| ring.state.format())
+        self.ring.as_ref().map_or(FormatVersion::BASE, |ring| ring.state.format())
     }
 
     /// Stops the instance because its release cannot be a member of the cluster.

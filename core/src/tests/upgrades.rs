@@ -8,7 +8,7 @@ use crate::rpc::message::ResponseKind;
 
 const CONN: ConnId = ConnId(7);
 const OLD: FormatRange = FormatRange::RELEASE;
-const NEW: FormatRange = FormatRange { oldest: FormatVersion(1), newest: FormatVersion(2) };
+const NEW: FormatRange = FormatRange { oldest: FormatVersion(2), newest: FormatVersion(3) };
 
 fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
     world.kill(at);
@@ -57,25 +57,25 @@ fn upgraded_instances() -> World {
 #[test]
 fn upgrade_is_reversible_until_the_operator_finalizes_it() {
     let mut world = upgraded_instances();
-    assert_eq!([0, 1, 2].map(|at| formats(&world, at)), [(1, 1); 3]);
+    assert_eq!([0, 1, 2].map(|at| formats(&world, at)), [(2, 2); 3]);
     restart_with(&mut world, 2, OLD);
     assert_eq!(world.state(2, State::not_ready_reason), None);
     world.kill(2);
     world.run(Duration::from_secs(10));
-    assert!(finalize(&mut world).unwrap_err().ends_with("support format 2: default_1_3"));
+    assert!(finalize(&mut world).unwrap_err().ends_with("support format 3: default_1_3"));
     restart_with(&mut world, 2, NEW);
     assert_eq!(
         finalize(&mut world).unwrap(),
-        "the upgrade is finalized: the cluster uses format 2"
+        "the upgrade is finalized: the cluster uses format 3"
     );
-    assert_eq!([0, 1, 2].map(|at| formats(&world, at)), [(2, 2); 3]);
-    assert_eq!(finalize(&mut world).unwrap(), "no upgrade is pending: the cluster uses format 2");
+    assert_eq!([0, 1, 2].map(|at| formats(&world, at)), [(3, 3); 3]);
+    assert_eq!(finalize(&mut world).unwrap(), "no upgrade is pending: the cluster uses format 3");
 }
 
 #[test]
 fn release_that_is_too_old_or_too_new_leaves_the_data_directory_unchanged() {
     let mut world = upgraded_instances();
-    let skipping = FormatRange { oldest: FormatVersion(2), newest: FormatVersion(3) };
+    let skipping = FormatRange { oldest: FormatVersion(3), newest: FormatVersion(4) };
     for (formats, complaint) in [(skipping, "too new"), (OLD, "too old")] {
         world.kill(2);
         let before = format!("{:?}", world.nodes[2].disk);
@@ -106,7 +106,7 @@ fn old_release_that_missed_the_finalization_stops_and_loses_nothing() {
         restart_with(&mut world, 2, OLD);
         assert!(refusal(&world, 2).contains("too old"));
         restart_with(&mut world, 2, NEW);
-        assert_eq!((formats(&world, 2), world.state(2, State::instance_id).0), ((2, 2), 3));
+        assert_eq!((formats(&world, 2), world.state(2, State::instance_id).0), ((3, 3), 3));
         world.connect(2, CONN);
         assert!(world.returns(2, CONN, "select v from t", "kept"));
     }

@@ -7,7 +7,8 @@
 //! | `builtins.txt` | the OID and name of a type or function, which stored expressions refer to |
 //!
 //! A failure means that a change would break a rolling upgrade. Do not edit the files of a release:
-//! mark the new field or variant with `#[since(n)]` instead.
+//! mark the new field or variant with `#[since(n)]` instead. The files of a format that no release has
+//! yet are recorded again after each change.
 
 mod record;
 
@@ -121,10 +122,10 @@ fn path(format: FormatVersion, file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("formats/{format}/{file}"))
 }
 
-/// Returns the lines of `file` in every format up to the current one.
+/// Returns the lines of `file` in every format from the base format to the current one.
 fn released_lines(file: &str) -> Vec<String> {
     let read = |format| std::fs::read_to_string(path(FormatVersion(format), file)).unwrap();
-    let text: String = (FormatVersion::FIRST.0..=FormatVersion::CURRENT.0).map(read).collect();
+    let text: String = (FormatVersion::BASE.0..=FormatVersion::CURRENT.0).map(read).collect();
     text.lines().map(str::to_owned).collect()
 }
 

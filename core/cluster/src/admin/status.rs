@@ -53,7 +53,7 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity) -> String {
     sections.join("\n")
 }
 
-/// Formats the members' releases and the cluster's format, such as `0.1.0, format 1`.
+/// Formats the members' releases and the cluster's format, such as `0.2.0, format 2`.
 fn versions(view: &ClusterView<'_>) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for instance in view.ring.instances.values().filter(|i| i.is_member()) {

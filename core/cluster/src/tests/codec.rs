@@ -28,7 +28,7 @@ fn entry_encodings_match_golden_bytes() {
                 uuid: uuid(7),
                 tier: "hot".into(),
             }),
-            "0102020272320000000000000000000000000000000703686f74",
+            "0202020272320000000000000000000000000000000703686f74",
         ),
         (
             RingEntry::SetInstanceState {
@@ -38,17 +38,17 @@ fn entry_encodings_match_golden_bytes() {
                 reason: "join".into(),
                 at: Wall(300),
             },
-            "010503010100046a6f696eac02",
+            "020503010100046a6f696eac02",
         ),
-        (RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }, "01060301ac02"),
-        (RingEntry::ExpelReplicaset { id: GroupId(2) }, "011702"),
+        (RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }, "02060301ac02"),
+        (RingEntry::ExpelReplicaset { id: GroupId(2) }, "021702"),
         (
             RingEntry::SetReplicasetMaster {
                 id: GroupId(1),
                 current: Some(InstanceId(2)),
                 target: None,
             },
-            "010701010200",
+            "020701010200",
         ),
         (
             RingEntry::Draft(DraftEntry::Reserve {
@@ -56,20 +56,20 @@ fn entry_encodings_match_golden_bytes() {
                 oids: 2,
                 versions: 1,
             }),
-            "0109000107000000000000000201",
+            "0209000107000000000000000201",
         ),
         (
             RingEntry::Draft(DraftEntry::Abort { transaction: TRANSACTION }),
-            "010902010700000000000000",
+            "020902010700000000000000",
         ),
         (
             RingEntry::Draft(DraftEntry::Forget { transactions: vec![TRANSACTION] }),
-            "01090301010700000000000000",
+            "02090301010700000000000000",
         ),
-        (RingEntry::AddNotifier { id: InstanceId(3) }, "011c03"),
+        (RingEntry::AddNotifier { id: InstanceId(3) }, "021c03"),
         (
             RingEntry::RemoveNotifier { id: InstanceId(3), since: basalt_base::LogIndex(9) },
-            "011d0309",
+            "021d0309",
         ),
         (
             RingEntry::SetFailingServices {
@@ -77,22 +77,22 @@ fn entry_encodings_match_golden_bytes() {
                 plugin: "p".into(),
                 services: ["s".to_owned()].into(),
             },
-            "0132030170010173",
+            "0232030170010173",
         ),
         (
             RingEntry::SetConfig { key: "k".into(), tier: String::new(), value: Some("v".into()) },
-            "0111016b00010176",
+            "0211016b00010176",
         ),
-        (RingEntry::SetClusterVersion { version: basalt_base::format::FormatVersion(2) }, "011202"),
-        (RingEntry::AddGlobalCopy { set: GroupId(2) }, "010a02"),
-        (RingEntry::RemoveGlobalCopy { set: GroupId(2) }, "010b02"),
+        (RingEntry::SetClusterVersion { version: basalt_base::format::FormatVersion(2) }, "021202"),
+        (RingEntry::AddGlobalCopy { set: GroupId(2) }, "020a02"),
+        (RingEntry::RemoveGlobalCopy { set: GroupId(2) }, "020b02"),
         (
             RingEntry::SetMigrationDestinations {
                 source: GroupId(1),
                 order: 9,
                 destinations: vec![GroupId(2)],
             },
-            "011501090102",
+            "021501090102",
         ),
     ];
     for (entry, bytes) in golden {
@@ -114,7 +114,7 @@ fn secret_is_appended_to_older_encodings() {
     let old = RingEntry::Bootstrap(bootstrap.clone(), None).encode();
     let entry = RingEntry::Bootstrap(bootstrap, Some(Secret([7; 32])));
     let (old, secret) = (hex(&old), "07".repeat(32));
-    assert_eq!(hex(&entry.encode()), format!("0113{}20{secret}", &old[4..]));
+    assert_eq!(hex(&entry.encode()), format!("0213{}20{secret}", &old[4..]));
     assert_eq!(RingEntry::decode(entry.encode()), Ok(entry.clone()));
     assert!(format!("{entry:?}").contains("Secret(…)"), "{entry:?}");
 
@@ -154,9 +154,9 @@ fn snapshot_keeps_plugins_and_their_failing_services() {
 
 #[test]
 fn unknown_version_and_tag_are_rejected() {
-    let newer = RingEntry::decode(Bytes::from_static(&[3, 1]));
-    assert_eq!(newer, Err(CodecError::NewerVersion { subject: "ring entry", version: 3 }));
-    let tag = RingEntry::decode(Bytes::from_static(&[1, 200]));
+    let newer = RingEntry::decode(Bytes::from_static(&[4, 1]));
+    assert_eq!(newer, Err(CodecError::NewerVersion { subject: "ring entry", version: 4 }));
+    let tag = RingEntry::decode(Bytes::from_static(&[2, 200]));
     assert_eq!(tag, Err(CodecError::UnknownTag { subject: "ring entry", tag: 200 }));
 }
 

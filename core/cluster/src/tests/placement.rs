@@ -411,7 +411,7 @@ fn join_is_idempotent_and_expelled_instance_is_rejected() {
 #[test]
 fn instance_with_older_format_version_is_rejected() {
     let mut state = cluster(2, "");
-    state.cluster.as_mut().unwrap().version = basalt_base::format::FormatVersion(2);
+    state.cluster.as_mut().unwrap().version = basalt_base::format::FormatVersion(3);
     let request = join_request(2, "default", FailureDomain::default());
     assert!(join(&mut state, &request).unwrap_err().message.contains("too old"));
 }

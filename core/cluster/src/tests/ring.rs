@@ -291,22 +291,22 @@ fn cluster_version_requires_all_members_and_never_decreases() {
     let mut state = cluster(1, "");
     set_online(&mut state, InstanceId(1));
     let to = |version| RingEntry::SetClusterVersion { version: FormatVersion(version) };
-    assert!(apply(&mut state, to(2)).is_err());
+    assert!(apply(&mut state, to(3)).is_err());
     let update = RingEntry::UpdateInstance {
         id: InstanceId(1),
         endpoints: endpoints(1),
         failure_domain: FailureDomain::default(),
         version: "0.2.0".into(),
-        format_version: FormatVersion(2),
+        format_version: FormatVersion(3),
     };
     apply(&mut state, update).unwrap();
     let request = join_request(2, "default", FailureDomain::default());
     let Ok(JoinPlan::Propose(old_join)) = plan_join(&state, &request, Wall(1)) else {
         panic!("no join")
     };
-    apply(&mut state, to(2)).unwrap();
-    assert!(matches!(apply(&mut state, to(1)), Ok(Applied::NoChange(_))));
-    assert_eq!(state.format(), FormatVersion(2));
+    apply(&mut state, to(3)).unwrap();
+    assert!(matches!(apply(&mut state, to(2)), Ok(Applied::NoChange(_))));
+    assert_eq!(state.format(), FormatVersion(3));
     for entry in old_join {
         let is_instance = matches!(entry, RingEntry::AddInstance { .. });
         assert_eq!(apply(&mut state, entry).is_err(), is_instance, "a join raced the finalization");
@@ -416,7 +416,7 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
                 failure_domain: FailureDomain::default(),
                 endpoints: endpoints(id),
                 version: "0.1.0".into(),
-                format_version: FormatVersion::FIRST,
+                format_version: FormatVersion::BASE,
             }),
             at: Wall(9),
         }),
@@ -494,9 +494,9 @@ fn finalization_waits_until_an_expelled_instance_has_left() {
     let mut state = cluster(2, "");
     set_online(&mut state, InstanceId(1));
     let id = join(&mut state, &join_request(2, "default", FailureDomain::default())).unwrap();
-    state.instances.get_mut(&InstanceId(1)).unwrap().format_version = FormatVersion(2);
+    state.instances.get_mut(&InstanceId(1)).unwrap().format_version = FormatVersion(3);
     apply(&mut state, RingEntry::Expel { id, force: true, at: Wall(1) }).unwrap();
-    let finalize = || RingEntry::SetClusterVersion { version: FormatVersion(2) };
+    let finalize = || RingEntry::SetClusterVersion { version: FormatVersion(3) };
     assert!(apply(&mut state, finalize()).is_err());
     state.instances.get_mut(&id).unwrap().current.state = InstanceState::Expelled;
     assert_eq!(apply(&mut state, finalize()), Ok(Applied::Done));

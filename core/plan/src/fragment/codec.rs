@@ -45,7 +45,7 @@ pub struct Encoder<'a> {
 impl<'a> Encoder<'a> {
     /// Creates an encoder that passes a copy of each expression through `bind`.
     pub fn new(inputs: Vec<&'a Motion>, bind: &'a mut dyn FnMut(&mut Expr)) -> Encoder<'a> {
-        Encoder { w: basalt_base::format::begin_first_format(0), tables: Vec::new(), inputs, bind }
+        Encoder { w: basalt_base::format::begin_base_format(0), tables: Vec::new(), inputs, bind }
     }
 
     /// Encodes `plan` as a [`Plan::Query`].

@@ -24,6 +24,6 @@ impl FormatHistory {
     }
 
     pub(super) fn at(&self, index: LogIndex) -> FormatVersion {
-        self.0.iter().rfind(|(at, _)| *at <= index).map_or(FormatVersion::FIRST, |last| last.1)
+        self.0.iter().rfind(|(at, _)| *at <= index).map_or(FormatVersion::BASE, |last| last.1)
     }
 }

@@ -119,7 +119,7 @@ pub enum ShardEntry {
 }
 
 fn write_header(tag: u8, capacity: usize) -> Writer {
-    let mut w = format::begin_first_format(capacity);
+    let mut w = format::begin_base_format(capacity);
     w.u8(tag);
     w
 }
@@ -303,7 +303,7 @@ impl ShardEntry {
                 ShardEntry::Fill { timestamp, transaction, writes: Wire::read(&mut r)? }
             }
             FEED => ShardEntry::Feed(Wire::read(&mut r)?),
-            FORMAT if r.format() > FormatVersion::FIRST => ShardEntry::Format(r.format()),
+            FORMAT if r.format() > FormatVersion::BASE => ShardEntry::Format(r.format()),
             7 => ShardEntry::Forget { transactions: Wire::read(&mut r)? },
             8 => ShardEntry::Buckets(Wire::read(&mut r)?),
             9 => {
@@ -347,20 +347,20 @@ mod tests {
             ],
         };
         let hex: String = entry.encode().iter().map(|b| format!("{b:02x}")).collect();
-        assert_eq!(hex, "0101020100000000000002808001b817016b0103726f7780800101016c00");
+        assert_eq!(hex, "0201020100000000000002808001b817016b0103726f7780800101016c00");
         assert_eq!(ShardEntry::decode(entry.encode()).unwrap(), entry);
         assert_eq!(ShardEntry::timestamp(&entry.encode()), Some(Timestamp(0x0102)));
         let ShardEntry::Write { writes, .. } = entry else { unreachable!() };
         let staged = ShardEntry::StagedIntents { writes: writes.clone() };
         let intents = ShardEntry::Intents { writes };
-        assert_eq!(staged.encode(), [&[1, 60], &intents.encode()[2..]].concat());
+        assert_eq!(staged.encode(), [&[2, 60], &intents.encode()[2..]].concat());
         assert_eq!(ShardEntry::decode(staged.encode()).unwrap(), staged);
         let hex: String = intents.encode().iter().map(|b| format!("{b:02x}")).collect();
-        assert_eq!(hex, "010302808001b817016b0103726f7780800101016c00");
+        assert_eq!(hex, "020302808001b817016b0103726f7780800101016c00");
         assert_eq!(ShardEntry::decode(intents.encode()).unwrap(), intents);
         assert!(ShardEntry::is_intents(&intents.encode()));
         for (commit, bytes) in
-            [(None, &[1, 4, 0][..]), (Some(Timestamp(0x0102)), &[1, 4, 1, 2, 1, 0, 0, 0, 0, 0, 0])]
+            [(None, &[2, 4, 0][..]), (Some(Timestamp(0x0102)), &[2, 4, 1, 2, 1, 0, 0, 0, 0, 0, 0])]
         {
             let decision = ShardEntry::Decision { commit };
             assert_eq!(decision.encode(), bytes);
@@ -378,7 +378,7 @@ mod tests {
         for (entry, expected) in [
             (
                 ShardEntry::Prepare { transaction, primary: GroupId(2), writes: vec![write] },
-                "0105030201000000000000020109010 16b00",
+                "0205030201000000000000020109010 16b00",
             ),
             (
                 ShardEntry::End {
@@ -387,17 +387,17 @@ mod tests {
                     others: vec![GroupId(2)],
                     stamp: Timestamp(5),
                 },
-                "010601040300000000000003020100000000000001 02 0500000000000000",
+                "020601040300000000000003020100000000000001 02 0500000000000000",
             ),
             (
                 ShardEntry::Fill { timestamp: Timestamp(5), transaction, writes: Vec::new() },
-                "01d2 0500000000000000 030201000000000000 00",
+                "02d2 0500000000000000 030201000000000000 00",
             ),
-            (ShardEntry::Feed(FeedChange::Tick(Timestamp(5))), "01d3 00 0500000000000000"),
-            (ShardEntry::Forget { transactions: vec![transaction] }, "010701030201000000000000"),
+            (ShardEntry::Feed(FeedChange::Tick(Timestamp(5))), "02d3 00 0500000000000000"),
+            (ShardEntry::Forget { transactions: vec![transaction] }, "020701030201000000000000"),
             (
                 ShardEntry::PrepareIntents { transaction, primary: GroupId(2) },
-                "0109030201000000000000 02",
+                "0209030201000000000000 02",
             ),
         ] {
             let hex: String = entry.encode().iter().map(|b| format!("{b:02x}")).collect();
@@ -407,9 +407,9 @@ mod tests {
         let schema =
             ShardEntry::Schema { version: CatalogVersion(4), change: Bytes::from_static(b"x") };
         assert_eq!(ShardEntry::decode(schema.encode()).unwrap(), schema);
-        let switch = ShardEntry::Format(FormatVersion(2));
-        assert_eq!(switch.encode(), [2, 212][..]);
+        let switch = ShardEntry::Format(FormatVersion(3));
+        assert_eq!(switch.encode(), [3, 212][..]);
         assert_eq!(ShardEntry::decode(switch.encode()).unwrap(), switch);
-        assert!(ShardEntry::decode(Bytes::from_static(&[3, 212])).is_err());
+        assert!(ShardEntry::decode(Bytes::from_static(&[4, 212])).is_err());
     }
 }

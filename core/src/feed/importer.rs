@@ -1,0 +1,31 @@
+//! Decodes the messages of a stream, including those in a backup of release 0.1.
+//!
+//! This is the only reader of format 1 in an instance. A change to the encoding of the catalog or of
+//! rows must add its conversion here. The backups in `tests/formats/1` check the result.
+
+use basalt_backup::protocol::invalid_message;
+use basalt_base::codec::{FormatVersion, Reader};
+use basalt_base::{SqlResult, Wire};
+
+use super::stream::Message;
+
+/// Reads the next message of a stream, and converts it to the current format. `own_fingerprint`
+/// returns the fingerprint of the catalog that the preceding messages have produced.
+///
+/// # Errors
+/// `0A000` for a message of a newer release, or `08P01` for an invalid one.
+pub fn read_message(
+    r: &mut Reader,
+    own_fingerprint: impl FnOnce() -> SqlResult<u64>,
+) -> SqlResult<Message> {
+    let mut message = r.begin_frame().and_then(|()| Message::read(r)).map_err(invalid_message)?;
+    if r.format() == FormatVersion::RELEASE_0_1
+        && let Message::Catalog(request) = &mut message
+        && let Some(previous) = &mut request.previous
+    {
+        // A fingerprint hashes the encoded catalog, so that of another format cannot be verified.
+        // Nothing is lost, because clients cannot change the catalog during a restore.
+        *previous = own_fingerprint()?;
+    }
+    Ok(message)
+}
