@@ -1,7 +1,7 @@
-"""Starts the crashed cluster, and restores the backup, that each release has left in tests/formats.
+"""Starts the crashed cluster, and restores the backups, that each format has left in tests/formats.
 
-Both must give the answers that the release itself gave. With BASALT_RECORD_FORMATS=1, the files of
-the current format are recorded first.
+All must give the answers that the recording server gave, except that the cluster of release 0.1 must
+be refused. With BASALT_RECORD_FORMATS=1, the files of the current format are recorded first.
 """
 
 import contextlib
@@ -19,6 +19,7 @@ import pytest
 from tests.cluster.test_backup import basalt, empty_cluster, sockets
 from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT
+from tests.harness.plugins import install_testbed
 from tests.harness.process import run
 from tests.harness.replication import connect, make_superuser, rows, value, wait_for
 
@@ -43,6 +44,25 @@ QUERIES = [
     "SELECT set_config('role', 'auditor', true)",
     "SELECT name FROM account",
 ]
+HISTORY_QUERIES = [
+    "SELECT b::text FROM shop.booking b",
+    "SELECT (tableoid::regclass, item)::text FROM shop.stock WHERE item IN (0, 2, 3)",
+    "SELECT (id, shop.twice(), shop.first(room, 0))::text FROM shop.small",
+    "SELECT (last_value, enum_range(NULL::mood))::text FROM shop.ticket",
+    "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'shop.booking'::regclass",
+    "SELECT indexdef FROM pg_indexes WHERE schemaname = 'shop'",
+    "SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal",
+    "SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'shop'::regnamespace",
+    "SELECT (relacl, reloptions, relreplident)::text FROM pg_class "
+    "WHERE relname IN ('booking', 'small')",
+    "SELECT (rolpassword, rolconnlimit, pg_has_role(oid, 'auditor', 'member'), "
+    "shobj_description(oid, 'pg_authid'))::text FROM pg_authid WHERE rolname = 'clerk'",
+    "SELECT defaclacl::text FROM pg_default_acl",
+    "SELECT setconfig::text FROM pg_db_role_setting",
+    "SELECT (attnames, rowfilter)::text FROM pg_publication_tables",
+    "SELECT (name, version)::text FROM _pico_plugin",
+    "SELECT name FROM _pico_service",
+]
 
 
 def answers(node):
@@ -56,6 +76,43 @@ def answers(node):
         for query in QUERIES:
             found[query] = sorted(str(result) for (result,) in db.execute(query))
     return found
+
+
+def history_answers(node):
+    """Returns the results of all queries on the objects of both scripts."""
+    with connect(node) as db, psycopg.connect(node.url(), dbname="annex") as annex:
+        found = {query: sorted(text for (text,) in db.execute(query)) for query in HISTORY_QUERIES}
+        return found | {"annex": rows(annex, "note")} | answers(node)
+
+
+def format_directory(node):
+    version = node.value("SELECT value FROM _pico_property WHERE key = 'cluster_version'")
+    (FORMATS / version).mkdir(exist_ok=True)
+    return FORMATS / version
+
+
+def record_history(scratch):
+    """Records an incremental backup that has schema changes after its initial copy."""
+    install_testbed(scratch / "share")
+    cluster = Cluster(1)
+    node = cluster.nodes[0]
+    node.flags = [*FLAGS, "--share-dir", str(scratch / "share")]
+    backup = ["backup", "--incremental", "--to", scratch / "history", *sockets(cluster)]
+    with cluster:
+        make_superuser(cluster)
+        node.admin(pathlib.Path(__file__).with_name("formats.sql").read_text())
+        basalt(*backup)
+        node.admin(pathlib.Path(__file__).with_name("formats_history.sql").read_text())
+        with psycopg.connect(node.url(), dbname="annex") as annex:
+            annex.execute("CREATE TABLE note AS SELECT 'elsewhere' AS text")
+        basalt(*backup)
+        directory = format_directory(node)
+        expected = json.dumps(history_answers(node), indent=1, ensure_ascii=False)
+    (directory / "history.json").write_text(expected + "\n")
+    run(
+        "tar", "--create", "--xz", "--owner=0", "--group=0", "--numeric-owner",
+        "--file", directory / "history.tar.xz", "-C", scratch, "history",
+    )  # fmt: skip
 
 
 def crash_with_unfinished_work(cluster, newcomer):
@@ -100,10 +157,7 @@ def record(scratch):
             db.execute("UPDATE filler SET note = 'short'")
             db.execute("UPDATE account SET balance = balance + 100 WHERE number > 18")
         basalt("backup", "--to", scratch / "backup", *sockets(cluster))
-        directory = FORMATS / first.value(
-            "SELECT value FROM _pico_property WHERE key = 'cluster_version'"
-        )
-        directory.mkdir(exist_ok=True)
+        directory = format_directory(first)
         expected = json.dumps(answers(first), indent=1, ensure_ascii=False)
         (directory / "answers.json").write_text(expected + "\n")
         crash_with_unfinished_work(cluster, newcomer)
@@ -123,6 +177,7 @@ def releases(tmp_path_factory):
     """Returns the unpacked files and the expected answers of each format."""
     if os.environ.get("BASALT_RECORD_FORMATS"):
         record(tmp_path_factory.mktemp("record"))
+        record_history(tmp_path_factory.mktemp("record"))
     found = []
     for archive in sorted(FORMATS.glob("*/cluster.tar.xz")):
         files = tmp_path_factory.mktemp("format")
@@ -154,3 +209,32 @@ def test_backups_of_all_releases_are_restored(releases):
         with empty_cluster() as target:
             basalt("restore", "--from", files / "backup", *sockets(target))
             assert answers(target.live()) == expected
+
+
+@pytest.mark.usefixtures("releases")
+@pytest.mark.parametrize("version", sorted(path.name for path in FORMATS.iterdir()))
+def test_incremental_backup_is_restored(version, tmp_path):
+    with tarfile.open(FORMATS / version / "history.tar.xz") as tar:
+        tar.extractall(tmp_path)
+    expected = json.loads((FORMATS / version / "history.json").read_text())
+    with empty_cluster() as target:
+        basalt("restore", "--from", tmp_path / "history", *sockets(target))
+        assert history_answers(target.live()) == expected
+
+
+def test_data_directory_of_release_0_1_is_refused_unchanged(releases):
+    files, _ = releases[0]
+
+    def contents():
+        return {path: path.is_file() and path.stat().st_mtime_ns for path in files.rglob("*")}
+
+    before, cluster = contents(), Cluster(1)
+    node = cluster.nodes[0]
+    node.directory, node.secret = files / "i1", files / "cluster.secret"
+    try:
+        node.start()
+        assert node.process.wait(20) != 0
+        assert "release 0.1, run `basalt backup`" in node.log.read_text()
+        assert contents() == before
+    finally:
+        cluster.__exit__()

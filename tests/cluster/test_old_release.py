@@ -1,5 +1,8 @@
-"""An old release on the data directory of a newer one, which is the trial format."""
+"""An old release on the data directory of a newer one, or as its peer."""
 
+import socket
+
+from tests.cluster.test_bad_input import peer_frame, peer_hello, read_peer_frame
 from tests.harness.cluster import TRIAL_FORMAT, Cluster
 from tests.harness.replication import wait_for
 
@@ -18,3 +21,13 @@ def test_refusal_is_logged_as_an_error():
         log = node.log.read_text()
         assert "IncompatibleRelease" not in log
         assert any("ERROR" in line and "incompatible release" in line for line in log.splitlines())
+
+
+def test_peer_of_release_0_1_is_refused():
+    with Cluster(1) as cluster:
+        node = cluster.nodes[0]
+        hello = peer_hello(b"127.0.0.1:1", node.secret.read_bytes().strip(), version=2)
+        with socket.create_connection(("127.0.0.1", node.port)) as peer:
+            peer.sendall(peer_frame(2, hello))
+            assert read_peer_frame(peer)[1] == b"\3", "the code of an incompatible version"
+        wait_for(lambda: "release 0.1" in node.log.read_text(), seconds=10)

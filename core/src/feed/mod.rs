@@ -22,7 +22,7 @@
 //! |---|---|
 //! | a consumer's instance | [`slots`], [`reader`], [`merge`], [`position`] |
 //! | a replica set's leader | [`source`] |
-//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], [`applier`] |
+//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], [`applier`], `importer` |
 //! | every instance | [`maintenance`], [`state`], [`message`] |
 
 pub mod applier;

@@ -229,7 +229,7 @@ fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
     const HEARTBEAT: u8 = 8;
     let message = |kind: u8, flags: u8, rest: &dyn Fn(&mut Writer)| {
         let mut w = Writer::new();
-        w.u8(1);
+        w.u8(2);
         w.u64(3);
         w.u8(1);
         // A batch with one message for group 1.

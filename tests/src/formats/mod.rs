@@ -155,3 +155,15 @@ fn released_formats_are_unchanged() {
     let changed: Vec<String> = (&released ^ &builtins()).into_iter().collect();
     assert!(changed.is_empty(), "the previous release could not use these: {changed:?}");
 }
+
+/// Checks that the expressions and rows in a backup of release 0.1 keep their meaning.
+#[test]
+fn built_in_objects_of_release_0_1_keep_their_oids() {
+    // The fourth word of a type's line is a frame, which starts with its format.
+    let identity = |line: &str| line.split(' ').take(3).collect::<Vec<_>>().join(" ");
+    let current: BTreeSet<String> = builtins().iter().map(|line| identity(line)).collect();
+    let released = std::fs::read_to_string(path(FormatVersion::RELEASE_0_1, "builtins.txt"));
+    for line in released.unwrap().lines() {
+        assert!(current.contains(&identity(line)), "{line} is missing");
+    }
+}
