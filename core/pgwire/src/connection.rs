@@ -180,6 +180,10 @@ impl Connection {
 
     fn next_frame(&mut self) -> SqlResult<ConnectionEvent> {
         loop {
+            // The length after an unknown tag is meaningless, so the body may never arrive.
+            if let Some(tag) = self.input.next_tag().filter(|tag| !Frame::is_known_tag(*tag)) {
+                return Err(unknown_tag(tag));
+            }
             let Some(frame) = self.input.frame(self.message_limit)? else {
                 return Ok(ConnectionEvent::Wait);
             };
@@ -189,7 +193,6 @@ impl Connection {
                     return Ok(ConnectionEvent::Terminate);
                 }
                 b'S' => self.skipping_to_sync = false,
-                _ if !frame.is_known() => return Err(unknown_tag(frame.tag)),
                 _ if self.skipping_to_sync => continue,
                 _ => {}
             }

@@ -163,11 +163,11 @@ impl Frame {
         Ok(message)
     }
 
-    /// Returns whether the tag is valid after authentication. An unknown tag means that protocol
+    /// Returns whether `tag` is valid after authentication. An unknown tag means that protocol
     /// synchronization is lost.
     #[inline]
-    pub fn is_known(&self) -> bool {
-        b"QPBDECHSXFdcf".contains(&self.tag)
+    pub fn is_known_tag(tag: u8) -> bool {
+        b"QPBDECHSXFdcf".contains(&tag)
     }
 }
 
