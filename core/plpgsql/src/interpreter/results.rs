@@ -106,14 +106,16 @@ impl Interpreter<'_> {
         };
         let message = "structure of query does not match function result type";
         check_fields(&given.def().fields, expected, message)?;
+        let has_nested_rows = expected.iter().any(|field| field.ty.is_row());
         self.row_count = buffer.rows.len() as u64;
         self.set_found(self.row_count > 0);
         for mut row in buffer.rows {
             self.host.charge()?;
-            let datum = if self.result_type.is_row() {
-                Datum::Record(Record::new(given, row))
-            } else {
-                row.swap_remove(0)
+            // Fields are read by ID, so a row must have the declared type and not that of the query.
+            let datum = match self.result_type {
+                SqlType::Composite(ty) if !has_nested_rows => Datum::Record(Record::new(ty, row)),
+                ty if ty.is_row() => self.convert_result(Value::Row(given, row), message)?,
+                _ => row.swap_remove(0),
             };
             self.add_to_set(datum)?;
         }
