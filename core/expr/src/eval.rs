@@ -12,7 +12,7 @@ use super::context::{ColumnSource, EvalContext};
 use super::function::{Body, Function};
 use super::functions::collated_case::CaseRules;
 use super::operator::{LikeForm, OperatorAction};
-use super::tree::{Expr, Truth};
+use super::tree::{CompareOp, Expr, Truth};
 use super::{cast, functions, like};
 use crate::step_budget;
 
@@ -99,10 +99,18 @@ impl Expr {
             Expr::AnyArray { left, op, array, all } => {
                 let value = left.eval(row, context)?;
                 let elements = array.eval(row, context)?;
-                if let Datum::Array(elements) = &elements {
-                    context.budget.charge(elements.len() as u64)?;
-                }
                 let ty = compare::common_type(left.ty(), array.ty().element().unwrap_or(left.ty()));
+                if let Datum::Array(elements) = &elements {
+                    let sorted = &context.regex_cache.sorted_arrays;
+                    if *op
+                        == OperatorAction::Compare(if *all { CompareOp::Ne } else { CompareOp::Eq })
+                        && let Some(result) =
+                            sorted.search(ty, &value, elements, *all, context.budget)?
+                    {
+                        return Ok(result);
+                    }
+                    context.budget.charge_list(elements.len())?;
+                }
                 any_array(&elements, *all, |element| match op {
                     _ if value.is_null() || element.is_null() => Ok(Datum::Null),
                     OperatorAction::Compare(op) => {
@@ -120,6 +128,7 @@ impl Expr {
                 })
             }
             Expr::Array { elements, .. } => {
+                context.budget.charge_list(elements.len())?;
                 let values = elements.iter().map(|e| e.eval(row, context));
                 let values = values.collect::<SqlResult<Vec<Datum>>>()?;
                 if elements.first().is_some_and(|first| first.ty().element().is_some()) {
@@ -308,6 +317,7 @@ fn eval_and_or(
     row: &dyn ColumnSource,
     context: &EvalContext,
 ) -> SqlResult<Datum> {
+    context.budget.charge_list(operands.len())?;
     let mut saw_null = false;
     for operand in operands {
         match operand.eval(row, context)? {
@@ -350,6 +360,7 @@ fn in_list(
     if value.is_null() {
         return Ok(Datum::Null);
     }
+    context.budget.charge_list(list.len())?;
     let mut saw_null = false;
     for candidate in list {
         let other = candidate.eval(row, context)?;

@@ -1,20 +1,24 @@
 //! Constant folding: evaluates constant subexpressions once, during planning, instead of once per
 //! row.
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use basalt_types::{Datum, SqlType};
 
 use super::cast;
 use super::context::{NoRow, with_detached_context};
 use super::function::{Body, Volatility, by_oid};
 use super::functions::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
-use super::tree::Expr;
+use super::operator::OperatorAction;
+use super::step_budget::COMPARISON_STEPS;
+use super::tree::{CompareOp, Expr};
 
 /// The number of bytes by which a folded value may exceed the constants that it replaces.
 const GROWTH_BYTES_MAX: usize = 256;
 /// The step budget for folding one node. More expensive work is left to execution, which can be
 /// interrupted.
 const STEPS_MAX: u64 = 100_000;
+/// The length up to which an `IN` list keeps its form, in which the planner examines each value.
+const IN_LIST_MAX: usize = 100;
 
 impl Expr {
     /// Replaces each subexpression that does not depend on the row, parameters, session or time
@@ -24,6 +28,27 @@ impl Expr {
     pub fn fold(mut self) -> Expr {
         fold_tree(&mut self);
         self
+    }
+
+    /// Rewrites a long `IN` list as `= ANY (ARRAY[…])`, or `NOT IN` as `<> ALL`, if `is_fixed` holds
+    /// for all of its elements. Returns the array, or `None` if the expression is unchanged.
+    pub fn long_list_to_array(&mut self, is_fixed: impl Fn(&Expr) -> bool) -> Option<&mut Expr> {
+        let Expr::InList { input, list, negated } = self else { return None };
+        let element = list.get(IN_LIST_MAX)?.ty();
+        let ty = element.array().filter(|ty| ty.element() == Some(element))?;
+        let fits = |value: &Expr| {
+            (value.ty() == element || cast::is_relabel(value.ty(), element)) && is_fixed(value)
+        };
+        if element.element().is_some()
+            || list.len() > limits::ARRAY_ELEMENTS_MAX
+            || !list.iter().all(fits)
+        {
+            return None;
+        }
+        let op = OperatorAction::Compare(if *negated { CompareOp::Ne } else { CompareOp::Eq });
+        let array = Box::new(Expr::Array { elements: std::mem::take(list), ty });
+        *self = Expr::AnyArray { left: input.clone(), op, array, all: *negated };
+        self.children_mut().pop()
     }
 
     /// Returns the value if the expression is a constant, for example after [`Expr::fold`].
@@ -58,6 +83,9 @@ fn fold_tree(expr: &mut Expr) -> bool {
     }
     inline_similar_substring(expr);
     simplify_collation(expr);
+    if let Some(array) = expr.long_list_to_array(|value| value.as_constant().is_some()) {
+        has_failing |= fold_node(array).is_err();
+    }
     let fails = fold_node(expr).is_err_and(|error| is_planning_error(&error));
     (has_failing || fails) && expr.as_constant().is_none()
 }
@@ -82,7 +110,9 @@ fn fold_node(expr: &mut Expr) -> SqlResult<()> {
     if expr.children().iter().any(|c| c.as_constant().is_none()) {
         return Ok(());
     }
-    let value = with_detached_context(STEPS_MAX, |context| expr.eval(&NoRow, context))?;
+    // Work in proportion to the statement's text is always allowed.
+    let steps = STEPS_MAX + COMPARISON_STEPS * expr.children().len() as u64;
+    let value = with_detached_context(steps, |context| expr.eval(&NoRow, context))?;
     if may_replace(&value, expr) {
         *expr = Expr::Constant { value, ty: expr.ty() };
     }

@@ -42,6 +42,7 @@
 //! the catalog and the session only through the traits in [`context`].
 
 pub mod aggregate;
+mod array_search;
 pub mod cast;
 pub mod codec;
 pub mod context;

@@ -10,7 +10,7 @@
 //! | function call or cast | the bytes of its values; for `numeric`, the square of the length in words |
 //! | `~` | the NFA states visited, plus the size of the compiled pattern |
 //! | `LIKE` | the characters compared in segments with `_` (literal segments take linear time) |
-//! | `= ANY (array)` | the number of elements |
+//! | `ANY`, `ALL`, a long `IN` list or `OR` | [`COMPARISON_STEPS`] per element |
 //!
 //! The budget bounds one row, the unit that cannot be interrupted. The executor ends its time slice
 //! after an expensive row, so a thousand rows of a million steps each succeed.
@@ -23,6 +23,11 @@ use basalt_types::{Datum, Numeric};
 /// The default step budget, which corresponds to well under a second. Exceeding it fails with
 /// 54000.
 pub const STEPS_MAX: u64 = 200_000_000;
+
+/// The length up to which a sequential search of a list or array is cheap.
+pub const SHORT_LIST_MAX: usize = 16;
+/// The steps to charge for comparing a value with one element of a list.
+pub const COMPARISON_STEPS: u64 = 8;
 
 /// A counter of evaluation steps with a limit.
 #[derive(Debug)]
@@ -55,6 +60,16 @@ impl StepBudget {
                 .with_hint("Use shorter values or a simpler pattern."));
         }
         Ok(())
+    }
+
+    /// Charges a sequential search of `length` elements. A short list is part of the cost of its row.
+    #[inline]
+    pub fn charge_list(&self, length: usize) -> SqlResult<()> {
+        if length <= SHORT_LIST_MAX {
+            Ok(())
+        } else {
+            self.charge(length as u64 * COMPARISON_STEPS)
+        }
     }
 
     #[inline]

@@ -33,9 +33,6 @@ pub struct AccessPath {
     pub enforced: Vec<usize>,
 }
 
-/// The maximum length of an IN list that can be used for key lookups.
-const KEYS_MAX: usize = 1_000;
-
 /// The maximum length of an IN list for a primary key scan that is not confined to one bucket. The
 /// limit is low because such a scan searches every bucket once per value.
 const VALUES_IN_ALL_BUCKETS_MAX: usize = 16;
@@ -357,11 +354,7 @@ fn as_list_condition<'c>(
         is_fixed && ty.element().is_none() && is_key_compatible(ty, of_list.unwrap_or(value.ty()))
     };
     let column = ColumnIndex::try_from(*index).ok()?;
-    (values.len() <= KEYS_MAX && values.iter().all(fits)).then_some(ListCondition {
-        at,
-        column,
-        values,
-    })
+    values.iter().all(fits).then_some(ListCondition { at, column, values })
 }
 
 /// Recognizes `condition` as a comparison of a column with a row-independent value that can bound a

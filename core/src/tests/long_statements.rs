@@ -42,6 +42,23 @@ fn three_with_rows() -> (World, usize) {
 }
 
 #[test]
+fn list_that_is_searched_sequentially_yields() {
+    let list: Vec<String> = (0..5_000).map(|n| n.to_string()).collect();
+    let mut world = one_with_rows();
+    let query = format!(
+        "select 'n' || count(*) from t where id <= 500 and -id not in (v, {})",
+        list.join(",")
+    );
+    world.query(0, LONG, &query);
+    world.query(0, SHORT, "select 1");
+    world.run(Duration::from_secs(1));
+    let ((count, counted), (_, answered)) =
+        (world.response(0, LONG).unwrap(), world.response(0, SHORT).unwrap());
+    assert!(count.contains("n500"), "{count}");
+    assert!(answered + 2 * MS < counted, "the search ran in one turn");
+}
+
+#[test]
 fn long_query_reads_a_snapshot_and_does_not_block_writers() {
     let mut world = one_with_rows();
     world.query(0, LONG, "select 'sum', sum(v) from t, generate_series(1, 50) g");

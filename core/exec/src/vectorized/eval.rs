@@ -108,6 +108,9 @@ fn eval_vectorized(
         }
         // AND and OR must short-circuit, so evaluate all operands only if none can fail.
         Expr::And(operands) | Expr::Or(operands) if operands.iter().all(cannot_fail) => {
+            if operands.len() > basalt_expr::step_budget::SHORT_LIST_MAX {
+                context.budget.charge((operands.len() * batch.len()) as u64)?;
+            }
             eval_and_or(operands, matches!(expr, Expr::Or(_)), batch, context)?
         }
         _ => None,

@@ -223,6 +223,8 @@ pub struct RegexCache {
     entries: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
     /// The patterns of text search, which are cached for the same reason.
     pub(crate) search_queries: crate::query_cache::QueryCache,
+    /// The arrays of `= ANY`, which are likewise sorted once.
+    pub(crate) sorted_arrays: crate::array_search::SortedArrays,
 }
 
 impl RegexCache {

@@ -4,6 +4,7 @@
 //! The only statistics are table sizes, unique keys and the number of distribution keys. Everything
 //! else uses default estimates modeled on those that PostgreSQL uses without statistics.
 
+use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{Join, JoinKind, Scan};
@@ -229,6 +230,17 @@ impl CardinalityEstimator<'_> {
             Expr::InList { input, list, negated: false } => {
                 list.len() as f64 / values(input).max(DEFAULT_DISTINCT)
             }
+            Expr::AnyArray {
+                left,
+                op: OperatorAction::Compare(CompareOp::Eq),
+                array,
+                all: false,
+            } => match array.as_constant() {
+                Some(basalt_types::Datum::Array(list)) => {
+                    list.len() as f64 / values(left).max(DEFAULT_DISTINCT)
+                }
+                _ => 1.0 / 3.0,
+            },
             Expr::Like { negated: false, .. } => 0.05,
             Expr::Call { function, .. } if function.name.starts_with("ts_match") => {
                 SEARCH_SELECTIVITY
