@@ -105,7 +105,8 @@ pub struct Prepared {
     pub params: Vec<SqlType>,
     /// Whether this plan may be slower than a plan for the same statement with literals in place of
     /// its parameters. That is the case if a parameter must be cast at run time, or if an index
-    /// definition contains a constant, which only a literal can match.
+    /// definition contains a constant, which only a literal can match. It is also set if a literal
+    /// could have another value, as for a column of type `interval minute to second`.
     pub converts_params: bool,
     /// The result columns, or `None` if the statement returns no rows.
     pub columns: Option<Vec<ResultColumn>>,
@@ -244,6 +245,8 @@ pub struct TableAccess {
     /// Whether the statement calls `nextval` or a related function. It then runs on the leader,
     /// with the session's sequence state.
     pub uses_sequences: bool,
+    /// The sequences that `nextval` or `setval` names by a literal, without duplicates.
+    pub advanced_sequences: Vec<TableId>,
     /// Whether the statement calls a function that waits, such as `pg_sleep` or `pg_advisory_lock`.
     pub may_wait: bool,
     /// Whether the statement calls `setval`, an advisory lock function or a function that signals a

@@ -1,6 +1,8 @@
 //! The sequence operations of a distributed statement, which run as internal statements on the
 //! replica set that owns the sequence.
 
+use std::time::Duration;
+
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, SessionContext};
@@ -14,11 +16,14 @@ use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
 use crate::logical::read_only::is_worker;
 use crate::rpc::client;
-use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
+use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::stream_reader::read_result;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
+
+/// How long one request waits for a locked sequence before its sender checks for an interrupt.
+const LOCK_WAIT: &str = "50ms";
 
 /// Allocates the next `count` values of `sequence` for a statement of the session `context`.
 ///
@@ -35,10 +40,12 @@ pub async fn next_values(
         return owners.change_sequence(sequence, operation).await;
     }
     let instance = host.instance;
-    let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
+    let next = |name: &str| {
+        format!("SELECT pg_catalog.nextval({name}) FROM pg_catalog.generate_series(1, {count})")
+    };
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
-        match query_sequence(instance, context, sequence, &next, deadline).await {
+        match query_when_unlocked(host, context, sequence, &next, deadline).await {
             // Retrying is safe, because sequences may have gaps.
             Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
                 basalt_runtime::sometimes!("statement: sequence fetch retried");
@@ -66,10 +73,10 @@ pub async fn set_value(
         return owners.change_sequence(sequence, operation).await.map(drop);
     }
     let instance = host.instance;
-    let set = |name: &str| format!("SELECT setval({name}, {last}, {is_called})");
+    let set = |name: &str| format!("SELECT pg_catalog.setval({name}, {last}, {is_called})");
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
-        match query_sequence(instance, context, sequence, &set, deadline).await {
+        match query_when_unlocked(host, context, sequence, &set, deadline).await {
             // The caller can no longer restart its statement, so wait for the handover here.
             Err(error) if error.is_bucket_not_owned() && instance.borrow().now.mono < deadline => {
                 wait::pause(instance).await;
@@ -88,6 +95,38 @@ fn draft_owners<'a>(
 ) -> Option<Owners<'a>> {
     let owners = Owners { instance, transaction: context.transaction.as_deref()?, interrupt };
     owners.has_changed(sequence).then_some(owners)
+}
+
+/// Runs [`query_sequence`], and repeats it while another transaction is changing the sequence.
+///
+/// # Errors
+/// Also `55P03` after `lock_timeout`. A transaction fails with `40001` at `deadline`, because the
+/// other one may be waiting for its locks, and deadlock detection does not see this wait.
+async fn query_when_unlocked(
+    FiberHost { instance, interrupt, .. }: FiberHost<'_>,
+    context: &SessionContext,
+    sequence: TableId,
+    query: &dyn Fn(&str) -> String,
+    deadline: Mono,
+) -> SqlResult<Vec<i64>> {
+    let (began, mut leader_deadline) = (instance.borrow().now.mono, deadline);
+    loop {
+        let locked = match query_sequence(instance, context, sequence, query, leader_deadline).await
+        {
+            Err(error) if error.state == SqlState::LockNotAvailable => error,
+            outcome => return outcome,
+        };
+        interrupt.check()?;
+        let (now, waiter) = (instance.borrow().now.mono, WaitingSession::from_context(context));
+        if waiter.timeout_ms.is_some_and(|ms| now >= began + Duration::from_millis(ms)) {
+            return Err(locked);
+        }
+        if context.transaction.is_some() && now >= deadline {
+            let message = "could not serialize access due to a concurrent change of a sequence";
+            return Err(SqlError::new(SqlState::SerializationFailure, message));
+        }
+        leader_deadline = instance.borrow().leader_wait_deadline();
+    }
 }
 
 /// Runs a query on the replica set that owns `sequence`, and returns its single `bigint` column.
@@ -142,6 +181,7 @@ impl State {
             context.database,
             query(&format!("'{}'", name.replace('\'', "''"))),
         );
+        forwarded.settings.push(("lock_timeout".to_owned(), LOCK_WAIT.to_owned()));
         // A subscription may use sequences in a read-only cluster.
         if is_worker(context) {
             forwarded.settings.push(("session_replication_role".to_owned(), "replica".to_owned()));

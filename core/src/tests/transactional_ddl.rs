@@ -128,6 +128,28 @@ fn foreign_keys_hold_while_a_table_gets_new_storage() {
 }
 
 #[test]
+fn sequence_functions_wait_for_a_change_of_the_sequence() {
+    run_on_one_and_three(
+        "a: create sequence s => CREATE SEQUENCE
+         a: begin; alter sequence s restart with 100 => ALTER SEQUENCE
+         b: select 'n' || nextval('s') => ...
+         a: commit => COMMIT
+         b => n100
+         a: begin; alter sequence s restart with 500 => ALTER SEQUENCE
+         c: set lock_timeout = 10 => SET
+         c: select setval('s', 7) => 55P03
+         b: insert into t values (nextval('s'), 0) returning 'n' || id => ...
+         a: rollback => ROLLBACK
+         b => n101
+         a: begin; alter sequence s increment 10 => ALTER SEQUENCE
+         b: begin; select 'n' || nextval('s') => ...
+         a: commit => COMMIT
+         b => n111
+         b: commit => COMMIT",
+    );
+}
+
+#[test]
 fn new_sequence_works_at_read_committed() {
     run_on_one_and_three(
         "a: begin isolation level read committed; create sequence q => CREATE SEQUENCE

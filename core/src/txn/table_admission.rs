@@ -25,7 +25,8 @@ pub type TableUse = (TableId, TableLockMode);
 /// Returns the tables that a statement uses, each with its implicit lock mode.
 pub fn uses_of(access: &TableAccess) -> impl Iterator<Item = TableUse> + Clone {
     let read = if access.locks_any_rows() { TableLockMode::RowShare } else { TableLockMode::Read };
-    let writes = access.writes.iter().map(|table| (*table, TableLockMode::RowExclusive));
+    let writes = access.writes.iter().chain(&access.advanced_sequences);
+    let writes = writes.map(|table| (*table, TableLockMode::RowExclusive));
     writes.chain(access.reads.iter().map(move |table| (*table, read)))
 }
 

@@ -176,6 +176,9 @@ impl Binder<'_> {
             let message = format!("\"{text}\" is not a sequence");
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
+        if function != "currval" && !self.access.advanced_sequences.contains(&relation.id) {
+            self.access.advanced_sequences.push(relation.id);
+        }
         *first = Expr::constant(Datum::Oid(relation.id.0), SqlType::Oid);
         Ok(())
     }
