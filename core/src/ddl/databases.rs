@@ -12,12 +12,12 @@
 //! The sessions of an offline instance cannot be counted. The statement's table locks keep them from
 //! changing what it copies or drops, and their instance terminates them when it learns of a drop.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_base::{DatabaseId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::{DatabaseAction, DatabaseRequest, DdlRequest, NewDatabase};
+use basalt_catalog::ddl::{DatabaseAction, DatabaseRequest, DdlRequest, NewDatabase, Tables};
 use basalt_cluster::RingEntry;
 use basalt_cluster::activity::Backend;
 use basalt_cluster::draft_registry::DraftEntry;
@@ -26,7 +26,7 @@ use basalt_plan::{Ddl, Plan, Prepared, layout_of};
 use basalt_runtime::Mono;
 use basalt_session::Call;
 use basalt_types::schema::TableDef;
-use basalt_types::{Datum, RowRef, RowWrite};
+use basalt_types::{Array, Datum, Record, RowRef, RowWrite, SqlType};
 use bytes::Bytes;
 
 use super::backfill::fill_from;
@@ -145,6 +145,7 @@ fn in_use(request: &DatabaseRequest, count: usize) -> SqlError {
 /// locked. `catalog` includes the new database.
 pub async fn copy_rows(owners: Owners<'_>, catalog: &Catalog, new: &NewDatabase) -> SqlResult<()> {
     owners.install(new.sources.keys().copied()).await?;
+    let oids = relation_oids(catalog, new);
     for (copy, source) in &new.sources {
         let table = |id| catalog.databases.table(id).ok_or_else(SqlError::table_changed);
         let (copy, source) = (table(*copy)?, table(*source)?);
@@ -153,20 +154,74 @@ pub async fn copy_rows(owners: Owners<'_>, catalog: &Catalog, new: &NewDatabase)
         } else if source.indexed_table().is_none()
             || !basalt_runtime::canary!(TemplateSkipsIndexTables)
         {
-            copy_table(owners, source, copy).await?;
+            copy_table(owners, source, copy, &oids).await?;
         }
     }
     Ok(())
 }
 
-async fn copy_table(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -> SqlResult<()> {
+/// Returns the OID in `new` of each relation and index of its template.
+fn relation_oids(catalog: &Catalog, new: &NewDatabase) -> BTreeMap<u32, u32> {
+    let has_sources = |tables: &&Tables| new.sources.values().any(|id| tables.get(*id).is_some());
+    let mut databases =
+        catalog.databases.iter().map(|def| &catalog.databases.objects(def.id).tables);
+    let mut oids = BTreeMap::new();
+    for source in databases.find(has_sources).into_iter().flat_map(Tables::iter) {
+        let Some(copy) = new.objects.tables.by_name(&source.schema, &source.name) else { continue };
+        oids.extend([(source.id.0, copy.id.0), (source.primary_key_id.0, copy.primary_key_id.0)]);
+        oids.extend(
+            source.indexes.iter().zip(&copy.indexes).map(|(old, new)| (old.id.0, new.id.0)),
+        );
+    }
+    oids
+}
+
+/// Returns whether a value of type `ty` can name a relation or its row type.
+fn names_relations(ty: SqlType) -> bool {
+    ty.contains(&|ty| matches!(ty.element().unwrap_or(ty), SqlType::Regclass | SqlType::Regtype))
+}
+
+/// Returns `value`, of type `ty`, with the relations that it names replaced according to `oids`.
+fn relocated(ty: SqlType, value: &Datum, oids: &BTreeMap<u32, u32>) -> Datum {
+    match value {
+        _ if !names_relations(ty) => value.clone(),
+        Datum::Object { oid, name } => {
+            Datum::Object { oid: *oids.get(oid).unwrap_or(oid), name: name.clone() }
+        }
+        Datum::Array(array) => {
+            let elements = array.iter().map(|element| relocated(ty, element, oids));
+            Datum::Array(Array::new(array.lengths(), elements.collect()))
+        }
+        Datum::Record(record) => {
+            let fields = record.entries().map(|(field, value)| relocated(field.ty, value, oids));
+            Datum::Record(Record::new(record.ty(), fields.collect()))
+        }
+        _ => value.clone(),
+    }
+}
+
+async fn copy_table(
+    owners: Owners<'_>,
+    source: &TableDef,
+    copy: &TableDef,
+    oids: &BTreeMap<u32, u32>,
+) -> SqlResult<()> {
     let layout = layout_of(source);
-    // The definitions differ only in their IDs, so a row keeps its encoding, key and bucket.
+    // The definitions differ only in their IDs, so any other row keeps its encoding.
+    let has_names = source.columns.iter().any(|column| names_relations(column.ty));
     let write = |row: &Bytes| {
-        let values = RowRef::new(&layout, row)?.datums()?;
+        let (mut values, mut row) = (RowRef::new(&layout, row)?.datums()?, row.clone());
+        if has_names {
+            for (value, column) in values.iter_mut().zip(&source.columns) {
+                *value = relocated(column.ty, value, oids);
+            }
+            let mut encoded = Vec::new();
+            layout.encode(&values, &mut encoded)?;
+            row = encoded.into();
+        }
         let bucket = key_encoding::bucket(copy, |column| &values[usize::from(column)])?;
         let key = key_encoding::primary_key(copy, &values)?.into();
-        Ok(RowWrite { table: copy.id, bucket, key, row: Some(row.clone()) })
+        Ok(RowWrite { table: copy.id, bucket, key, row: Some(row) })
     };
     let convert = async |rows: &[Bytes]| {
         owners.instance.borrow().charge_rows(rows.len());
