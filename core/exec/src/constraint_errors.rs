@@ -139,6 +139,27 @@ pub fn duplicated(
         .with_constraint(index)
 }
 
+/// Returns the error (23503) for detaching `partition` while the foreign key `constraint`, on `columns`
+/// of `row` in table `child`, refers to one of its rows.
+pub fn referenced_partition(
+    child: &TableDef,
+    partition: &TableDef,
+    constraint: &str,
+    columns: &[ColumnIndex],
+    row: &[Datum],
+) -> SqlError {
+    let reference = format!("is still referenced from table \"{}\".", child.name);
+    let message = format!(
+        "removing partition \"{}\" violates foreign key constraint \"{constraint}\"",
+        partition.name
+    );
+    SqlError::new(SqlState::ForeignKeyViolation, message)
+        .with_detail(format!("Key {} {reference}", key(child, columns, row)))
+        .with_quoted_values(quoted_key(child, columns, Some(format!("Key {reference}"))))
+        .with_table(&child.schema, &child.name)
+        .with_constraint(constraint)
+}
+
 /// Returns the error (23503) for a `row` of table `child` whose foreign key `columns` match no row
 /// of table `parent`. `constraint` is the foreign key's name.
 pub fn no_parent(

@@ -22,6 +22,12 @@ pub enum ConstraintKind {
         key: ForeignKeyDef,
         parent: TableRef,
     },
+    /// No row may refer to a row of the detached `partition`, whose columns `key` has been mapped to.
+    /// Unlike a missing parent, this is a new violation even if the key is `NOT VALID`.
+    Unreferenced {
+        key: ForeignKeyDef,
+        partition: TableRef,
+    },
 }
 
 impl Constraint {
@@ -49,6 +55,9 @@ impl Constraint {
             ConstraintKind::ForeignKey { key, parent } => {
                 constraint_errors::no_parent(table, parent, &key.name, columns, &row)
             }
+            ConstraintKind::Unreferenced { key, partition } => {
+                constraint_errors::referenced_partition(table, partition, &key.name, columns, &row)
+            }
         }
     }
 
@@ -74,7 +83,10 @@ impl Constraint {
                 );
                 (sql, columns)
             }
-            ConstraintKind::ForeignKey { key, parent } => {
+            ConstraintKind::ForeignKey { key, parent }
+            | ConstraintKind::Unreferenced { key, partition: parent } => {
+                let needs_parent = matches!(self.kind, ConstraintKind::ForeignKey { .. });
+                let test = if needs_parent { "IS NULL" } else { "IS NOT NULL" };
                 let own = names(&self.table, &key.columns, "c");
                 let other = names(parent, &key.referenced, "p");
                 let pairs = (0..own.len()).map(|at| {
@@ -86,7 +98,7 @@ impl Constraint {
                 let conditions = not_null_conditions(&self.table, &key.columns, "c");
                 let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
                 let sql = format!(
-                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {} IS NULL LIMIT 1",
+                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {} {test} LIMIT 1",
                     own.join(", "),
                     relation(parent),
                     other[0]

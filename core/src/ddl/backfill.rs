@@ -362,19 +362,31 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
             .for_each(|key| add_foreign_key(child, key));
     }
     if old.is_partition() && old.partitioning.ancestors != table.partitioning.ancestors {
-        // The rows of a detached partition can no longer be referenced through its former ancestors.
-        let is_lost =
-            |key: &&ForeignKeyDef| old.is_referenced_by(key) && !table.is_referenced_by(key);
-        for child in old.referencing_tables().into_iter().filter_map(|id| catalog.by_id(id)) {
-            child
-                .constraints
-                .foreign_keys
-                .iter()
-                .filter(is_lost)
-                .for_each(|key| add_foreign_key(child, key));
-        }
+        keys.extend(keys_to_detached(catalog, old, table));
     }
     keys
+}
+
+/// Returns the checks that no row refers to `partition` through an ancestor that it had as `old`.
+fn keys_to_detached(catalog: &Catalog, old: &TableDef, partition: &TableRef) -> Vec<Constraint> {
+    let is_lost =
+        |key: &&ForeignKeyDef| old.is_referenced_by(key) && !partition.is_referenced_by(key);
+    let children = old.referencing_tables().into_iter().filter_map(|id| catalog.by_id(id));
+    let mut checks = Vec::new();
+    for child in children.filter(|child| !child.is_partitioned()) {
+        for key in child.constraints.foreign_keys.iter().filter(is_lost) {
+            let Some(ancestor) = catalog.by_id(key.references) else { continue };
+            let own_column = |at: &ColumnIndex| {
+                let name = &ancestor.columns[usize::from(*at)].name;
+                partition.column(name).expect("a partition has the columns of its ancestors")
+            };
+            let referenced = key.referenced.iter().map(own_column).collect();
+            let key = ForeignKeyDef { referenced, ..key.clone() };
+            let kind = ConstraintKind::Unreferenced { key, partition: partition.clone() };
+            checks.push(Constraint { table: child.clone(), kind });
+        }
+    }
+    checks
 }
 
 /// Checks with a query in the transaction of `context` that all rows satisfy `key`.
