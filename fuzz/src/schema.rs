@@ -41,6 +41,7 @@ impl Schema {
             user: UserId(1),
             style: FormatSettings::defaults(),
             checks_function_bodies: true,
+            definition: None,
         }
     }
 }

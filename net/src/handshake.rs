@@ -72,7 +72,9 @@ pub enum PeerRefusal {
     Secret,
     #[error("peer belongs to another cluster")]
     Cluster,
-    #[error("peer uses an incompatible protocol version, such as that of release 0.1 (see docs/upgrades.md)")]
+    #[error(
+        "peer uses an incompatible protocol version, such as that of release 0.1 (see docs/upgrades.md)"
+    )]
     Version,
 }
 

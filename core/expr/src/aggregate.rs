@@ -286,6 +286,25 @@ pub fn by_oid(oid: u32) -> Option<&'static Aggregate> {
     AGGREGATES.iter().find(|a| a.oid == oid)
 }
 
+/// Returns the signatures of the aggregate `name`, like [`overload::built_in_signatures`].
+pub fn signatures(name: &str, given: &[SqlType]) -> Vec<(u32, Vec<SqlType>)> {
+    let signature = |declared: &'static Aggregate| {
+        let resolved = declared.for_arguments(given)?;
+        let expected = resolved
+            .args
+            .iter()
+            .zip(given)
+            .map(|(ty, given)| if *ty == ANY { *given } else { *ty });
+        let expected: Vec<SqlType> = expected.collect();
+        Some((
+            declared.oid,
+            overload::generic_signature(declared.args.iter().copied(), &expected, given)?,
+        ))
+    };
+    let named = AGGREGATES.iter().filter(|a| a.name == name && a.args.len() == given.len());
+    named.filter_map(signature).collect()
+}
+
 /// Selects the overload of aggregate `name` for the argument types `args`, which is empty for
 /// `count(*)`.
 ///

@@ -213,6 +213,37 @@ pub fn resolve_function(
     }
 }
 
+/// Returns the [generic signature](generic_signature) of each built-in function `name` that accepts
+/// arguments of the `given` types, with its OID.
+pub fn built_in_signatures(
+    name: &str,
+    given: &[SqlType],
+    installed: ExtensionSet,
+) -> Vec<(u32, Vec<SqlType>)> {
+    let signature = |function: &Function| {
+        let declared = function.args.iter().chain(function.args.last().into_iter().cycle());
+        let expected = expanded_arguments(function, given)?;
+        Some((function.oid, generic_signature(declared.copied(), &expected, given)?))
+    };
+    function::available(name, installed).filter_map(signature).collect()
+}
+
+/// Returns the `expected` argument types of a call, with `anyelement` for each parameter whose
+/// `declared` type is polymorphic, so that [`choose_overload`] does not count it as an exact match.
+/// Returns `None` unless the `given` types can be cast implicitly.
+pub fn generic_signature(
+    declared: impl Iterator<Item = SqlType>,
+    expected: &[SqlType],
+    given: &[SqlType],
+) -> Option<Vec<SqlType>> {
+    let generic = |((declared, expected), given): ((SqlType, &SqlType), &SqlType)| {
+        let is_generic = declared.is_polymorphic() || matches!(declared, ANY | ANY_ARRAY);
+        cast::can_coerce(given.uncollated(), expected.uncollated(), CastContext::Implicit)
+            .then_some(if is_generic { SqlType::AnyElement } else { *expected })
+    };
+    declared.zip(expected).zip(given).map(generic).collect()
+}
+
 /// Returns the parameter types of `function` for a call with the `given` types, expanding a
 /// variadic parameter and resolving polymorphic ones. Returns `None` if the call cannot match.
 fn expanded_arguments(function: &Function, given: &[SqlType]) -> Option<Vec<SqlType>> {
@@ -291,10 +322,9 @@ pub fn choose_overload<T>(
     }
     let accepts = |wanted: &[SqlType], from: &[SqlType]| {
         wanted.len() == from.len()
-            && from
-                .iter()
-                .zip(wanted)
-                .all(|(from, to)| cast::can_coerce(*from, *to, CastContext::Implicit))
+            && from.iter().zip(wanted).all(|(from, to)| {
+                *to == SqlType::AnyElement || cast::can_coerce(*from, *to, CastContext::Implicit)
+            })
     };
     let mut remaining: Vec<(T, Vec<SqlType>)> =
         candidates.into_iter().filter(|(_, wanted)| accepts(wanted, given)).collect();

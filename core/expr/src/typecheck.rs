@@ -95,6 +95,12 @@ pub struct ExprBuilder {
     pub installed: ExtensionSet,
     /// The extensions whose functions and operators have been resolved.
     pub used: ExtensionSet,
+    /// The time that literals such as `'now'` and `'today'` refer to, in microseconds since
+    /// 2000-01-01 UTC. With `None`, they are parsed at each execution.
+    pub literal_time: Option<i64>,
+    /// Whether an untyped parameter has become an interval with a modifier. Unlike a literal, it is
+    /// parsed without regard to the modifier's fields.
+    pub has_restricted_interval_param: bool,
 }
 
 fn mismatch(message: String) -> SqlError {
@@ -118,9 +124,9 @@ impl ExprBuilder {
     /// Parses an untyped literal as a value of `ty`. `typmod` affects only intervals.
     fn literal(&self, text: &str, ty: SqlType, typmod: i32) -> SqlResult<Expr> {
         let typmod = if ty == SqlType::Interval { typmod } else { -1 };
-        let context = TextContext::new(&self.style, 0);
+        let context = TextContext::new(&self.style, self.literal_time.unwrap_or(0));
         let value = text_format::parse_in(ty, typmod, text, &context)?;
-        if !context.depends_on_now() {
+        if self.literal_time.is_some() || !context.depends_on_now() {
             return Ok(Expr::Constant { value, ty });
         }
         // Input such as `today` must be parsed at execution time, not at bind time.
@@ -431,6 +437,7 @@ impl ExprBuilder {
             Expr::Constant { value: Datum::Null, ty: SqlType::Unknown } => Expr::null(ty),
             Expr::Param { index, ty: SqlType::Unknown } => {
                 self.params.infer(index, ty)?;
+                self.has_restricted_interval_param |= ty == SqlType::Interval && typmod >= 0;
                 Expr::Param { index, ty }
             }
             Expr::Row { fields, ty: row } if row.is_anonymous() && ty.is_row() => {

@@ -563,6 +563,12 @@ fn is_word(word: &Word, keyword: &str) -> bool {
     word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword)
 }
 
+/// Parses the string after the type name of a typed literal, and returns its cast to `data_type`.
+fn typed_literal(parser: &mut Parser, data_type: DataType) -> Result<Expr, ParserError> {
+    let expr = Box::new(Expr::Value(parser.parse_value()?));
+    Ok(Expr::Cast { kind: CastKind::DoubleColon, expr, data_type, format: None })
+}
+
 /// Parses the next operand on a fast path if it is a literal or a simple identifier, and returns
 /// `None` otherwise. sqlparser would first try to parse it as a typed literal and format an error
 /// message when that fails.
@@ -598,19 +604,25 @@ fn plain_operand(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
             parser.advance_token();
             Some(Ok(call(name, FunctionArguments::None)))
         }
+        // sqlparser drops the precision of `INTERVAL (0) '1.7 s'`.
+        Token::Word(word)
+            if word.keyword == Keyword::INTERVAL
+                && parser.peek_nth_token_ref(1).token == Token::LParen
+                && parser.peek_nth_token_ref(3).token == Token::RParen
+                && is_string(4) =>
+        {
+            Some(parser.parse_data_type().and_then(|ty| typed_literal(parser, ty)))
+        }
         // sqlparser accepts a typed literal only for the types that it has keywords for.
         Token::Word(word)
             if word.keyword == Keyword::NoKeyword && is_string(1)
                 || parser.peek_nth_token_ref(1).token == Token::Period && is_string(3) =>
         {
-            Some(parser.parse_object_name(false).and_then(|name| {
-                Ok(Expr::Cast {
-                    kind: CastKind::DoubleColon,
-                    expr: Box::new(Expr::Value(parser.parse_value()?)),
-                    data_type: DataType::Custom(name, Vec::new()),
-                    format: None,
-                })
-            }))
+            Some(
+                parser
+                    .parse_object_name(false)
+                    .and_then(|name| typed_literal(parser, DataType::Custom(name, Vec::new()))),
+            )
         }
         _ => None,
     }

@@ -37,7 +37,36 @@ pub fn tokens(source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
         .map_err(|e| error::from_tokenizer(source, &e))?;
     reject_misread_tokens(&tokens, source)?;
     tokens.iter_mut().for_each(|token| replace(&mut token.token));
+    demote_foreign_keywords(&mut tokens);
     Ok(expand_isnull(normalize_operators(tokens, source)))
+}
+
+/// Turns the type and function names that are keywords only in other dialects into identifiers, so
+/// that they can name user-defined objects.
+fn demote_foreign_keywords(tokens: &mut [TokenWithSpan]) {
+    use sqlparser::keywords::Keyword as K;
+    let mut next = K::NoKeyword;
+    for token in
+        tokens.iter_mut().rev().filter(|token| !matches!(token.token, Token::Whitespace(_)))
+    {
+        let keyword = crate::keyword_of(&token.token);
+        #[rustfmt::skip]
+        let is_foreign = keyword == K::DOUBLE && next != K::PRECISION || matches!(
+            keyword,
+            K::BIGDECIMAL | K::BIGNUMERIC | K::BLOB | K::BYTES | K::CEIL | K::CLOB | K::DATE32
+                | K::DATETIME | K::DATETIME64 | K::ENUM8 | K::ENUM16 | K::FIXEDSTRING | K::FLOAT32
+                | K::FLOAT64 | K::FLOOR | K::HUGEINT | K::INT16 | K::INT32 | K::INT64 | K::INT128
+                | K::INT256 | K::LONGBLOB | K::LONGTEXT | K::MEDIUMBLOB | K::MEDIUMINT
+                | K::MEDIUMTEXT | K::NVARCHAR | K::SIGNED | K::STRING | K::SUBSTR | K::TIMESTAMP_NTZ
+                | K::TINYBLOB | K::TINYINT | K::TINYTEXT | K::UBIGINT | K::UHUGEINT | K::UINT8
+                | K::UINT16 | K::UINT32 | K::UINT64 | K::UINT128 | K::UINT256 | K::UNSIGNED
+                | K::USMALLINT | K::UTINYINT | K::VARBINARY
+        );
+        if let (true, Token::Word(word)) = (is_foreign, &mut token.token) {
+            word.keyword = K::NoKeyword;
+        }
+        next = keyword;
+    }
 }
 
 /// Rejects text that sqlparser accepts but tokenizes differently from PostgreSQL.
@@ -52,6 +81,17 @@ fn reject_misread_tokens(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlRe
                     .is_some_and(|tag| tag.starts_with(|c: char| c.is_ascii_digit())) =>
             {
                 return Err(error::unexpected(source, token));
+            }
+            // sqlparser reads `10k` as a number with an alias, and `10L` as a long number.
+            Token::Number(_, is_long) => {
+                let is_name = |next: &&TokenWithSpan| matches!(&next.token, Token::Word(word) if word.quote_style.is_none());
+                if let Some(last) = tokens.get(at + 1).filter(is_name).or(is_long.then_some(token))
+                {
+                    let text = source.slice(token.span.union(&last.span));
+                    let message =
+                        format!("trailing junk after numeric literal at or near \"{text}\"");
+                    return Err(SqlError { message, ..error::unexpected(source, token) });
+                }
             }
             // sqlparser accepts ODBC escapes such as `{d '2020-01-01'}`.
             Token::LBrace => return Err(error::unexpected(source, token)),

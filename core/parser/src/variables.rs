@@ -10,7 +10,7 @@
 //!
 //! `CONFLICT ERROR` or `CONFLICT USE_VARIABLE` after the list selects how to resolve a name that
 //! matches both a variable and a column. The name of a variable may contain periods, and then
-//! matches a qualified name.
+//! matches a qualified name. `STORED` in place of that clause marks a statement of an SQL-standard body.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::quote_identifier;
@@ -27,6 +27,9 @@ pub struct Variables {
     /// The name of `$1`, `$2` and so on.
     pub names: Vec<String>,
     pub conflict: VariableConflict,
+    /// Whether the statement's names were resolved when the routine was created. `conflict` then has
+    /// its default value.
+    pub is_stored: bool,
 }
 
 /// The meaning of a name that is both a variable and a column.
@@ -56,6 +59,7 @@ impl Variables {
         let names: Vec<String> = self.names.iter().map(|name| quote_identifier(name)).collect();
         let scope = quote_identifier(&self.scope);
         let conflict = match self.conflict {
+            VariableConflict::UseColumn if self.is_stored => "STORED ",
             VariableConflict::UseColumn => "",
             VariableConflict::UseVariable => "CONFLICT USE_VARIABLE ",
             VariableConflict::Error => "CONFLICT ERROR ",
@@ -97,6 +101,9 @@ pub(crate) fn extract(tokens: &mut Vec<TokenWithSpan>) -> SqlResult<Option<Varia
         let conflict = VariableConflict::from_name(&tokens[at].to_string().to_lowercase());
         (variables.conflict, start) =
             (conflict.ok_or_else(Variables::not_allowed)?, next_after(at));
+    }
+    if let Some(at) = start.filter(|at| is_word(&tokens[*at], "STORED")) {
+        (variables.is_stored, start) = (true, next_after(at));
     }
     tokens.drain(..start.unwrap_or(tokens.len()));
     Ok(Some(variables))

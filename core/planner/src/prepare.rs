@@ -46,6 +46,7 @@ pub fn prepare(
     }
     binder.check_schema_usage(stmt)?;
     let mut prepared = finish_requirements(prepared?);
+    prepared.converts_params |= binder.parses_params_differently();
     prepared.access.changes_only_temporary_tables =
         changes_only_temporary_tables(&prepared, context.catalog);
     Ok(prepared)

@@ -57,6 +57,8 @@ pub struct Options {
     pub prints_strict_params: bool,
     /// Whether the routine is written in SQL instead of PL/pgSQL.
     pub is_sql: bool,
+    /// Whether the body is an SQL-standard one, whose names were resolved when it was created.
+    pub is_stored: bool,
     /// Whether it is `STABLE` or `IMMUTABLE`, so that it must not write.
     pub is_read_only: bool,
     pub returns_set: bool,

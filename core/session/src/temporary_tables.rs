@@ -133,7 +133,7 @@ impl<E: Engine> Session<E> {
         if self.temporary().schema.is_some() {
             return Ok(());
         }
-        let all = "SELECT string_agg(nspname, ' ') FROM pg_catalog.pg_namespace";
+        let all = "SELECT pg_catalog.string_agg(nspname, ' ') FROM pg_catalog.pg_namespace";
         if let Some(names) = self.query_internal(all).await? {
             let instance = self.client.sessions.instance;
             for name in names.split(' ') {

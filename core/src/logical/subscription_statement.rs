@@ -192,7 +192,8 @@ impl Statement<'_> {
                 let params =
                     params.get(..3).ok_or_else(|| SqlError::internal("a sequence has no row"))?;
                 let types = [SqlType::Oid, SqlType::Text, SqlType::Text];
-                let setval = host.prepare("SELECT setval($1, $2::bigint, $3::boolean)", &types)?;
+                let setval =
+                    host.prepare("SELECT pg_catalog.setval($1, $2::bigint, $3::boolean)", &types)?;
                 count += host.execute(&setval, params, &mut NullSink)?;
             }
             Ok(count)

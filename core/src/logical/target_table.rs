@@ -269,7 +269,7 @@ impl Target {
             let mut parameters = Parameters::default();
             let names = list(self.columns.iter().map(|column| column.quoted_name.clone()));
             let source = match names.is_empty() {
-                true => format!("SELECT FROM generate_series(1, {})", rows.len()),
+                true => format!("SELECT FROM pg_catalog.generate_series(1, {})", rows.len()),
                 false => format!(
                     "({names}) OVERRIDING SYSTEM VALUE {}",
                     self.values(rows, &all, &mut parameters)

@@ -60,7 +60,9 @@ pub async fn check_data_directory(
             }
         },
         None => match atomic_file::read(disk, identity::FILE, identity::MAX_BYTES).await? {
-            Some(bytes) if identity::is_from_release_0_1(bytes.clone()) => FormatVersion::RELEASE_0_1,
+            Some(bytes) if identity::is_from_release_0_1(bytes.clone()) => {
+                FormatVersion::RELEASE_0_1
+            }
             Some(_) => FormatVersion::BASE,
             None => return Ok(()),
         },

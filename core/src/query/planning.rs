@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::SessionValues;
-use basalt_parser::SessionStmt;
+use basalt_parser::{SessionStmt, Stmt};
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
+use basalt_planner::bind::DefinitionContext;
 use basalt_planner::cache::CacheKey;
 use basalt_planner::prepare;
 use basalt_session::settings::LoginInfo;
@@ -80,7 +81,14 @@ impl State {
                 let Some(parsed) = basalt_parser::parse_cached(sql)? else {
                     return Err(SqlError::internal("cannot plan an empty statement"));
                 };
+                let is_definition = matches!(parsed.stmt, Stmt::Ddl(_) | Stmt::Definition(..));
+                let written_path = is_definition.then(|| context.settings.borrow().search_path());
+                let began = context.transaction.as_ref().map(|transaction| transaction.began());
+                let transaction_time = began.unwrap_or(self.now.wall.since_2000());
                 let bind = BindContext {
+                    definition: written_path
+                        .as_deref()
+                        .map(|search_path| DefinitionContext { transaction_time, search_path }),
                     catalog: &catalog,
                     search_path: &context.search_path,
                     user: context.user,

@@ -280,6 +280,26 @@ fn own_writes_script() {
 }
 
 #[test]
+fn name_precedence_script() {
+    check_on_one_and_three_sets("name_precedence.txt", include_str!("scripts/name_precedence.txt"));
+}
+
+#[test]
+fn column_changes_script() {
+    check_on_one_and_three_sets("column_changes.txt", include_str!("scripts/column_changes.txt"));
+}
+
+#[test]
+fn literal_forms_script() {
+    check_on_one_and_three_sets("literal_forms.txt", include_str!("scripts/literal_forms.txt"));
+}
+
+#[test]
+fn long_lists_script() {
+    check_on_one_and_three_sets("long_lists.txt", include_str!("scripts/long_lists.txt"));
+}
+
+#[test]
 fn type_names_script() {
     check("type_names.txt", include_str!("scripts/type_names.txt"));
 }

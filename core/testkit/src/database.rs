@@ -112,6 +112,7 @@ impl TestDb {
             user: UserId(1),
             style: FormatSettings::defaults(),
             checks_function_bodies: true,
+            definition: None,
         }
     }
 

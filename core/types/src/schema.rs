@@ -19,7 +19,7 @@ use crate::partition::Partitioning;
 use crate::policy::RowSecurity;
 use crate::sql_type::SqlType;
 
-/// The zero-based position of a column in its table. PostgreSQL's `attnum` is this value plus one.
+/// The zero-based position of a column in its table. Clients see its [`TableDef::attnum`].
 pub type ColumnIndex = u16;
 
 /// The definition of a table column.
@@ -576,6 +576,16 @@ impl TableDef {
     /// Returns the identifier of the column at `position`, or 0 if there is no such column.
     pub fn column_id(&self, position: ColumnIndex) -> u32 {
         self.column_ids().nth(usize::from(position)).unwrap_or(0)
+    }
+
+    /// Returns the number of the column at `position` in `pg_attribute`, which is its identifier.
+    pub fn attnum(&self, position: ColumnIndex) -> i16 {
+        i16::try_from(self.column_id(position)).unwrap_or(i16::MAX)
+    }
+
+    /// Returns the position of the column whose [`TableDef::attnum`] is `number`, if it exists.
+    pub fn position_of_attnum(&self, number: i32) -> Option<usize> {
+        self.column_ids().position(|id| i32::try_from(id) == Ok(number))
     }
 
     /// Returns whether the table has a declared primary key rather than a hidden one.

@@ -3,9 +3,7 @@
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
-use basalt_types::schema::{
-    ColumnIndex, Identity, IndexDef, RelationKind, TableDef, TableRef, ViewDef,
-};
+use basalt_types::schema::{ColumnIndex, Identity, IndexDef, RelationKind, TableDef, ViewDef};
 use basalt_types::sequence::SequenceOptions;
 
 use super::constraints::{
@@ -21,7 +19,7 @@ use super::sequences::referenced_sequences;
 use super::table_builder::{ColumnValueSource, TableBuilder};
 use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
-    DropOptions, IndexExpression, Resolver, SchemaOp, TableAlteration, check_name,
+    DropOptions, IndexExpression, Resolver, SchemaOp, TableAlteration, TablePart, check_name,
 };
 
 impl Resolver<'_> {
@@ -61,7 +59,10 @@ impl Resolver<'_> {
         views: &[super::DependentView],
         policies: &[super::DependentPolicy],
     ) -> SqlResult<()> {
-        if !alterations.iter().any(may_affect_views) {
+        if !alterations
+            .iter()
+            .any(|action| may_affect_views(action) || action.drops_primary_key(table))
+        {
             return Ok(());
         }
         self.check_views(table, views)?;
@@ -182,14 +183,17 @@ impl Resolver<'_> {
     /// Updates the sequences owned by the table's columns to match the table's new schema and
     /// owner.
     fn update_owned_sequences(&self, builder: &mut TableBuilder) {
-        let table = &builder.table;
-        let updated = |sequence: &TableRef| {
-            let (schema, owner) = (table.schema.clone(), table.owner);
-            let sequence = TableDef::clone(sequence);
-            let updated = TableDef { schema, owner, version: self.version, ..sequence };
-            SchemaOp::AlterTable(updated.into())
-        };
-        builder.related_ops.extend(self.owned_sequences(table.id).map(updated));
+        for sequence in self.owned_sequences(builder.table.id) {
+            let (schema, owner) = (builder.table.schema.clone(), builder.table.owner);
+            // An earlier action may have changed the sequence's type.
+            let sequence = builder.related_table(sequence.id).unwrap_or(sequence).clone();
+            builder.alter_related_table(Some(TableDef {
+                schema,
+                owner,
+                version: self.version,
+                ..sequence
+            }));
+        }
     }
 
     fn add_column(&mut self, builder: &mut TableBuilder, added: &AddedColumn) -> SqlResult<bool> {
@@ -283,10 +287,7 @@ impl Resolver<'_> {
         self.drop_triggers_of_column(&mut builder.table, name, cascade)?;
         self.report_dependent_exclusions(&builder.table, position, cascade)?;
         self.unpublish_column(builder, position, cascade)?;
-        let dropped = self.drop_dependent_views(builder, name, cascade)?;
-        self.drop_policies_of_column(builder, name, cascade)?;
-        self.drop_policies_of_views(builder, &dropped);
-        builder.related_ops.extend(dropped);
+        self.drop_readers(builder, &TablePart::Column(name.clone()), cascade)?;
         let generated = dependent_generated_columns(&builder.table, position);
         self.drop_generated(builder, name, &generated, cascade)?;
         let table = &mut builder.table;
@@ -308,6 +309,29 @@ impl Resolver<'_> {
         }
         checks.retain(|check| !reads_column(check, position));
         table.constraints.checks = checks;
+        Ok(())
+    }
+
+    /// Drops the views and policies that need `part`, or fails with 2BP01 without `cascade`.
+    pub(super) fn drop_readers(
+        &mut self,
+        builder: &mut TableBuilder,
+        part: &TablePart,
+        cascade: bool,
+    ) -> SqlResult<()> {
+        let relation = describe_relation(&builder.table);
+        let description = match part {
+            TablePart::Column(name) => format!("column {name} of {relation}"),
+            TablePart::PrimaryKey => {
+                format!("constraint {} on {relation}", builder.table.primary_key_name)
+            }
+        };
+        let dropped = self.drop_dependent_views(builder, part, &description, cascade)?;
+        self.drop_policies_of_part(builder, part, &description, cascade)?;
+        self.drop_policies_of_views(builder, &dropped);
+        // A later action of the statement must not find these views again.
+        builder.views.retain(|view| dropped.iter().all(|op| op.relation() != Some(view.id)));
+        builder.related_ops.extend(dropped);
         Ok(())
     }
 
@@ -454,8 +478,8 @@ impl Resolver<'_> {
         let ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions } = new;
         super::triggers::check_type_change(&builder.table, column)?;
         self.check_policies_allow_type_change(builder, column)?;
-        if let Some(view) = builder.views.iter().find(|view| view.required_columns.contains(column))
-        {
+        let part = TablePart::Column(column.clone());
+        if let Some(view) = builder.views.iter().find(|view| view.required.contains(&part)) {
             if let Some(def) = self.catalog.functions.by_oid(view.id.0) {
                 let message = "cannot alter type of a column used by a function or procedure";
                 let detail = format!("function {} depends on column \"{column}\"", def.signature());
@@ -501,6 +525,13 @@ impl Resolver<'_> {
         if let Some(value) = value {
             builder.convert(position, ColumnValueSource::Computed(value.clone()));
         }
+        if builder.table.columns[usize::from(position)].identity.is_some()
+            && !builder.table.is_partition()
+        {
+            check_identity_type(*ty)?;
+            let options = SequenceOptions { ty: Some(*ty), ..SequenceOptions::default() };
+            self.alter_identity(builder, column, None, &options)?;
+        }
         Ok(())
     }
 
@@ -531,10 +562,7 @@ impl Resolver<'_> {
             let description = "already has a default value";
             return refuse(SqlState::ObjectNotInPrerequisiteState, description);
         }
-        if !matches!(def.ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8) {
-            let message = "identity column type must be smallint, integer, or bigint";
-            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
-        }
+        check_identity_type(def.ty)?;
         def.identity = Some(identity);
         let options = SequenceOptions { ty: Some(def.ty), ..options.clone() };
         let request = ColumnSequence { column: position, name: sequence, options };
@@ -707,6 +735,14 @@ fn visible_column_names(table: &TableDef) -> impl Iterator<Item = &str> {
     table.columns.iter().filter(|column| !column.hidden).map(|column| column.name.as_str())
 }
 
+impl TableAlteration {
+    /// Returns whether this action drops the primary key constraint of `table` by its name.
+    pub fn drops_primary_key(&self, table: &TableDef) -> bool {
+        table.has_primary_key()
+            && matches!(self, TableAlteration::DropConstraint { name, .. } if *name == table.primary_key_name)
+    }
+}
+
 /// Returns whether an action renames, drops or retypes an object that a view's query may reference.
 fn may_affect_views(alteration: &TableAlteration) -> bool {
     matches!(
@@ -717,6 +753,14 @@ fn may_affect_views(alteration: &TableAlteration) -> bool {
             | TableAlteration::DropColumn { .. }
             | TableAlteration::SetType(_)
     )
+}
+
+fn check_identity_type(ty: SqlType) -> SqlResult<()> {
+    if matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8) {
+        return Ok(());
+    }
+    let message = "identity column type must be smallint, integer, or bigint";
+    Err(SqlError::new(SqlState::InvalidParameterValue, message))
 }
 
 fn not_identity_column_error(column: &str, table: &TableDef) -> SqlError {

@@ -183,6 +183,7 @@ impl Resolver<'_> {
         if table.has_primary_key() && table.primary_key_name == name {
             let index = table.primary_key_id;
             self.drop_dependent_foreign_keys(builder, index, &description, &on, cascade)?;
+            self.drop_readers(builder, &super::TablePart::PrimaryKey, cascade)?;
             self.drop_primary_key(builder)?;
             return Ok(true);
         }

@@ -542,20 +542,20 @@ impl<'a> Resolver<'a> {
         changed
     }
 
-    /// Returns the changes that drop the views that read a dropped column, and the views that
+    /// Returns the changes that drop the views that need the dropped `part`, and the views that
     /// depend on those views. Without `cascade`, fails with 2BP01 if there are any. A function that
-    /// needs the column gives 2BP01 too, or 0A000 with `cascade`.
+    /// needs the part gives 2BP01 too, or 0A000 with `cascade`.
     pub(super) fn drop_dependent_views(
         &mut self,
         builder: &TableBuilder,
-        column: &str,
+        part: &super::TablePart,
+        description: &str,
         cascade: bool,
     ) -> SqlResult<Vec<SchemaOp>> {
-        let column_of_table = format!("column {column} of {}", describe_relation(&builder.table));
-        let reads = |view: &&DependentView| view.required_columns.iter().any(|read| read == column);
+        let reads = |view: &&DependentView| view.required.contains(part);
         let (mut dropped, mut dependents) = (BTreeSet::new(), Vec::new());
         for DependentView { id, .. } in builder.views.iter().filter(reads) {
-            let (object, depends_on) = (self.describe_source(*id), column_of_table.clone());
+            let (object, depends_on) = (self.describe_source(*id), description.to_owned());
             dependents.push(Dependent { object, depends_on });
             dropped.insert(*id);
         }
@@ -564,10 +564,17 @@ impl<'a> Resolver<'a> {
         let has_function = !self.bound_functions(&dropped, &mut dependents).is_empty()
             || dropped.iter().any(is_function);
         if !cascade && !dependents.is_empty() {
-            return Err(dependent_objects_error(&column_of_table, &dependents));
+            return Err(dependent_objects_error(description, &dependents));
         }
         if has_function {
-            let operation = "dropping a column together with the functions that use it";
+            let operation = match part {
+                super::TablePart::Column(_) => {
+                    "dropping a column together with the functions that use it"
+                }
+                super::TablePart::PrimaryKey => {
+                    "dropping a key together with the functions that use it"
+                }
+            };
             return Err(SqlError::unsupported(operation).with_hint("Drop the functions first."));
         }
         self.notices.extend(cascade_notice(&dependents));

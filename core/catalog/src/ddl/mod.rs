@@ -84,7 +84,7 @@ pub use functions::{Functions, bound_objects};
 pub use namespaces::{Namespace, Namespaces};
 pub use partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
 pub use partitions::descendants;
-pub use policy_request::{DependentPolicy, PolicyChange, PolicyClauses};
+pub use policy_request::{DependentPolicy, PolicyChange, PolicyClauses, TablePart};
 pub use references::write_bindings;
 pub use request::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, CheckRequest, ColumnSequence,

@@ -141,21 +141,21 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Drops the policies that read `column`, which is about to be dropped.
+    /// Drops the policies that need `part`, which is about to be dropped.
     ///
     /// # Errors
     /// `2BP01` if there is one and `cascade` is not set.
-    pub(super) fn drop_policies_of_column(
+    pub(super) fn drop_policies_of_part(
         &mut self,
         builder: &mut TableBuilder,
-        column: &str,
+        part: &super::TablePart,
+        description: &str,
         cascade: bool,
     ) -> SqlResult<()> {
-        let depends_on = format!("column {column} of {}", super::describe_relation(&builder.table));
         let readers: Vec<DependentPolicy> =
-            builder.policies.extract_if(.., |policy| policy.reads(column)).collect();
+            builder.policies.extract_if(.., |policy| policy.required.contains(part)).collect();
         let objects = readers.iter().map(|policy| self.describe_dependent_policy(policy)).collect();
-        self.drop_described(&depends_on, objects, cascade)?;
+        self.drop_described(description, objects, cascade)?;
         for DependentPolicy { table, oid, .. } in readers {
             self.edit_policies(builder, table, |policies| policies.retain(|of| of.oid != oid));
         }

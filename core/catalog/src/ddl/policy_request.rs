@@ -23,6 +23,14 @@ pub struct PolicyClauses {
     pub versions: Vec<(TableId, CatalogVersion)>,
 }
 
+/// A part of a table on which a stored query can depend.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TablePart {
+    Column(String),
+    /// The primary key, which lets a query that groups by it select the other columns.
+    PrimaryKey,
+}
+
 /// The effect of an `ALTER TABLE` on one policy that can refer to the table's columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DependentPolicy {
@@ -33,13 +41,13 @@ pub struct DependentPolicy {
     /// The texts of the policy's conditions with the new names, `USING` first, or `None` if the
     /// rename would change their meaning.
     pub conditions: Option<Vec<String>>,
-    /// The dropped or retyped columns that the policy depends on.
-    pub required_columns: Vec<String>,
+    /// The dropped or retyped parts of the table that the policy depends on.
+    pub required: Vec<TablePart>,
 }
 
 impl DependentPolicy {
     pub(super) fn reads(&self, column: &str) -> bool {
-        self.required_columns.iter().any(|required| required == column)
+        self.required.contains(&TablePart::Column(column.to_owned()))
     }
 }
 
@@ -51,4 +59,5 @@ wire_enum!(PolicyChange {
     4 = Comment(text),
 });
 wire_struct!(PolicyClauses { roles, using, with_check, versions });
-wire_struct!(DependentPolicy { oid, table, version, conditions, required_columns });
+wire_struct!(DependentPolicy { oid, table, version, conditions, required });
+basalt_base::wire_enum!(TablePart { 0 = Column(name), 1 = PrimaryKey, });

@@ -23,7 +23,7 @@ use super::CommentRequest;
 use super::attributes::AttributeChange;
 use super::collations::CollationRequest;
 use super::partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
-use super::policy_request::{DependentPolicy, PolicyChange};
+use super::policy_request::{DependentPolicy, PolicyChange, TablePart};
 use super::replication_request::{IdentityRequest, ReplicationRequest};
 
 /// The `IF EXISTS` and `CASCADE` options of a `DROP` action.
@@ -413,8 +413,8 @@ pub struct DependentView {
     /// The view's query rewritten with the new names, or `None` if the rename would change its
     /// meaning.
     pub query: Option<String>,
-    /// The dropped or retyped columns that the view depends on.
-    pub required_columns: Vec<String>,
+    /// The dropped or retyped parts of the table that the view depends on.
+    pub required: Vec<TablePart>,
 }
 
 /// An action of an `ALTER TABLE`.
@@ -1053,7 +1053,7 @@ wire_struct!(AlterTableRequest {
     is_only,
     partitions
 });
-wire_struct!(DependentView { id, version, query, required_columns });
+wire_struct!(DependentView { id, version, query, required });
 wire_struct!(CreateIndexRequest {
     schema,
     table,

@@ -51,6 +51,14 @@ impl FrameOffsets {
     }
 }
 
+fn is_nan(value: &Datum) -> bool {
+    match value {
+        Datum::Float4(value) => value.is_nan(),
+        Datum::Float8(value) => value.is_nan(),
+        other => matches!(other, Datum::Numeric(basalt_types::Numeric::NaN)),
+    }
+}
+
 fn checked_distance(value: &Datum, unit: FrameUnit, which: &str) -> SqlResult<usize> {
     let is_negative = match value {
         Datum::Null => {
@@ -61,6 +69,7 @@ fn checked_distance(value: &Datum, unit: FrameUnit, which: &str) -> SqlResult<us
         Datum::Int4(value) => *value < 0,
         Datum::Int8(value) => *value < 0,
         Datum::Float8(value) => value.is_nan() || *value < 0.0,
+        Datum::Numeric(basalt_types::Numeric::NaN) => true,
         Datum::Numeric(value) => value.sign() == basalt_types::Numeric::from(-1_i64),
         Datum::Interval(value) => value.span() < 0,
         other => return Err(SqlError::internal(format!("unexpected frame offset {other:?}"))),
@@ -219,19 +228,30 @@ impl RangeSearch<'_> {
         };
         let eval = &self.context.eval;
         let row = &self.partition.rows[self.position.row];
-        if key.expr.eval(row, eval)?.is_null() {
+        let current = key.expr.eval(row, eval)?;
+        if current.is_null() {
             let peers = self.partition.group(self.position.group);
             return Ok(if is_end { peers.end } else { peers.start });
         }
         let order = key.order();
         let ty = compare::common_type(key.expr.ty(), limit.ty());
+        // NaN and NULL sort outside the range of the other values.
+        let beyond_values = |is_after: bool| {
+            self.partition_point(|value| {
+                Ok(match value {
+                    Datum::Null => key.nulls_first,
+                    value if is_nan(value) => key.descending,
+                    _ => is_after,
+                })
+            })
+        };
         let limit = match limit.eval(row, eval) {
+            // Every value is within an infinite distance of infinity.
+            Ok(limit) if is_nan(&limit) && !is_nan(&current) => return beyond_values(is_end),
             Ok(limit) => limit,
             // The bound overflowed, so it is beyond all values of the type.
             Err(error) if error.state == SqlState::NumericValueOutOfRange => {
-                return self.partition_point(|value| {
-                    Ok(if value.is_null() { key.nulls_first } else { offset.follows })
-                });
+                return beyond_values(offset.follows);
             }
             Err(error) => return Err(error),
         };

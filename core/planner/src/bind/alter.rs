@@ -263,10 +263,12 @@ impl Binder<'_> {
         let Some(def) = state.draft.columns.last_mut() else { return Ok(()) };
         def.nullable &= !is_key;
         let def = def.clone();
-        let value = match &def.default {
-            Some(_) => Some(self.backfill_default(&def)?.to_bytes()),
-            None => None,
-        };
+        let domain_default = def.domain.as_ref().and_then(|domain| domain.default.as_ref());
+        let value =
+            match def.default.as_ref().or(domain_default.filter(|_| def.generated.is_none())) {
+                Some(_) => Some(self.backfill_default(&def)?.to_bytes()),
+                None => None,
+            };
         let sequence = state.draft.sequences.pop();
         let added = AddedColumn { column: def, value, sequence, if_not_exists };
         state.alterations.push(TableAlteration::AddColumn(added.into()));
@@ -430,7 +432,9 @@ impl Binder<'_> {
         let value = value.map_err(|error| cannot_convert(error, &old.name, ty, using.is_some()))?;
         let default = match &old.default {
             Some(text) if old.identity.is_none() => {
-                Some(self.converted_default(text, &old, ty, typmod)?)
+                Some(self.with_resolved_names(|binder| {
+                    binder.converted_default(text, &old, ty, typmod)
+                })?)
             }
             default => default.clone(),
         };
@@ -443,8 +447,9 @@ impl Binder<'_> {
             typmod,
             default,
             value: (!skips_rewrite).then(|| value.to_bytes()),
-            conditions: self.rebind_checks(state, at)?,
-            expressions: self.rebind_index_expressions(state, at)?,
+            conditions: self.with_resolved_names(|binder| binder.rebind_checks(state, at))?,
+            expressions: self
+                .with_resolved_names(|binder| binder.rebind_index_expressions(state, at))?,
         }))
     }
 

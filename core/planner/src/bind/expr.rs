@@ -14,6 +14,7 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Span;
 
+use super::query::strip_parens;
 use super::row_comparison::check_same_width;
 use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
 use super::stored_expression::column_type_mismatch;
@@ -459,10 +460,17 @@ impl Binder<'_> {
         operand: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if let (UnaryOperator::Minus, ast::Expr::Value(v)) = (op, operand)
-            && let Value::Number(digits, _) = &v.value
-        {
-            return self.number(&format!("-{digits}"), v.span);
+        if op == UnaryOperator::Minus {
+            // As in PostgreSQL, all signs are applied before a number gets its type.
+            let (mut inner, mut sign) = (strip_parens(operand), "-");
+            while let ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } = inner {
+                (inner, sign) = (strip_parens(expr), if sign.is_empty() { "-" } else { "" });
+            }
+            if let ast::Expr::Value(literal) = inner
+                && let Value::Number(digits, _) = &literal.value
+            {
+                return self.number(&format!("{sign}{digits}"), literal.span);
+            }
         }
         let operand = self.expr(operand, at)?;
         let name = match op {
@@ -609,13 +617,10 @@ impl Binder<'_> {
         negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if let Some(parts) = row_fields(input) {
+        if row_fields(input).is_some() {
             let mut any = Vec::with_capacity(list.len());
             for element in list {
-                any.push(match row_fields(element) {
-                    Some(element) => self.compare_rows(parts, &BinaryOperator::Eq, element, at)?,
-                    None => self.first_binary(input, &BinaryOperator::Eq, element, at)?,
-                });
+                any.push(self.first_binary(input, &BinaryOperator::Eq, element, at)?);
             }
             let any = Expr::or(any);
             return if negated { self.exprs.not(any) } else { Ok(any) };
@@ -629,7 +634,20 @@ impl Binder<'_> {
                     self.exprs.coerce(element.clone(), input.ty(), -1, CastContext::Implicit)?;
             }
         }
-        self.exprs.in_list(input, list, negated)
+        let has_params = list.iter().any(|value| {
+            let mut found = false;
+            value.walk(&mut |part| found |= matches!(part, Expr::Param { .. }));
+            found
+        });
+        let mut condition = self.exprs.in_list(input, list, negated)?;
+        // Constant folding builds the array of a list without parameters.
+        if has_params
+            && self.may_evaluate_once(at)
+            && let Some(array) = condition.long_list_to_array(super::user_call::is_fixed)
+        {
+            *array = self.evaluated_once(std::mem::replace(array, Expr::bool(true)), at)?;
+        }
+        Ok(condition)
     }
 
     fn between(

@@ -26,7 +26,7 @@ pub(super) fn old_column_value(
     at: &mut ExprBinder<'_>,
     span: Span,
 ) -> SqlResult<Expr> {
-    let number = i16::try_from(usize::from(column) + 1).unwrap_or(i16::MAX);
+    let number = table.attnum(column);
     let columns = &at.scope.columns;
     let is_target = |index: &usize| columns[*index].origin == Some((table.id, number));
     let mut indexes = (0..columns.len()).filter(is_target);

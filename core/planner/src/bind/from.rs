@@ -135,6 +135,7 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         self.count_relation()?;
         if call.name == "generate_series" && !call.with_ordinality && !is_left_join {
+            self.with_column_definitions(SqlType::Int8, call.alias)?;
             // An uncorrelated series is streamed instead of built as an array, and can be joined
             // like a table.
             let mut at = ExprBinder::new(scope, "FROM");
@@ -223,6 +224,13 @@ impl Binder<'_> {
                 let arguments = Arguments::from_list(args)?;
                 let scope = Scope::default();
                 let mut at = ExprBinder::new(&scope, "FROM");
+                if name.schema.is_none()
+                    && super::function::is_built_in(&name.name)
+                    && !binder.is_user_call(&name, &arguments, &at)?
+                    && let Some(call) = function(factor)?
+                {
+                    return binder.lateral_function(&call, Logical::one_row(), &scope, false);
+                }
                 let bound = arguments.exprs.iter().map(|arg| binder.expr(arg, &mut at));
                 let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
                 at.reject_marks()?;
@@ -309,7 +317,8 @@ impl Binder<'_> {
         };
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
-        let bound = self.with_depth_check(|binder| binder.query(query));
+        let bound = self
+            .with_resolved_names(|binder| binder.with_depth_check(|binder| binder.query(query)));
         (self.ctes, self.outer, self.edits) = (ctes, outer, edits);
         self.aliased(bound?, name, alias)
     }
@@ -992,17 +1001,19 @@ fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
 
 /// Returns all columns of a relation, including hidden ones, as scope columns.
 pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
+    let mut removed = 0;
     (0..relation.width())
         .filter_map(|index| {
             let (name, ty, typmod) = relation.column(index)?;
             let (qualified_only, domain) = match relation {
                 Relation::Table(table) => {
                     let def = &table.columns[index];
+                    removed += def.removed_before as usize;
                     (def.hidden, def.domain.as_ref().map(|domain| domain.oid))
                 }
                 Relation::Virtual(_) => (false, None),
             };
-            let number = i16::try_from(index + 1).unwrap_or(i16::MAX);
+            let number = i16::try_from(index + removed + 1).unwrap_or(i16::MAX);
             let origin = Some((relation.id(), number));
             let name = name.to_owned();
             Some(ScopeColumn { name, ty, typmod, origin, domain, qualified_only, required: None })

@@ -11,9 +11,7 @@ use basalt_parser::{object_name, other_dialects};
 use basalt_plan::logical::{AggregateCall, SortKey};
 use basalt_types::extension::Extension;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{
-    self, CeilFloorKind, DateTimeField, FunctionArguments, Spanned, TrimWhereField,
-};
+use sqlparser::ast::{self, DateTimeField, FunctionArguments, Spanned, TrimWhereField};
 use sqlparser::tokenizer::Span;
 
 use super::arguments::Arguments;
@@ -147,8 +145,15 @@ impl Binder<'_> {
             return self.window_call(call, name, over, at);
         }
         let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
+        let arguments = Arguments::from_call(&call.args)?;
         // A function in another schema may have the name of any special form.
-        let is_user_defined = is_user_schema && !self.sql_functions(name).is_empty();
+        let is_user_defined = if is_user_schema {
+            !self.sql_functions(name).is_empty()
+        } else {
+            (is_aggregate(&name.name) || is_window_function(&name.name))
+                && call.within_group.is_empty()
+                && self.is_user_call(name, &arguments, at)?
+        };
         if !is_user_defined && is_window_function(&name.name) {
             if !call.within_group.is_empty() {
                 return Err(SqlError::unsupported(format_args!("{} WITHIN GROUP", name.name)));
@@ -156,7 +161,6 @@ impl Binder<'_> {
             let message = format!("window function {} requires an OVER clause", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let arguments = Arguments::from_call(&call.args)?;
         if !is_user_defined && is_aggregate(&name.name) {
             return self.aggregate(call, name, &arguments, at);
         }
@@ -232,7 +236,11 @@ impl Binder<'_> {
         if let Some(oid) = provided.filter(|_| known.is_empty()) {
             self.record_reference(name, oid);
         }
-        if !known.is_empty() && !has_built_in {
+        let is_keyword = call.args == FunctionArguments::None;
+        if !known.is_empty()
+            && (!has_built_in
+                || !is_keyword && self.prefers_user_function(name, &args, arguments.notation())?)
+        {
             let call = self.sql_call(name, &known, args, arguments.notation())?;
             return self.sql_call_value(call, at);
         }
@@ -281,16 +289,13 @@ impl Binder<'_> {
             at.flag_call_arguments(first_mark);
             return self.srf_in_expr(&name.name, args, at);
         }
-        if known.is_empty() {
-            return self.named_call(&name.name, args);
+        if let ("pg_typeof", [written], [value]) = (&*name.name, &arguments.exprs[..], &args[..])
+            && let Some(domain) = self.domain_of(written, value, at.scope)
+        {
+            let oid = Expr::constant(Datum::Oid(domain), SqlType::Oid);
+            return self.exprs.object(oid, SqlType::Regtype);
         }
-        match self.named_call(&name.name, args.clone()) {
-            Err(error) if error.state == SqlState::UndefinedFunction => {
-                let call = self.sql_call(name, &known, args, Default::default())?;
-                self.sql_call_value(call, at)
-            }
-            called => called,
-        }
+        self.named_call(&name.name, args)
     }
 
     /// Records what a call of the built-in function `name` does besides returning a value.
@@ -317,7 +322,10 @@ impl Binder<'_> {
             ("concat_ws", [separator, array]) if is_computed(array) => {
                 ("array_to_string", vec![array.clone(), separator.clone()])
             }
-            ("format", [pattern, array]) if is_computed(array) => {
+            // Unlike the other functions, `format` takes a NULL array for an empty one.
+            ("format", [pattern, array])
+                if is_computed(array) || array.as_constant() == Some(&Datum::Null) =>
+            {
                 let array = self.exprs.coerce(
                     array.clone(),
                     SqlType::TextArray,
@@ -526,15 +534,12 @@ impl Binder<'_> {
                 let args = vec![Expr::literal(&field_name(field)?), self.expr(expr, at)?];
                 self.exprs.call("extract", args)
             }
-            E::Ceil { expr, field } => self.rounding("ceil", expr, field, at),
-            E::Floor { expr, field } => self.rounding("floor", expr, field, at),
             E::Position { expr, r#in } => {
                 let (needle, haystack) = (self.expr(expr, at)?, self.expr(r#in, at)?);
                 self.exprs.call("position", vec![haystack, needle])
             }
-            E::Substring { expr, substring_from, substring_for, shorthand, .. } => {
-                let name = if *shorthand { "substr" } else { "substring" };
-                self.substring(name, expr, substring_from.as_deref(), substring_for.as_deref(), at)
+            E::Substring { expr, substring_from, substring_for, .. } => {
+                self.substring(expr, substring_from.as_deref(), substring_for.as_deref(), at)
             }
             E::Trim { trim_where, trim_what, expr, trim_characters } => {
                 let characters = trim_what.as_deref();
@@ -563,7 +568,8 @@ impl Binder<'_> {
                 self.exprs.call("overlay", args)
             }
             E::Tuple(parts) => {
-                let fields = self.exprs(parts, at)?;
+                let parts = self.row_items(parts, at)?;
+                let fields = self.exprs(&parts, at)?;
                 self.exprs.record(fields)
             }
             E::QualifiedWildcard(name, _) => self.starred_row(name, at),
@@ -608,23 +614,8 @@ impl Binder<'_> {
         self.exprs.coerce(text, ty, typmod, CastContext::Explicit)
     }
 
-    fn rounding(
-        &mut self,
-        name: &str,
-        expr: &ast::Expr,
-        field: &CeilFloorKind,
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
-        if !matches!(field, CeilFloorKind::DateTimeField(DateTimeField::NoDateTime)) {
-            return Err(SqlError::unsupported(format_args!("{name} to a field")));
-        }
-        let arg = self.expr(expr, at)?;
-        self.exprs.call(name, vec![arg])
-    }
-
     fn substring(
         &mut self,
-        name: &str,
         expr: &ast::Expr,
         from: Option<&ast::Expr>,
         count: Option<&ast::Expr>,
@@ -638,7 +629,7 @@ impl Binder<'_> {
         if let Some(count) = count {
             args.push(self.expr(count, at)?);
         }
-        self.exprs.call(name, args)
+        self.exprs.call("substring", args)
     }
 
     fn trim(

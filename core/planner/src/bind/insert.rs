@@ -241,7 +241,10 @@ impl Binder<'_> {
             targets.check_explicit_value(column)?;
             if bound.columns[index].ty == basalt_types::SqlType::Unknown {
                 let context = basalt_expr::CastContext::Assignment;
-                self.coerce_output(&mut bound, index, column.ty, -1, context)?;
+                // The fields of an interval determine how its literal is read.
+                let typmod =
+                    if column.ty == basalt_types::SqlType::Interval { column.typmod } else { -1 };
+                self.coerce_output(&mut bound, index, column.ty, typmod, context)?;
             }
             let source = &bound.columns[index];
             if column.domain.as_ref().is_some_and(|domain| source.domain == Some(domain.oid))

@@ -49,6 +49,7 @@ mod group_by;
 mod insert;
 mod merge;
 mod modifying_cte;
+mod name_precedence;
 mod outer_aggregate;
 mod partition;
 mod partition_recursion;
@@ -161,6 +162,17 @@ pub struct BindContext<'a> {
     pub style: &'a FormatSettings,
     /// The `check_function_bodies` setting: whether `CREATE FUNCTION` validates the body.
     pub checks_function_bodies: bool,
+    /// The further state that DDL captures. `None` for other statements, whose plans are shared.
+    pub definition: Option<DefinitionContext<'a>>,
+}
+
+/// The session state that becomes part of a definition.
+#[derive(Clone, Copy)]
+pub struct DefinitionContext<'a> {
+    /// The value of the literal `'now'`, in microseconds since 2000-01-01 UTC.
+    pub transaction_time: i64,
+    /// The `search_path` setting as it was written, with `$user`.
+    pub search_path: &'a [String],
 }
 
 /// The state for binding one statement.
@@ -237,6 +249,8 @@ pub struct Binder<'a> {
     edits: Option<Vec<stored_text::TextEdit>>,
     /// Whether the query or expression being bound is only stored, so that its plan is not run.
     only_defines: bool,
+    /// Whether the text being bound was normalized earlier. See [`Binder::has_resolved_names`].
+    in_resolved_text: bool,
     /// Whether the text to store is the body of a function, which refers to relations by OID.
     stores_body: bool,
     /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
@@ -349,6 +363,7 @@ impl<'a> Binder<'a> {
         params: Vec<SqlType>,
     ) -> Binder<'a> {
         let mut exprs = ExprBuilder::new(ParamTypes::declared(params), context.style.clone());
+        exprs.literal_time = context.definition.map(|session| session.transaction_time);
         exprs.installed = context.catalog.extensions().iter().map(|def| def.extension).collect();
         Binder {
             context,
@@ -386,9 +401,15 @@ impl<'a> Binder<'a> {
             pads_with_nulls: false,
             edits: None,
             only_defines: false,
+            in_resolved_text: false,
             stores_body: false,
             renaming: None,
         }
+    }
+
+    /// Returns whether a string literal in place of a parameter could have had another value.
+    pub fn parses_params_differently(&self) -> bool {
+        self.exprs.has_restricted_interval_param
     }
 
     /// Returns the declared or inferred type of each statement parameter.

@@ -222,6 +222,13 @@ impl Binder<'_> {
         bound
     }
 
+    /// Returns whether the text of a view, default or policy is being bound for a use of it.
+    pub(super) fn is_in_stored_text(&self) -> bool {
+        self.view_owner.is_some()
+            || self.privileges.is_stored_text
+            || self.privileges.is_policy_text
+    }
+
     pub(super) fn is_in_policy_text(&self) -> bool {
         self.privileges.is_policy_text
     }

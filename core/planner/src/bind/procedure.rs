@@ -160,11 +160,29 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the text to store for the SQL-standard body of `def`, with the names of `renaming` if that
-/// is given. Unlike those in a string, the names in such a body are resolved when it is created.
+/// Returns the text to store for the SQL-standard body of the new routine `def`. Unlike those in a
+/// string, the names in such a body are resolved when it is created.
+pub(super) fn resolve_statements(
+    context: super::BindContext<'_>,
+    def: &FunctionDef,
+) -> SqlResult<String> {
+    normalize_body(context, def, &Variables { is_stored: false, ..variables_of(def) }, None)
+}
+
+/// Binds the stored SQL-standard body of `def` again, and returns its text with the names of
+/// `renaming` if that is given.
 pub(super) fn stored_statements(
     context: super::BindContext<'_>,
     def: &FunctionDef,
+    renaming: Option<&super::view_rename::RelationRename>,
+) -> SqlResult<String> {
+    normalize_body(context, def, &variables_of(def), renaming)
+}
+
+fn normalize_body(
+    context: super::BindContext<'_>,
+    def: &FunctionDef,
+    variables: &Variables,
     renaming: Option<&super::view_rename::RelationRename>,
 ) -> SqlResult<String> {
     let mut stored = Vec::new();
@@ -179,7 +197,7 @@ pub(super) fn stored_statements(
         (binder.edits, binder.only_defines, binder.stores_body) = (Some(Vec::new()), true, true);
         // The text does not depend on the bodies of the functions that it calls.
         binder.forbids_inlining = true;
-        (binder.variables, binder.renaming) = (variables_of(def), renaming.cloned());
+        (binder.variables, binder.renaming) = (variables.clone(), renaming.cloned());
         binder.statement(statement).map_err(super::copy::without_position)?;
         stored.push(binder.apply_edits(0..text.len()));
     }
@@ -204,7 +222,12 @@ fn variables_of(def: &FunctionDef) -> Variables {
         name => name.to_owned(),
     };
     let names = def.inputs().enumerate().map(name).collect();
-    Variables { scope: def.name.clone(), names, ..Variables::default() }
+    Variables {
+        scope: def.name.clone(),
+        names,
+        is_stored: def.has_standard_body(),
+        ..Variables::default()
+    }
 }
 
 /// Returns the statements of a procedure in SQL, with the names of its parameters declared in

@@ -555,7 +555,9 @@ impl Binder<'_> {
         if column.ty == ty && (typmod == -1 || typmod == column.typmod) {
             return Ok(());
         }
-        if column.ty == SqlType::Unknown && self.coerce_in_place(&mut bound.plan, index, ty)? {
+        if column.ty == SqlType::Unknown
+            && self.coerce_in_place(&mut bound.plan, index, ty, typmod)?
+        {
             bound.columns[index].ty = ty;
         } else {
             let input = std::mem::replace(&mut bound.plan, Logical::one_row());
@@ -578,12 +580,13 @@ impl Binder<'_> {
         plan: &mut Logical,
         index: usize,
         ty: SqlType,
+        typmod: i32,
     ) -> SqlResult<bool> {
         let mut cells: Vec<&mut Expr> = match plan {
             Logical::Project { exprs, .. } => vec![&mut exprs[index]],
             Logical::Values { rows, .. } => rows.iter_mut().map(|row| &mut row[index]).collect(),
             Logical::Limit { input, .. } | Logical::Distinct { input, .. } => {
-                return self.coerce_in_place(input, index, ty);
+                return self.coerce_in_place(input, index, ty, typmod);
             }
             Logical::Sort { input, keys } => {
                 for key in keys.iter_mut() {
@@ -595,14 +598,14 @@ impl Binder<'_> {
                         }
                     });
                 }
-                return self.coerce_in_place(input, index, ty);
+                return self.coerce_in_place(input, index, ty, typmod);
             }
             _ => return Ok(false),
         };
         if let [Expr::Column { index, ty: SqlType::Unknown, .. }] = cells.as_slice() {
             let inner = *index;
             let Logical::Project { input, exprs } = plan else { return Ok(false) };
-            let done = self.coerce_in_place(input, inner, ty)?;
+            let done = self.coerce_in_place(input, inner, ty, typmod)?;
             if done {
                 for expr in exprs {
                     if let Expr::Column { index, ty: known, .. } = expr
@@ -616,7 +619,7 @@ impl Binder<'_> {
         }
         for cell in &mut cells {
             let taken = std::mem::replace(*cell, Expr::bool(true));
-            **cell = self.exprs.coerce(taken, ty, -1, CastContext::Implicit)?;
+            **cell = self.exprs.coerce(taken, ty, typmod, CastContext::Implicit)?;
         }
         Ok(true)
     }

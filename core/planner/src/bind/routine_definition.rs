@@ -18,7 +18,7 @@ use basalt_types::{SqlType, stored_name};
 use sqlparser::ast;
 
 use super::Binder;
-use super::procedure::{output_columns, stored_statements};
+use super::procedure::{output_columns, resolve_statements};
 
 impl Binder<'_> {
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
@@ -97,10 +97,8 @@ impl Binder<'_> {
             RoutineOption::Set(name, SetValue::Values(values)) => (name, Some(values.clone())),
             RoutineOption::Set(name, SetValue::Default) => (name, None),
             RoutineOption::SetFromCurrent(name) if name == "search_path" => {
-                // `pg_temp` stays, because without it the caller's temporary tables come first.
-                let path = self.context.search_path.iter();
-                let path = path.filter(|schema| !schema.starts_with(super::TEMPORARY_PREFIX));
-                (name, Some(path.cloned().collect()))
+                let written = self.context.definition.map(|session| session.search_path);
+                (name, Some(written.unwrap_or(self.context.search_path).to_vec()))
             }
             RoutineOption::SetFromCurrent(name) => {
                 return Err(SqlError::unsupported(format_args!("SET {name} FROM CURRENT")));
@@ -222,24 +220,8 @@ impl Binder<'_> {
         check_pseudo_types(&def)?;
         self.check_body(&mut def)?;
         let tag = if def.is_procedure { "CREATE PROCEDURE" } else { "CREATE FUNCTION" };
-        let notices = self.shadowing_notice(&def).into_iter().collect();
         let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
-        Ok(Ddl { request: Some(request), ..Ddl::no_op(tag, notices) })
-    }
-
-    /// Returns a notice if PostgreSQL would prefer `def` to a built-in function that accepts its
-    /// arguments. Basalt never does, because stored definitions name built-in functions without a
-    /// schema, and a user could otherwise replace them.
-    fn shadowing_notice(&mut self, def: &FunctionDef) -> Option<String> {
-        let types = def.types();
-        let is_duplicate = basalt_expr::function::named(&def.name).any(|of| of.args == types);
-        let args = types.into_iter().map(basalt_expr::Expr::null).collect();
-        let is_shadowed = !def.is_procedure
-            && !is_duplicate
-            && super::function::is_built_in(&def.name)
-            && self.exprs.call(&def.name, args).is_ok();
-        let name = def.signature();
-        is_shadowed.then(|| format!("calls of {name} without a schema use the built-in function"))
+        Ok(Ddl::new(tag, request))
     }
 
     /// Validates a body in SQL, and resolves the names in an SQL-standard one.
@@ -256,6 +238,9 @@ impl Binder<'_> {
             return Ok(());
         }
         self.route(def)?;
+        if is_standard {
+            def.query = resolve_statements(self.context, def)?;
+        }
         if is_standard
             || def.body == FunctionBody::Text && !is_polymorphic && def.settings.is_empty()
         {
@@ -269,9 +254,6 @@ impl Binder<'_> {
                 },
                 false => self.check_statements(def)?,
             }
-        }
-        if is_standard {
-            def.query = stored_statements(self.context, def, None)?;
         }
         Ok(())
     }

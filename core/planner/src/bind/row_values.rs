@@ -53,10 +53,10 @@ impl Binder<'_> {
         expr: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Vec<Expr>>> {
-        let parts: Vec<Cow<'_, ast::Expr>> = match strip_parens(expr) {
-            ast::Expr::Tuple(parts) => parts.iter().map(Cow::Borrowed).collect(),
+        let parts = match strip_parens(expr) {
+            ast::Expr::Tuple(parts) => self.row_items(parts, at)?,
             ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                self.row_call_fields(call, at)?.into_iter().map(Cow::Owned).collect()
+                Cow::Owned(self.row_call_fields(call, at)?)
             }
             _ => return Ok(None),
         };

@@ -81,7 +81,9 @@ impl Binder<'_> {
         modifiers: QueryModifiers<'_>,
     ) -> SqlResult<BoundQuery> {
         reject_unsupported_clauses(select)?;
-        if let Some(select) = series_in_from(select)? {
+        if let Some(select) = series_in_from(select)?
+            && !self.has_user_overload(&basalt_parser::parse_name("generate_series")?)
+        {
             return self.select(&select, modifiers);
         }
         let (mut plan, scope) = self.table_list(&select.from)?;
@@ -146,6 +148,7 @@ impl Binder<'_> {
                 })?;
         }
         drop(exprs);
+        let set_count = at.set_calls.len();
         let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
         let extra_exprs = items.filter_map(OrderItem::expr_mut);
         let extra_exprs = extra_exprs.chain(locked.iter_mut().flat_map(|(_, key)| key));
@@ -154,6 +157,7 @@ impl Binder<'_> {
             having,
             outputs.exprs.iter_mut().chain(extra_exprs),
         );
+        self.distinct_before_sets(&mut plan, set_count, &outputs, &order, &mut distinct)?;
         let limit = self.limit_and_offset(modifiers, &scope)?;
         self.project(plan, outputs, order, distinct, locked, limit)
     }
@@ -327,6 +331,49 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns })
     }
 
+    /// Applies and clears `DISTINCT ON` below the set-returning functions that compute the last
+    /// `set_count` columns of `plan`. PostgreSQL does so if the query is sorted, and not by a set.
+    fn distinct_before_sets(
+        &mut self,
+        mut plan: &mut Logical,
+        set_count: usize,
+        outputs: &SelectList,
+        order: &[(OrderItem, &ast::OrderByExpr)],
+        distinct: &mut DistinctClause,
+    ) -> SqlResult<()> {
+        let DistinctClause::On(items) = distinct else { return Ok(()) };
+        let width = plan.width() - set_count;
+        let value = |item: &OrderItem| match item {
+            OrderItem::Output(index) => outputs.exprs[*index].clone(),
+            OrderItem::Expr(expr) => expr.clone(),
+        };
+        let mut compared = items.iter().chain(order.iter().map(|(item, _)| item)).map(value);
+        if set_count == 0
+            || order.is_empty()
+            || compared.any(|key| key.columns().any(|at| at >= width))
+        {
+            return Ok(());
+        }
+        while plan.width() > width {
+            plan = plan.inputs_mut().into_iter().next().expect("a set has an input");
+        }
+        let types = plan.types().into_iter().enumerate();
+        let kept: Vec<Expr> = types.map(|(at, ty)| Expr::column(at, ty)).collect();
+        let (mut exprs, mut keys) = (kept.clone(), Vec::new());
+        let items = items.iter().map(|item| self.exprs.output(value(item)).map(OrderItem::Expr));
+        let items = items.collect::<SqlResult<_>>()?;
+        for (item, order_by) in order {
+            let index = find_or_append(self.exprs.output(value(item))?, &mut exprs);
+            keys.push(sort_key(output_column(&exprs, index), order_by)?);
+        }
+        let columns = self.distinct_on(items, &mut exprs, &mut keys)?;
+        let input = Box::new(std::mem::replace(plan, Logical::one_row()));
+        let sorted = Logical::Sort { input: Box::new(Logical::Project { input, exprs }), keys };
+        let input = Box::new(Logical::Distinct { input: Box::new(sorted), columns });
+        (*plan, *distinct) = (Logical::Project { input, exprs: kept }, DistinctClause::None);
+        Ok(())
+    }
+
     /// Resolves the `DISTINCT ON` keys `items` to indexes in the projection `exprs`, adding
     /// expressions to it as needed, and returns these indexes. Also appends to the sort `keys` any
     /// that `ORDER BY` does not include.
@@ -493,11 +540,7 @@ impl Binder<'_> {
             _ => None,
         };
         let origin = source.and_then(|column| column.origin);
-        let domain = match strip_parens(expr) {
-            ast::Expr::Cast { data_type, .. } => self.domain_oid(data_type),
-            ast::Expr::TypedString(typed) => self.domain_oid(&typed.data_type),
-            _ => source.and_then(|column| column.domain),
-        };
+        let domain = self.domain_of(expr, &bound, at.scope);
         let (ty, typmod) = (bound.ty(), bound.typmod());
         outputs.columns.push(ResultColumn { name, ty, typmod, origin, domain });
         outputs.exprs.push(bound);
@@ -868,11 +911,8 @@ fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
             last.or_else(|| figure_column_name(root))
         }
         E::Extract { .. } => strong("extract"),
-        E::Ceil { .. } => strong("ceil"),
-        E::Floor { .. } => strong("floor"),
         E::Position { .. } => strong("position"),
         E::Overlay { .. } => strong("overlay"),
-        E::Substring { shorthand: true, .. } => strong("substr"),
         E::Substring { .. } => strong("substring"),
         E::Trim { trim_where, .. } => strong(match trim_where {
             None | Some(ast::TrimWhereField::Both) => "btrim",
@@ -889,13 +929,13 @@ fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
 
 fn type_name(ty: &ast::DataType) -> Option<(String, bool)> {
     let ty = match (super::type_names::resolve(ty), ty) {
-        (Ok((ty, _)), _) => ty,
-        (Err(_), ast::DataType::Custom(name, _)) => {
+        (_, ast::DataType::Custom(name, _)) => {
             return object_name(name).ok().map(|name| (name.name, false));
         }
-        (Err(_), ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _))) => {
+        (_, ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _))) => {
             return type_name(element);
         }
+        (Ok((ty, _)), _) => ty,
         _ => return None,
     };
     // A cast to an array type is named after the element type.

@@ -372,6 +372,8 @@ impl Binder<'_> {
         call: &TableFunction<'_>,
     ) -> SqlResult<(Logical, Scope)> {
         if returns_records(&call.name) || !columns.iter().any(|column| column.ty.is_row()) {
+            // The types in a column definition list would have no effect.
+            self.with_column_definitions(SqlType::Unknown, call.alias)?;
             let is_scalar = columns.len() == 1 + usize::from(call.with_ordinality);
             return Ok((plan, function_scope(columns, call, is_scalar)?));
         }

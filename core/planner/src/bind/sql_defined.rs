@@ -30,7 +30,8 @@ impl Binder<'_> {
         }
         // The positions in this text do not refer to the statement.
         let edits = self.edits.take();
-        let value = parse_expression(&text).and_then(|expr| self.expr(&expr, at));
+        let value = parse_expression(&text)
+            .and_then(|expr| self.with_resolved_names(|binder| binder.expr(&expr, at)));
         self.edits = edits;
         value.map(Some).map_err(super::copy::without_position)
     }

@@ -155,7 +155,9 @@ impl Binder<'_> {
             let arg =
                 match (ty.element().filter(|_| packs && *mode == ParameterMode::Variadic), default)
                 {
-                    (_, Some(default)) if values.is_empty() => self.parameter_default(default)?,
+                    (_, Some(default)) if values.is_empty() => {
+                        self.with_resolved_names(|binder| binder.parameter_default(default))?
+                    }
                     (Some(element), _) => {
                         let values = values.into_iter().map(|value| {
                             self.coerce_checking_fields(value, element, -1, CastContext::Implicit)
@@ -214,7 +216,11 @@ impl Binder<'_> {
         {
             call.def = Arc::new(def);
         }
-        let Some(ty) = call.def.returns.ty.filter(|_| self.may_inline(&call.def)) else {
+        // An inlined set is collected in an array, in which arrays would merge into one.
+        let is_collectible = |ty: &SqlType| !call.def.returns.is_set || ty.element().is_none();
+        let Some(ty) =
+            call.def.returns.ty.filter(|ty| is_collectible(ty) && self.may_inline(&call.def))
+        else {
             return self.user_call_value(call, at);
         };
         let SqlCall { def, args } = call;
@@ -418,7 +424,11 @@ impl Binder<'_> {
         let edits = self.edits.take();
         // The body runs with the caller's privileges, even if it is called from a view.
         let view_owner = self.view_owner.take();
+        let in_resolved_text =
+            std::mem::replace(&mut self.in_resolved_text, def.has_standard_body());
+        let literal_time = self.exprs.literal_time.take();
         let bound = self.in_function_body(|binder| binder.with_depth_check(|b| b.query(query)));
+        (self.in_resolved_text, self.exprs.literal_time) = (in_resolved_text, literal_time);
         if def.is_strict && bound.is_ok() {
             // A strict function tests every argument for NULL, so each needs a parameter even if
             // the body does not use it.
@@ -513,8 +523,7 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns })
     }
 
-    /// Returns the call if a `FROM` item calls a function that is not built in, or else `None`.
-    /// Built-in functions take precedence for unqualified names.
+    /// Returns the call if a `FROM` item may call a function that is not built in, or else `None`.
     pub(super) fn sql_function_in_from<'q>(
         &self,
         factor: &'q ast::TableFactor,
@@ -531,12 +540,25 @@ impl Binder<'_> {
         let name = object_name(name)?;
         let overloads = self.sql_functions(&name);
         if overloads.is_empty() && self.may_be_built_in(&name)
-            || name.schema.is_none() && is_built_in(&name.name)
+            || name.schema.is_none() && is_built_in(&name.name) && self.has_resolved_names()
         {
             return Ok(None);
         }
         Ok(Some(NamedCall { name, overloads, args, with_ordinality }))
     }
+}
+
+/// Returns the parameter type for each argument of a call of `def`, in the form of
+/// [`overload::built_in_signatures`]. Returns `None` if arguments of `types` do not fit.
+pub(super) fn call_signature(
+    def: &Arc<FunctionDef>,
+    types: &[SqlType],
+    notation: Notation<'_>,
+) -> Option<Vec<SqlType>> {
+    let (candidate, expected) = Candidate::new(def, types, notation)?;
+    let parameters = def.call_parameters();
+    let declared = candidate.positions.iter().map(|at| parameters[*at].ty);
+    overload::generic_signature(declared, &expected, types)
 }
 
 /// A function that a call may refer to.

@@ -16,7 +16,7 @@
 //! | `'state'::regtype` | `'public.state'::regtype` |
 //! | `*`, `TABLE t` | the list of columns |
 //! | `NATURAL JOIN u` | `JOIN u USING (a, b)` |
-//! | a date or time, such as `'01/02/2020'` | `'2020-02-01'` |
+//! | a date or time, such as `'01/02/2020'` or `'today'` | `'2020-02-01'` |
 //!
 //! The methods that record an edit do nothing unless such a text is being bound.
 
@@ -58,6 +58,7 @@ impl<'a> Binder<'a> {
     {
         let mut binder = Binder::new(self.context, source, Vec::new());
         (binder.edits, binder.only_defines) = (Some(Vec::new()), true);
+        binder.in_resolved_text = self.in_resolved_text;
         binder
     }
 }
@@ -274,7 +275,7 @@ impl Binder<'_> {
 
     /// Arranges for the string `literal` at `span` to be stored in its canonical form.
     pub(super) fn record_string_literal(&mut self, literal: &Expr, span: Span) {
-        if self.edits.is_some() && self.source.slice(span).ends_with('\'') {
+        if self.edits.is_some() && self.source.slice(span).ends_with(['\'', '$']) {
             self.exprs.track_literal(literal, self.source.bytes(span));
         }
     }

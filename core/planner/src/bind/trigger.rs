@@ -197,8 +197,8 @@ impl Binder<'_> {
         let condition = def.condition.as_ref().map(|when| {
             let text = when.text();
             let source = Source::new(&text);
-            let bound =
-                Binder::new(self.context, &source, Vec::new()).trigger_condition(table, &text);
+            let bound = Binder::new(self.context, &source, Vec::new())
+                .with_resolved_names(|binder| binder.trigger_condition(table, &text));
             bound.map(Expr::fold).map_err(super::copy::without_position)
         });
         Ok(BoundTrigger { def: Arc::new(def.clone()), condition: condition.transpose()? })

@@ -1,6 +1,7 @@
 //! Resolution of built-in type names and type modifiers.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::object_name;
 use basalt_types::SqlType;
 use basalt_types::bit_string::BITS_MAX;
@@ -33,11 +34,9 @@ pub fn resolve(ty: &DataType) -> SqlResult<(SqlType, i32)> {
         DataType::BigInt(None) | DataType::Int8(None) => plain(SqlType::Int8),
         DataType::Real | DataType::Float4 => plain(SqlType::Float4),
         DataType::Float(precision) => float(precision),
-        DataType::Float8 | DataType::DoublePrecision | DataType::Double(ExactNumberInfo::None) => {
-            plain(SqlType::Float8)
-        }
+        DataType::Float8 | DataType::DoublePrecision => plain(SqlType::Float8),
         DataType::Numeric(info) | DataType::Decimal(info) | DataType::Dec(info) => numeric(info),
-        DataType::Text | DataType::String(None) => plain(SqlType::Text),
+        DataType::Text => plain(SqlType::Text),
         DataType::Varchar(length)
         | DataType::CharacterVarying(length)
         | DataType::CharVarying(length) => characters(SqlType::Varchar, "varchar", length, None),
@@ -59,7 +58,6 @@ pub fn resolve(ty: &DataType) -> SqlResult<(SqlType, i32)> {
             let fields = fields.as_ref().map(|fields| fields.to_string().to_lowercase());
             interval(fields.as_deref(), *precision)
         }
-        DataType::Datetime(precision) => timestamp(*precision, &TimezoneInfo::Tz),
         DataType::Uuid => plain(SqlType::Uuid),
         DataType::JSON => plain(SqlType::Json),
         DataType::JSONB => plain(SqlType::Jsonb),
@@ -188,12 +186,14 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     {
         return Ok(base);
     }
-    let undefined = || {
-        let message = format!("type \"{}\" does not exist", qualified.display());
-        Err(SqlError::new(SqlState::UndefinedObject, message))
-    };
+    let undefined = || Err(undefined_type(&qualified));
     if qualified.schema.as_deref().is_some_and(|schema| schema != super::CATALOG_SCHEMA) {
         return undefined();
+    }
+    if let ("datetime", [digits]) = (qualified.name.as_str(), arguments)
+        && let Ok(digits) = digits.parse()
+    {
+        return timestamp(Some(digits), &TimezoneInfo::Tz);
     }
     let known = match qualified.name.as_str() {
         "name" => Some(SqlType::Name),
@@ -201,7 +201,7 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
         "xid" => Some(SqlType::Xid),
         "char" => Some(SqlType::Char),
         "bpchar" => Some(SqlType::Bpchar),
-        "timestamptz" => Some(SqlType::TimestampTz),
+        "timestamptz" | "datetime" => Some(SqlType::TimestampTz),
         "timestamp" => Some(SqlType::Timestamp),
         "date" => Some(SqlType::Date),
         "time" => Some(SqlType::Time),
@@ -239,10 +239,10 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
         "int4" => Some(SqlType::Int4),
         "int8" => Some(SqlType::Int8),
         "float4" => Some(SqlType::Float4),
-        "float8" => Some(SqlType::Float8),
+        "float8" | "double" => Some(SqlType::Float8),
         "numeric" => Some(SqlType::Numeric),
         "bool" => Some(SqlType::Bool),
-        "text" => Some(SqlType::Text),
+        "text" | "string" => Some(SqlType::Text),
         "varchar" => Some(SqlType::Varchar),
         "void" => Some(SqlType::Void),
         "refcursor" => Some(SqlType::Refcursor),
@@ -268,6 +268,16 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
         return Err(SqlError::unsupported(format_args!("type {}", qualified.name)));
     }
     undefined()
+}
+
+/// Returns the `42704` error for a type `name` that does not exist.
+pub fn undefined_type(name: &QualifiedName) -> SqlError {
+    SqlError::new(SqlState::UndefinedObject, format!("type \"{}\" does not exist", name.display()))
+}
+
+/// Returns whether `name` is a type name of Picodata that PostgreSQL does not have.
+pub fn is_own_name(name: &str) -> bool {
+    matches!(name, "datetime" | "double" | "string" | "unsigned")
 }
 
 /// Returns the base type and modifier of the domain `name` in `information_schema`, if there is one.

@@ -80,18 +80,32 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let (ty, is_set) = (self.result_type(&call.def)?, call.def.returns.is_set);
-        let is_fixed = call.def.volatility != FunctionVolatility::Volatile
-            && call.args.iter().all(|arg| !arg.reads_columns() && !arg.is_volatile())
-            && !reads_outer_row(&call.args);
+        let is_fixed =
+            call.def.volatility != FunctionVolatility::Volatile && call.args.iter().all(is_fixed);
         let value = self.user_call(call, ty);
         if is_set {
             return self.expansion_in_expr(at, |_| Ok(SetExpansion { array: value, ty }));
         }
-        let is_condition = at.clause == "WHERE" || at.clause.starts_with("JOIN");
-        if !is_fixed || !is_condition || self.in_branch {
-            return Ok(value);
+        if is_fixed && self.may_evaluate_once(at) {
+            self.evaluated_once(value, at)
+        } else {
+            Ok(value)
         }
-        // As a subquery, the call runs once, and an index can look up its result.
+    }
+
+    /// Returns whether a value in the clause `at` may be [evaluated once](Self::evaluated_once).
+    pub(super) fn may_evaluate_once(&self, at: &ExprBinder<'_>) -> bool {
+        (at.clause == "WHERE" || at.clause.starts_with("JOIN")) && !self.in_branch
+    }
+
+    /// Wraps a [fixed](is_fixed) `value` in a subquery, so that it is evaluated once and an index can
+    /// look it up.
+    pub(super) fn evaluated_once(
+        &mut self,
+        value: Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let ty = value.ty();
         let columns =
             vec![ResultColumn { name: String::new(), ty, typmod: -1, origin: None, domain: None }];
         let plan = Logical::Project { input: Box::new(Logical::one_row()), exprs: vec![value] };
@@ -194,6 +208,11 @@ impl Binder<'_> {
         let exprs = named.into_iter().map(|(_, value)| value).collect();
         Ok(BoundQuery { plan: Logical::Project { input: Box::new(plan), exprs }, columns })
     }
+}
+
+/// Returns whether `value` is the same for all rows of a statement.
+pub(super) fn is_fixed(value: &Expr) -> bool {
+    !value.reads_columns() && !value.is_volatile() && !reads_outer_row(std::slice::from_ref(value))
 }
 
 /// Returns a plan with one row per element of `array`. The elements have the type `ty`.

@@ -19,10 +19,10 @@ use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::ColumnDef;
 use basalt_types::user_type::{DomainDef, TypeDef};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
+use sqlparser::ast::{self, ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
 
 use super::sql_function::check_depth;
-use super::{Binder, type_names};
+use super::{Binder, Scope, type_names};
 use crate::optimizer::is_volatile;
 
 /// The maximum number of expression nodes that one cast to a domain may expand to (54001).
@@ -41,11 +41,6 @@ impl Binder<'_> {
     /// # Errors
     /// The same as [`type_names::resolve`], and `0A000` for an array of a domain.
     pub(super) fn resolve_type(&mut self, type_name: &DataType) -> SqlResult<ResolvedType> {
-        let error = match type_names::resolve(type_name) {
-            Err(error) if error.state == SqlState::UndefinedObject => error,
-            Err(error) => return Err(error),
-            Ok((ty, typmod)) => return Ok(ResolvedType { ty, typmod, domain: None }),
-        };
         let (element, is_array) = match type_name {
             DataType::Array(
                 ArrayElemTypeDef::SquareBracket(element, _)
@@ -53,16 +48,28 @@ impl Binder<'_> {
             ) => (&**element, true),
             other => (other, false),
         };
-        let DataType::Custom(name, arguments) = element else { return Err(error) };
-        let name = object_name(name)?;
-        let Some(def) = self.find_type(&name).filter(|_| arguments.is_empty()) else {
-            let provided = arguments.is_empty().then(|| self.extension_type(&name)).flatten();
+        let name = match (self.preferred_user_type(element)?, type_names::resolve(type_name)) {
+            (Some(name), _) => name,
+            (None, Ok((ty, typmod))) => return Ok(ResolvedType { ty, typmod, domain: None }),
+            (None, Err(error)) => match element {
+                DataType::Custom(name, arguments) if error.state == SqlState::UndefinedObject => {
+                    let name = object_name(name)?;
+                    if !arguments.is_empty() {
+                        return Err(self.with_position(error, name.span));
+                    }
+                    name
+                }
+                _ => return Err(error),
+            },
+        };
+        let Some(def) = self.find_type(&name) else {
+            let provided = self.extension_type(&name);
             return match provided.map_or_else(|| self.row_type_named(&name), |ty| Ok(Some(ty)))? {
                 Some(ty) => {
                     let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
                     Ok(ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None })
                 }
-                None => Err(self.with_position(error, name.span)),
+                None => Err(self.with_position(type_names::undefined_type(&name), name.span)),
             };
         };
         self.access.definitions.push(def.version);
@@ -94,6 +101,22 @@ impl Binder<'_> {
     /// Returns the OID of the domain that `type_name` names, or `None` for any other type.
     pub(super) fn domain_oid(&mut self, type_name: &DataType) -> Option<u32> {
         Some(self.resolve_type(type_name).ok()?.domain?.oid)
+    }
+
+    /// Returns the OID of the domain of `value`, the bound form of `written`, if it is a cast or a
+    /// column of `scope`. Other expressions have a domain's base type.
+    pub(super) fn domain_of(
+        &mut self,
+        written: &ast::Expr,
+        value: &Expr,
+        scope: &Scope,
+    ) -> Option<u32> {
+        match (super::query::strip_parens(written), value) {
+            (ast::Expr::Cast { data_type, .. }, _) => self.domain_oid(data_type),
+            (ast::Expr::TypedString(typed), _) => self.domain_oid(&typed.data_type),
+            (_, Expr::Column { index, .. }) => scope.columns.get(*index)?.domain,
+            _ => None,
+        }
     }
 
     /// Wraps `value` in an expression that fails at run time unless the value satisfies the
@@ -186,10 +209,7 @@ impl Binder<'_> {
     pub(super) fn existing_type(&self, name: &QualifiedName) -> SqlResult<ObjectName> {
         match self.find_type(name) {
             Some(def) => Ok(ObjectName { schema: def.schema.clone(), name: def.name().to_owned() }),
-            None => {
-                let message = format!("type \"{}\" does not exist", name.display());
-                Err(SqlError::new(SqlState::UndefinedObject, message))
-            }
+            None => Err(type_names::undefined_type(name)),
         }
     }
 

@@ -136,6 +136,27 @@ impl Binder<'_> {
         Ok(Some(expanded))
     }
 
+    /// Returns the fields of the row constructor `(items)`, with each `name.*` expanded.
+    pub(super) fn row_items<'e>(
+        &mut self,
+        items: &'e [ast::Expr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Cow<'e, [ast::Expr]>> {
+        match self.expand_stars(items, at)? {
+            Some(expanded) => self.check_star_in_row().map(|()| Cow::Owned(expanded)),
+            None => Ok(Cow::Borrowed(items)),
+        }
+    }
+
+    /// Fails with 0A000 in a stored definition, where `ROW(t.*)` would gain the columns that `t` does.
+    fn check_star_in_row(&self) -> SqlResult<()> {
+        if self.edits.is_some() && (self.stores_body || !self.forbids_inlining) {
+            return Err(SqlError::unsupported("ROW(table.*) in a stored definition")
+                .with_hint("Use the table name without .* instead."));
+        }
+        Ok(())
+    }
+
     /// Returns the fields of two operands if both are row constructors.
     pub(super) fn row_operands<'e>(
         &mut self,
@@ -150,7 +171,7 @@ impl Binder<'_> {
                 self.row_call_fields(call, at)
                     .map(|all| (!all.is_empty()).then_some(Cow::Owned(all)))
             }
-            _ => Ok(super::expr::row_fields(side).map(Cow::Borrowed)),
+            _ => super::expr::row_fields(side).map(|items| self.row_items(items, at)).transpose(),
         };
         let Some(left) = fields(left)? else { return Ok(None) };
         Ok(fields(right)?.map(|right| [left, right]))
@@ -168,10 +189,7 @@ impl Binder<'_> {
         for (argument, value) in list.args.iter().zip(given) {
             match argument {
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(name)) => {
-                    if self.edits.is_some() && (self.stores_body || !self.forbids_inlining) {
-                        return Err(SqlError::unsupported("ROW(table.*) in a stored definition")
-                            .with_hint("Use the table name without .* instead."));
-                    }
+                    self.check_star_in_row()?;
                     fields.extend(self.star_fields(name, at)?);
                 }
                 _ => fields.push(value.into_owned()),

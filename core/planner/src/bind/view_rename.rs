@@ -17,14 +17,15 @@ use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::ddl::{
-    AlterTableRequest, DependentPolicy, DependentView, TableAlteration, dependent_generated_columns,
+    AlterTableRequest, DependentPolicy, DependentView, TableAlteration, TablePart,
+    dependent_generated_columns,
 };
 use basalt_parser::{Source, Stmt, fold, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::policy::{PolicyCondition, PolicyDef};
-use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef};
+use basalt_types::schema::{ColumnDef, RelationKind, TableDef, TableRef, ViewDef};
 use basalt_types::user_type::TypeDef;
 use basalt_types::{quote_identifier, stored_name};
 use sqlparser::ast::{self, Ident, Spanned, Statement};
@@ -147,8 +148,8 @@ struct TableChange<'a> {
     renaming: &'a RelationRename,
     /// The catalog after the renames.
     overlay: &'a dyn Catalog,
-    /// The columns that are dropped or change their type.
-    removed: &'a [ColumnIndex],
+    /// The parts that are dropped or change their type.
+    removed: &'a [TablePart],
 }
 
 /// The result of binding a view's text.
@@ -259,10 +260,15 @@ impl Binder<'_> {
                 TableAlteration::RenameColumn { from, to } => {
                     let Some(at) = table.column(from) else { continue };
                     after.columns[usize::from(at)].name.clone_from(to);
-                    columns.push((i16::try_from(at + 1).unwrap_or(i16::MAX), to.clone()));
+                    columns.push((table.attnum(at), to.clone()));
                 }
-                TableAlteration::DropColumn { column, .. } => removed.extend(table.column(column)),
-                TableAlteration::SetType(new) => removed.extend(table.column(&new.column)),
+                TableAlteration::DropColumn { column, .. } => {
+                    removed.push(TablePart::Column(column.clone()))
+                }
+                TableAlteration::SetType(new) => {
+                    removed.push(TablePart::Column(new.column.clone()))
+                }
+                other if other.drops_primary_key(table) => removed.push(TablePart::PrimaryKey),
                 _ => {}
             }
         }
@@ -287,22 +293,15 @@ impl Binder<'_> {
         let after = |(view, new): (&TableRef, Option<TableRef>)| {
             let before = view.query().map(|view| self.bound_text(catalog, &view.query, None));
             let before = before.and_then(Result::ok).map(|bound| bound.plans);
-            let reads = |column: &ColumnIndex| {
-                let without =
-                    CatalogOverlay { catalog, relations: vec![hide_column(table, *column)] };
-                before.is_none() || self.view_plans(&without, table, view) != before
+            let reads = |part: &&TablePart| {
+                let without = CatalogOverlay { catalog, relations: vec![hide_part(table, part)] };
+                is_required(part, before.as_ref(), self.view_plans(&without, table, view).as_ref())
             };
-            let reads = removed.iter().filter(|column| reads(column));
-            let reads = reads.map(|column| table.columns[usize::from(*column)].name.clone());
+            let required = removed.iter().filter(reads).cloned().collect();
             let new = new
                 .filter(|new| before.is_some() && self.view_plans(&overlay, table, new) == before);
             let query = new.and_then(|new| self.named_text(&overlay, &new));
-            DependentView {
-                id: view.id,
-                version: view.version,
-                query,
-                required_columns: reads.collect(),
-            }
+            DependentView { id: view.id, version: view.version, query, required }
         };
         let change =
             TableChange { table, renaming: &renaming, overlay: &overlay, removed: &removed };
@@ -319,24 +318,23 @@ impl Binder<'_> {
             let def = FunctionDef { query: query.to_owned(), ..def.clone() };
             stored_statements(BindContext { catalog, ..self.context }, &def, renaming).ok()
         };
-        let (query, required_columns) = match def.has_standard_body() {
+        let (query, required) = match def.has_standard_body() {
             true => {
                 let before = normalized(catalog, &def.query, None);
-                let reads = |column: &&ColumnIndex| {
-                    let relations = vec![hide_column(table, **column)];
+                let reads = |part: &&TablePart| {
+                    let relations = vec![hide_part(table, part)];
                     normalized(&CatalogOverlay { catalog, relations }, &def.query, None) != before
                 };
-                let name = |column: &ColumnIndex| table.columns[usize::from(*column)].name.clone();
                 let renamed = normalized(catalog, &def.query, Some(renaming));
                 (
                     renamed.filter(|new| normalized(overlay, new, None).as_ref() == Some(new)),
-                    removed.iter().filter(reads).map(name).collect(),
+                    removed.iter().filter(reads).cloned().collect(),
                 )
             }
             // Only a parameter's default refers to the table.
             false => (Some(def.query.clone()), Vec::new()),
         };
-        DependentView { id: TableId(def.oid), version: def.version, query, required_columns }
+        DependentView { id: TableId(def.oid), version: def.version, query, required }
     }
 
     /// Returns the effect of `change` on each policy that can refer to the table's columns.
@@ -372,17 +370,18 @@ impl Binder<'_> {
             let (before, text) = bind(catalog, &condition.text, Some(renaming))?;
             (plans(overlay, &text)? == before).then_some(text)
         };
-        let reads = |column: &&ColumnIndex| {
-            let without = CatalogOverlay { catalog, relations: vec![hide_column(table, **column)] };
-            policy.conditions().any(|of| plans(&without, &of.text) != plans(catalog, &of.text))
+        let reads = |part: &&TablePart| {
+            let without = CatalogOverlay { catalog, relations: vec![hide_part(table, part)] };
+            policy
+                .conditions()
+                .any(|of| is_required(part, plans(catalog, &of.text), plans(&without, &of.text)))
         };
-        let name = |column: &ColumnIndex| table.columns[usize::from(*column)].name.clone();
         DependentPolicy {
             oid: policy.oid,
             table: owner.id,
             version: owner.version,
             conditions: policy.conditions().map(rewritten).collect(),
-            required_columns: removed.iter().filter(reads).map(name).collect(),
+            required: removed.iter().filter(reads).cloned().collect(),
         }
     }
 
@@ -394,7 +393,7 @@ impl Binder<'_> {
         renaming: Option<&RelationRename>,
     ) -> Binder<'s> {
         let mut binder = Binder::new(BindContext { catalog, ..self.context }, source, Vec::new());
-        binder.renaming = renaming.cloned();
+        (binder.renaming, binder.in_resolved_text) = (renaming.cloned(), true);
         (binder.edits, binder.only_defines) = (renaming.map(|_| Vec::new()), true);
         binder
     }
@@ -532,7 +531,7 @@ impl Binder<'_> {
             return;
         };
         let Some(table) = self.context.catalog.table(table.id) else { return };
-        let number = table.column(&fold(ident)).and_then(|at| i16::try_from(at + 1).ok());
+        let number = table.column(&fold(ident)).map(|at| table.attnum(at));
         if let Some((_, to)) = renaming.columns.iter().find(|(of, _)| Some(*of) == number) {
             self.record_edit(ident.span, quote_identifier(to));
         }
@@ -551,10 +550,26 @@ fn with_query(view: &TableRef, query: String) -> TableRef {
     Arc::new(view)
 }
 
-/// Returns a copy of `table` in which `column` and the columns generated from it cannot be
-/// referenced.
-fn hide_column(table: &TableRef, column: ColumnIndex) -> TableRef {
+/// Returns whether a query needs `part`, given its plans `with` and `without` it. `None` stands for a
+/// query that does not bind.
+fn is_required<T: PartialEq>(part: &TablePart, with: Option<T>, without: Option<T>) -> bool {
+    match part {
+        TablePart::Column(_) => with.is_none() || with != without,
+        // Some plans use whichever key the table has, and a hidden key replaces the dropped one.
+        TablePart::PrimaryKey => with.is_some() && without.is_none(),
+    }
+}
+
+/// Returns a copy of `table` in which `part` and the columns generated from it cannot be used.
+fn hide_part(table: &TableRef, part: &TablePart) -> TableRef {
     let mut without = TableDef::clone(table);
+    let TablePart::Column(name) = part else {
+        let key = ColumnDef::plain("\0", basalt_types::SqlType::Uuid, -1);
+        without.primary_key.push(table.columns.len() as u16);
+        without.columns.push(ColumnDef { hidden: true, ..key });
+        return Arc::new(without);
+    };
+    let Some(column) = table.column(name) else { return table.clone() };
     for at in [column].into_iter().chain(dependent_generated_columns(table, column)) {
         let column = &mut without.columns[usize::from(at)];
         column.name = format!("\0{at}");

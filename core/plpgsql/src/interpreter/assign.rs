@@ -304,7 +304,7 @@ impl Interpreter<'_> {
         let key = self.evaluate_as(key, SqlType::Text)?;
         let value = self.cast(value, &SqlType::Text.into())?.to_datum();
         let types = [SqlType::Hstore, SqlType::Text, SqlType::Text];
-        let set = self.host.prepare("SELECT hstore_set($1, $2, $3)", &types)?;
+        let set = self.host.prepare("SELECT pg_catalog.hstore_set($1, $2, $3)", &types)?;
         Ok(Value::Plain(SqlType::Hstore, self.evaluate_prepared(&set, &[whole, key, value])?))
     }
 

@@ -169,8 +169,12 @@ impl Interpreter<'_> {
             names.extend(Variables::table_parameters(name));
             types.extend([SqlType::Composite(*row_type), SqlType::CompositeArray(*row_type)]);
         }
-        let variables =
-            Variables { scope: "$".into(), names, conflict: self.program.options.conflict };
+        let variables = Variables {
+            scope: "$".into(),
+            names,
+            conflict: self.program.options.conflict,
+            is_stored: self.program.options.is_stored,
+        };
         match self.host.prepare(&variables.declare_in(text), &types) {
             // A statement without a query may mention a name that happens to be a variable's.
             Err(error) if error == Variables::not_allowed() => self.host.prepare(text, &[]),

@@ -103,6 +103,7 @@ impl<'a> Parser<'a> {
             conflict: if is_sql { VariableConflict::UseColumn } else { VariableConflict::Error },
             prints_strict_params: false,
             is_sql,
+            is_stored: def.has_standard_body(),
             is_read_only: def.volatility != FunctionVolatility::Volatile,
             returns_set: def.returns.is_set,
         };

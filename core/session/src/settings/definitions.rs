@@ -79,6 +79,12 @@ pub struct Setting {
     pub description: &'static str,
 }
 
+/// The locales whose separators, `money` format and names of days and months are those of `C`.
+const ENGLISH_LOCALE: SettingKind = SettingKind::Only {
+    accepted: &["", "C", "POSIX", "C.UTF-8", "C.utf8", "en_US", "en_US.UTF-8", "en_US.utf8"],
+    canonical: "C",
+};
+
 /// The setting that disables foreign keys and triggers.
 pub const REPLICATION_ROLE: &str = "session_replication_role";
 pub const TRACK: &str = "pg_stat_statements.track";
@@ -254,9 +260,9 @@ static COMMON_SETTINGS: &[Setting] = &[
     row("lc_collate", "C", SettingKind::Fixed, "Collation order: by byte value."),
     row("lc_ctype", "C", SettingKind::Fixed, "Locale for character classification."),
     row("lc_messages", "C", SettingKind::Text, "Language of messages: English."),
-    row("lc_monetary", "C", SettingKind::Text, "Locale for monetary amounts."),
-    row("lc_numeric", "C", SettingKind::Text, "Locale for numbers."),
-    row("lc_time", "C", SettingKind::Text, "Locale for dates and times."),
+    row("lc_monetary", "C", ENGLISH_LOCALE, "Locale for monetary amounts."),
+    row("lc_numeric", "C", ENGLISH_LOCALE, "Locale for numbers."),
+    row("lc_time", "C", ENGLISH_LOCALE, "Locale for dates and times."),
     row("lock_timeout", "0", MILLISECONDS, "Maximum time to wait for a lock."),
     row("log_duration", "off", SettingKind::Bool, "Not used: see the server's log settings."),
     row(

@@ -162,6 +162,7 @@ impl Engine for FakeEngine {
             user: context.user,
             style: &context.values.style,
             checks_function_bodies: context.settings.borrow().checks_function_bodies(),
+            definition: None,
         };
         let parsed = basalt_parser::parse(sql)?.remove(0);
         let prepared = prepare(&parsed.stmt, &parsed.source(sql), bind, types.to_vec())?;

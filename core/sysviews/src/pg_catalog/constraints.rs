@@ -12,7 +12,7 @@ use basalt_types::user_type::TypeDef;
 use super::deparse::{condition, domain_condition};
 use super::relations::{all_indexes, key_attnums};
 use super::{IndexInfo, schema_oid};
-use crate::virtual_table::{VirtualTableContext, array, letter, small, text, user_tables};
+use crate::virtual_table::{VirtualTableContext, array, letter, text, user_tables};
 
 /// The fields of a `pg_constraint` row that vary between constraints.
 struct ConstraintRow<'a> {
@@ -92,7 +92,7 @@ fn index_constraint<'a>(table: &'a TableDef, index: &IndexInfo<'a>) -> Constrain
         table: table.id.0,
         domain: 0,
         index: index.oid,
-        columns: key_attnums(index),
+        columns: key_attnums(table, index),
         foreign_key: None,
         condition: Datum::Null,
     }
@@ -113,7 +113,11 @@ fn check_constraint<'a>(
         table: table.id.0,
         domain: 0,
         index: 0,
-        columns: array(check_columns(check).into_iter().map(|position| small(position + 1))),
+        columns: array(
+            check_columns(check)
+                .into_iter()
+                .map(|position| Datum::Int2(table.attnum(position as ColumnIndex))),
+        ),
         foreign_key: None,
         condition: text(condition(view.ring, table, check, DeparseStyle::Definition)),
     }
@@ -130,14 +134,14 @@ fn foreign_key_constraint<'a>(table: &'a TableDef, key: &'a ForeignKeyDef) -> Co
         table: table.id.0,
         domain: 0,
         index: key.index.0,
-        columns: positions(&key.columns),
+        columns: attnums(table, &key.columns),
         foreign_key: Some(key),
         condition: Datum::Null,
     }
 }
 
-fn positions(columns: &[ColumnIndex]) -> Datum {
-    array(columns.iter().map(|column| small(usize::from(*column) + 1)))
+fn attnums(table: &TableDef, columns: &[ColumnIndex]) -> Datum {
+    array(columns.iter().map(|column| Datum::Int2(table.attnum(*column))))
 }
 
 /// Returns the positions of the columns that a `CHECK` condition references, in order of first
@@ -156,6 +160,7 @@ pub(super) fn check_columns(check: &CheckDef) -> Vec<usize> {
 fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
     let key = c.foreign_key;
     let table = view.ring.catalog.tables.get(basalt_base::TableId(c.table));
+    let parent = key.and_then(|key| view.ring.catalog.tables.get(key.references));
     let source = table.and_then(|table| table.partitioning.source_of(c.oid));
     let action = |action: Option<ReferentialAction>| {
         letter(match action {
@@ -187,11 +192,15 @@ fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
         Datum::Int4(source.is_some().into()),
         Datum::Bool(c.kind != 'c'),
         c.columns.clone(),
-        key.map_or(Datum::Null, |key| positions(&key.referenced)),
+        key.zip(parent).map_or(Datum::Null, |(key, parent)| attnums(parent, &key.referenced)),
     ];
     row.resize(23, Datum::Null);
     let with_list = key.filter(|key| !key.delete_sets.is_empty());
-    row.push(with_list.map_or(Datum::Null, |key| positions(&key.columns_set_on_delete())));
+    row.push(
+        with_list
+            .zip(table)
+            .map_or(Datum::Null, |(key, table)| attnums(table, &key.columns_set_on_delete())),
+    );
     row.resize(25, Datum::Null);
     row.push(c.condition.clone());
     row

@@ -42,9 +42,8 @@ impl Address {
         Address { class, oid, column: 0 }
     }
 
-    fn column(table: u32, position: usize) -> Address {
-        let column = i32::try_from(position + 1).unwrap_or(i32::MAX);
-        Address { class: PG_CLASS, oid: table, column }
+    fn column(table: &TableDef, position: u16) -> Address {
+        Address { class: PG_CLASS, oid: table.id.0, column: table.attnum(position).into() }
     }
 }
 
@@ -108,8 +107,10 @@ impl Dependencies<'_> {
 
     fn add_relation(&mut self, relation: &TableDef) {
         let own = Address::new(PG_CLASS, relation.id.0);
-        if let Some(owner) = relation.sequence().and_then(|sequence| sequence.owner) {
-            let column = Address::column(owner.table.0, usize::from(owner.column));
+        if let Some(owner) = relation.sequence().and_then(|sequence| sequence.owner)
+            && let Some(table) = self.catalog.by_id(owner.table)
+        {
+            let column = Address::column(table, owner.column);
             self.add(own, column, if owner.identity { 'i' } else { 'a' });
         }
         if let Some(query) = relation.query() {
@@ -139,7 +140,7 @@ impl Dependencies<'_> {
         for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
             let ty = column.domain.as_ref().map(|domain| domain.oid).into_iter();
             self.add_normal(
-                Address::column(relation.id.0, position),
+                Address::column(relation, position as u16),
                 ty.chain(column.ty.definition_oid()),
             );
             let text = column.default.iter().filter(|_| column.identity.is_none());

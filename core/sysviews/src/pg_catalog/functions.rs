@@ -162,10 +162,8 @@ impl<'a> RingFunctions<'a> {
             }
             ("col_description", [Datum::Oid(table), Datum::Int4(number)]) => {
                 let table = self.ring.catalog.by_id(TableId(*table));
-                let position =
-                    usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
                 let column =
-                    table.zip(position).and_then(|(table, position)| table.columns.get(position));
+                    table.and_then(|table| table.columns.get(table.position_of_attnum(*number)?));
                 Ok(text_or_null(column.and_then(|column| column.comment.clone())))
             }
             ("_pico_bucket", [Datum::Text(tier)]) => {

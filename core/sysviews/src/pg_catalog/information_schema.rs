@@ -373,7 +373,7 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     schema: &table.schema,
                     table: &table.name,
                     name: &c.name,
-                    number: k + 1,
+                    number: table.column_id(k as u16) as usize,
                     ty: c.ty,
                     type_schema: type_schema(view, c.ty),
                     typmod: c.typmod,
@@ -683,7 +683,7 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
         let visible = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden && !c.nullable);
         all.extend(visible.map(|(position, column)| CheckConstraintRow {
             table,
-            name: format!("{schema}_{}_{}_not_null", table.id, position + 1),
+            name: format!("{schema}_{}_{}_not_null", table.id, table.attnum(position as u16)),
             clause: format!("{} IS NOT NULL", column.name),
             columns: Vec::new(),
         }));

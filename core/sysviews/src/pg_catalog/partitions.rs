@@ -61,7 +61,8 @@ pub(super) fn links(catalog: &Catalog) -> Vec<(u32, u32)> {
 fn partitioned_table(table: &TableDef) -> Option<Vec<Datum>> {
     let (place, types) = (&table.partitioning, table.partition_types());
     let key = place.key.as_ref()?;
-    let number = |at: &u16| small(if table.is_expression(*at) { 0 } else { usize::from(*at) + 1 });
+    let number =
+        |at: &u16| Datum::Int2(if table.is_expression(*at) { 0 } else { table.attnum(*at) });
     let computed = key.columns.iter().filter(|at| table.is_expression(**at));
     let exprs: Vec<String> = computed
         .filter_map(|at| deparse_generation_expr(table, *at, DeparseStyle::Definition))

@@ -11,7 +11,7 @@ use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType, composite, text_format};
 
 use super::table;
-use crate::virtual_table::{VirtualTable, VirtualTableContext, array, small, text, text_or_null};
+use crate::virtual_table::{VirtualTable, VirtualTableContext, array, text, text_or_null};
 
 pub(super) static TABLES: [VirtualTable; 4] = [
     table(
@@ -137,7 +137,7 @@ fn filter_text(table: &TableDef, entry: &PublishedTable) -> Datum {
 
 fn column_numbers(table: &TableDef, entry: &PublishedTable) -> Datum {
     let numbers =
-        |positions: Vec<u16>| array(positions.into_iter().map(|at| small(usize::from(at) + 1)));
+        |positions: Vec<u16>| array(positions.into_iter().map(|at| Datum::Int2(table.attnum(at))));
     entry.positions(table).map_or(Datum::Null, numbers)
 }
 

@@ -328,7 +328,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             owner: type_def.owner.0,
             access_method: 0,
             kind: 'c',
-            columns: def.fields.len(),
+            columns: def.last_field_id as usize,
             checks: 0,
             has_triggers: false,
             has_index: false,
@@ -475,18 +475,19 @@ const ATTISLOCAL_POSITION: usize = 19;
 fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for table in user_relations(view) {
-        let columns = table.columns.iter().take(attribute_count(table));
-        rows.extend(columns.zip(table.column_ids()).enumerate().map(|(k, (c, id))| {
-            if c.hidden {
-                return dropped_attribute(table.id.0, k + 1);
-            }
+        let columns = table.columns.iter().zip(table.column_ids()).filter(|(c, _)| !c.hidden);
+        let mut columns = columns.peekable();
+        rows.extend((1..=attribute_count(table)).map(|number| {
+            let Some((c, id)) = columns.next_if(|(_, id)| *id as usize == number) else {
+                return dropped_attribute(table.id.0, number);
+            };
             let mut row = attribute(&AttributeRow {
                 relation: table.id.0,
                 name: &c.name,
                 ty: c.ty,
                 domain: c.domain.as_ref().map(|domain| domain.oid),
                 typmod: if c.domain.is_some() { -1 } else { c.typmod },
-                number: k + 1,
+                number,
                 not_null: !c.nullable,
                 has_default: c.generated.is_some() || c.default.is_some() && c.identity.is_none(),
                 identity: c.identity,
@@ -519,14 +520,17 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         }
     }
     for (def, _) in composites(view) {
-        rows.extend(def.fields.iter().enumerate().map(|(k, field)| {
+        rows.extend((1..=def.last_field_id).map(|id| {
+            let Some(field) = def.position(id).map(|at| &def.fields[at]) else {
+                return dropped_attribute(def.relation_oid, id as usize);
+            };
             attribute(&AttributeRow {
                 relation: def.relation_oid,
                 name: &field.name,
                 ty: field.ty,
                 domain: None,
                 typmod: field.typmod,
-                number: k + 1,
+                number: id as usize,
                 not_null: false,
                 has_default: false,
                 identity: None,
@@ -593,7 +597,11 @@ fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
 /// Returns the number of columns reported for a table. Trailing hidden columns are omitted. Other
 /// hidden columns are reported as dropped, because `pg_dump` requires consecutive column numbers.
 fn attribute_count(table: &TableDef) -> usize {
-    table.columns.iter().rposition(|c| !c.hidden).map_or(0, |last| last + 1)
+    table
+        .columns
+        .iter()
+        .rposition(|c| !c.hidden)
+        .map_or(0, |last| table.column_id(last as ColumnIndex) as usize)
 }
 
 fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
@@ -634,7 +642,7 @@ fn defaults(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             rows.push(vec![
                 Datum::Oid(default_oid(table, k)),
                 Datum::Oid(table.id.0),
-                small(k + 1),
+                Datum::Int2(table.attnum(k as ColumnIndex)),
                 text(value),
             ]);
         }
@@ -663,8 +671,8 @@ pub(super) fn all_indexes<'a>(
     tables.into_iter().flat_map(|t| visible_indexes(t).into_iter().map(move |i| (t, i)))
 }
 
-pub(super) fn key_attnums(index: &IndexInfo<'_>) -> Datum {
-    array(index.columns.iter().map(|key| small(usize::from(key.column) + 1)))
+pub(super) fn key_attnums(table: &TableDef, index: &IndexInfo<'_>) -> Datum {
+    array(index.columns.iter().map(|key| Datum::Int2(table.attnum(key.column))))
 }
 
 fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -689,7 +697,7 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             });
             let number = |column: ColumnIndex| match table.is_expression(column) {
                 true => small(0),
-                false => small(usize::from(column) + 1),
+                false => Datum::Int2(table.attnum(column)),
             };
             let keys = index.columns.iter().map(|key| key.column);
             let columns = keys.chain(index.include.iter().copied());
@@ -789,9 +797,8 @@ fn descriptions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         rows.push(row(PG_NAMESPACE, PUBLIC_NAMESPACE.0, 0, "standard public schema"));
     }
     for table in user_relations(view) {
-        let columns = table.columns.iter().enumerate();
-        let commented =
-            columns.filter_map(|(position, c)| Some((position + 1, c.comment.as_ref()?)));
+        let columns = table.column_ids().zip(&table.columns);
+        let commented = columns.filter_map(|(id, c)| Some((id as usize, c.comment.as_ref()?)));
         rows.extend(commented.map(|(number, text)| row(PG_CLASS, table.id.0, number, text)));
     }
     rows

@@ -497,7 +497,13 @@ fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let shown = table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
         let shown = shown.filter(|(index, _)| can_see_column(&rights, table, *index));
         for (index, column) in shown.filter(|(_, column)| column.domain.is_none()) {
-            add(&table.schema, name(&table.name), "TABLE", index + 1, column.ty);
+            add(
+                &table.schema,
+                name(&table.name),
+                "TABLE",
+                table.column_id(index as u16) as usize,
+                column.ty,
+            );
         }
     }
     for def in visible_types(view) {

@@ -91,7 +91,7 @@ fn trigger_row(table: &TableDef, trigger: &TriggerDef) -> Vec<Datum> {
         Datum::Bool(trigger.constraint.is_some_and(|deferral| deferral != Deferral::NotDeferrable)),
         Datum::Bool(trigger.constraint == Some(Deferral::InitiallyDeferred)),
         small(trigger.arguments.len()),
-        array(columns.map(|column| small(usize::from(column) + 1))),
+        array(columns.map(|column| Datum::Int2(table.attnum(column)))),
         Datum::Bytea(arguments.into()),
         optional(trigger.condition.as_ref().map(|when| when.text()).as_ref()),
         optional(trigger.old_table.as_ref()),

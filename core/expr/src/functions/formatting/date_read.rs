@@ -23,6 +23,8 @@ pub struct ParsedDateTime {
     pub time: i64,
     /// The offset in seconds east of UTC, or `None` if the input has no time zone.
     pub offset: Option<i64>,
+    /// The number of fractional digits to which the template rounds the seconds, if it does.
+    pub precision: Option<i32>,
 }
 
 /// The numeric values of the parsed fields. As in PostgreSQL, 0 means that a field was not given.
@@ -38,6 +40,7 @@ struct ParsedFields {
     second_of_day: i64,
     millis: i64,
     micros: i64,
+    precision: Option<i32>,
     /// The day of the week, from 1 for Sunday.
     weekday: i64,
     day: i64,
@@ -180,6 +183,7 @@ impl FieldParser<'_, '_> {
                 fields.millis *= 10i64.pow(3u32.saturating_sub(width as u32));
             }
             Field::Fraction(digits) => {
+                fields.precision = Some(digits.into());
                 let width = self.number(&mut fields.micros, digits.into())?;
                 fields.micros *= 10i64.pow(6u32.saturating_sub(width as u32));
             }
@@ -384,7 +388,7 @@ impl ParsedFields {
             (sign, hour @ 0..=15, minute @ 0..60) => Some(sign * (hour * 3600 + minute * 60)),
             _ => return Err(overflow()),
         };
-        Ok(ParsedDateTime { days, time, offset })
+        Ok(ParsedDateTime { days, time, offset, precision: self.precision })
     }
 
     /// Returns the time of day in microseconds, or `None` if a field is out of range.

@@ -143,7 +143,8 @@ fn to_timestamp(value: &str, pattern: &str, context: &EvalContext) -> SqlResult<
         Some(east) => arithmetic::shift(local, -east),
         None => arithmetic::from_local(local, context.zone()),
     };
-    timestamp_value.map(Datum::Timestamp)
+    let value = Datum::Timestamp(timestamp_value?);
+    basalt_types::typmod::apply(SqlType::TimestampTz, parsed.precision.unwrap_or(-1), value, true)
 }
 
 fn to_date(value: &str, pattern: &str) -> SqlResult<Datum> {

@@ -106,7 +106,13 @@ fn suppress_data_errors<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
 fn query_items(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Vec<Json>> {
     let results = with_path(args, is_silent, context, |evaluator, path| {
         let mut items = Vec::new();
-        evaluator.eval_node(&path.root, Some(&mut items))?;
+        let outcome = evaluator.eval_node(&path.root, Some(&mut items));
+        // A suppressed error ends the search, but keeps the items that were found before it.
+        if is_silent {
+            suppress_data_errors(outcome)?;
+        } else {
+            outcome?;
+        }
         Ok(items.into_iter().map(Cow::into_owned).collect())
     });
     Ok(results?.unwrap_or_default())

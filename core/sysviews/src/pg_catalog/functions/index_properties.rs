@@ -25,10 +25,9 @@ impl RingFunctions<'_> {
                 [Datum::Oid(oid), Datum::Int4(number), Datum::Text(name)],
             ) => index(oid).and_then(|index| of_column(&index, *number, &name.to_lowercase())),
             ("_pg_index_position", [Datum::Oid(oid), Datum::Int2(number)]) => {
-                let columns = index(oid).into_iter().flat_map(|index| index.columns);
-                let found = (1..)
-                    .zip(columns)
-                    .find(|(_, key)| i32::from(key.column) + 1 == i32::from(*number));
+                let found = find_index(self.ring, *oid).and_then(|(table, index)| {
+                    (1..).zip(index.columns).find(|(_, key)| table.attnum(key.column) == *number)
+                });
                 return Some(found.map_or(Datum::Null, |(position, _)| Datum::Int4(position)));
             }
             _ => return None,

@@ -152,7 +152,7 @@ impl RingFunctions<'_> {
     fn column_identity(&self, oid: u32, number: i32) -> Option<Identity> {
         let (table, relation) =
             (self.ring.catalog.by_id(TableId(oid))?, self.relation_identity(oid)?);
-        let column = table.columns.get(usize::try_from(number).ok()?.checked_sub(1)?)?;
+        let column = table.columns.get(table.position_of_attnum(number)?)?;
         Some(Identity {
             description: format!("column {} of {}", column.name, relation.description),
             kind: if table.view().is_some() { "view column" } else { "table column" },
@@ -163,7 +163,7 @@ impl RingFunctions<'_> {
 
     fn default_identity(&self, table: &TableDef, oid: u32) -> Option<Identity> {
         let position = (0..table.columns.len()).find(|at| default_oid(table, *at) == oid)?;
-        let column = self.column_identity(table.id.0, i32::try_from(position).ok()? + 1)?;
+        let column = self.column_identity(table.id.0, table.attnum(position as u16).into())?;
         let description = format!("default value for {}", column.description);
         Some(Identity {
             description,

@@ -212,10 +212,12 @@ impl RingFunctions<'_> {
             _ => Vec::new(),
         };
         let positions = match column {
-            Some(column) => match column_position(&names, column, name)? {
-                Some(position) => position..position + 1,
-                None => return Ok(None),
-            },
+            Some(column) => {
+                match column_position(table.map(|table| &**table), &names, column, name)? {
+                    Some(position) => position..position + 1,
+                    None => return Ok(None),
+                }
+            }
             None => 0..if kind == AclKind::Column { names.len() } else { 0 },
         };
         let Some(table) = table else {
@@ -250,6 +252,7 @@ impl RingFunctions<'_> {
 /// Returns the position of a `column` given by name or number among the `names` of the columns of
 /// `relation`, in which hidden columns are `None`. Fails with 42703 for an unknown name.
 fn column_position(
+    table: Option<&basalt_types::schema::TableDef>,
     names: &[Option<&str>],
     column: &Datum,
     relation: &str,
@@ -264,7 +267,10 @@ fn column_position(
             }
         },
         Datum::Int2(number) => {
-            let position = usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
+            let position = match table {
+                Some(table) => table.position_of_attnum((*number).into()),
+                None => usize::try_from(*number).ok().and_then(|number| number.checked_sub(1)),
+            };
             Ok(position.filter(|at| names.get(*at).is_some_and(Option::is_some)))
         }
         _ => Ok(None),
