@@ -20,7 +20,7 @@ use basalt_expr::{EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::logical::CorrelatedParam;
 use basalt_plan::physical::TableScan;
-use basalt_plan::{Physical, Plan};
+use basalt_plan::{Physical, Plan, RowLocking};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -35,6 +35,12 @@ use crate::storage_reader::{Prefetch, Reader, ScanPosition, ScanRequest, ScanSin
 /// The number of rows that a [`Lookahead`] reads first. It doubles up to [`WINDOW_ROWS_MAX`].
 const WINDOW_ROWS_MIN: usize = 4 * BATCH_ROWS;
 const WINDOW_ROWS_MAX: usize = 16 * BATCH_ROWS;
+
+/// Returns the number of independent keys to look up in one step.
+pub fn window_rows(context: &ExecContext<'_>) -> usize {
+    let may_be_remote = context.reader.is_remote() || context.hosted.is_some();
+    if may_be_remote { WINDOW_ROWS_MIN } else { context.slice.batch_rows() }
+}
 
 /// Announces the reads that `probe` makes, if the reader is remote. `probe` finds no rows, so it
 /// must have no side effects, and its result and errors are discarded.
@@ -167,12 +173,6 @@ pub struct Lookahead {
 }
 
 impl Lookahead {
-    /// Returns whether reading ahead is useful and allowed. It is not allowed if the input must see
-    /// the changes that the statement makes for its earlier rows.
-    pub fn applies(context: &ExecContext<'_>) -> bool {
-        context.reader.is_remote() && context.own_writes.is_none()
-    }
-
     /// Returns the next batch of `input`, `None` at its end, or `Pending` if the statement must
     /// yield. Calls `on_read` once with each batch, when it is read ahead.
     pub fn next(
@@ -250,8 +250,15 @@ impl Reader for Announcer<'_> {
         Ok(0)
     }
 
-    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        self.reader.prefetch(table, Prefetch::Lock(bucket, key));
+    fn lock_row(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        locking: RowLocking,
+    ) -> SqlResult<bool> {
+        let Some(mode) = locking.skipping_mode() else { return Ok(true) };
+        self.reader.prefetch(table, Prefetch::Lock(bucket, key, mode));
         Ok(false)
     }
 

@@ -27,8 +27,8 @@ use crate::storage_reader::{
 };
 use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
-use crate::write_set::{RowLocation, WriteSet};
-use crate::{exchange, own_writes, prefetch};
+use crate::write::row_rules::RowLocation;
+use crate::{exchange, prefetch};
 
 /// The operator that reads a table through its access path.
 pub struct TableScanExec<'p> {
@@ -65,10 +65,6 @@ enum ScanState<'p> {
         /// The ranges to scan after this one.
         others: std::vec::IntoIter<PrefixedRange>,
     },
-    /// The stored rows have been read, and the statement's own rows past `after` remain.
-    OwnWrites {
-        after: Option<RowLocation>,
-    },
 }
 
 impl ScanState<'_> {
@@ -77,7 +73,7 @@ impl ScanState<'_> {
         match self {
             ScanState::Keys { keys, .. } => keys.len() > 1,
             ScanState::Range { others, .. } => others.len() > 0,
-            ScanState::New | ScanState::OwnWrites { .. } => false,
+            ScanState::New => false,
         }
     }
 }
@@ -193,7 +189,7 @@ impl<'p> TableScanExec<'p> {
         let rows = found.rows();
         self.batch_rows = rows.len();
         let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
-        if rows.len() >= BATCH_ROWS_MIN && !context.reader.locks_rows() && !is_volatile {
+        if rows.len() >= BATCH_ROWS_MIN && !is_volatile {
             let output = vectorized::try_vectorized(context, |eval| {
                 let batch = Batch::stored(&self.plan.layout, rows);
                 let batch = match &self.plan.filter {
@@ -238,43 +234,11 @@ impl<'p> TableScanExec<'p> {
             .and_then(|counts| Some((counts, context.reader.coordinator()?)));
         // Discard the count of the rows that constraint checks have fetched.
         counted.inspect(|(_, coordinator)| _ = coordinator.take_fetched());
-        let own = context.own_writes.filter(|_| self.plan.sees_own_writes);
-        let has_more = match own.and_then(|own| own.to_table(self.plan.table.id)) {
-            Some(changes) => self.fetch_with_changes(changes, found, context),
-            None => self.fetch_stored(found, context),
-        };
+        let has_more = self.fetch_stored(found, context);
         if let Some((instrumentation, coordinator)) = counted {
             instrumentation.add_traffic(Carrier::Scan(self.plan), coordinator.take_fetched());
         }
         has_more
-    }
-
-    /// Passes the next batch of encoded rows to `found`, as the statement's `changes` have left
-    /// them. Returns false at the end of the scan.
-    fn fetch_with_changes(
-        &mut self,
-        changes: &WriteSet<'_>,
-        found: &mut dyn ScanSink<'_>,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<bool> {
-        if let ScanState::OwnWrites { after } = &mut self.state {
-            let last = own_writes::add_written(self.plan, after.as_ref(), changes, found, context)?;
-            return Ok(last.map(|last| *after = Some(last)).is_some());
-        }
-        let mut stored = Vec::new();
-        if self.fetch_stored(&mut stored, context)? {
-            own_writes::add_unchanged(self.plan, &stored, changes, found)?;
-            return Ok(true);
-        }
-        let ScanState::Keys { keys, .. } = &mut self.state else {
-            self.state = ScanState::OwnWrites { after: None };
-            return Ok(true);
-        };
-        let keys = std::mem::take(keys);
-        keys.iter()
-            .filter_map(|key| changes.written_row(key))
-            .for_each(|row| found.add_shared(row));
-        Ok(!keys.is_empty())
     }
 
     /// Passes the next batch of encoded rows from storage to `found`. Returns false at the end.
@@ -299,7 +263,6 @@ impl<'p> TableScanExec<'p> {
         let table: &'p TableDef = &self.plan.table;
         match &mut self.state {
             ScanState::New => Err(SqlError::internal("table scan was not started")),
-            ScanState::OwnWrites { .. } => Ok(false),
             ScanState::Keys { keys, at } => {
                 if *at >= keys.len() {
                     return Ok(false);
@@ -307,7 +270,7 @@ impl<'p> TableScanExec<'p> {
                 let end = keys.len().min(*at + context.slice.batch_rows());
                 context.slice.charge_rows(end - *at);
                 for (bucket, key) in &keys[*at..end] {
-                    let row = match self.plan.skips_locked {
+                    let row = match self.plan.claim_mode.is_some() {
                         true => context.reader.get_unvalidated(table, *bucket, key)?,
                         false => context.reader.get(table, *bucket, key)?,
                     };
@@ -331,7 +294,8 @@ impl<'p> TableScanExec<'p> {
                 position.first_rows =
                     self.first_rows.filter(|_| is_filtered && is_in_key_order(request));
                 let is_unordered = self.top_n.is_none() && self.first_rows.is_none();
-                if position.after.is_none() && is_unordered && !self.plan.skips_locked {
+                position.claim_mode = self.plan.claim_mode;
+                if position.after.is_none() && is_unordered && position.claim_mode.is_none() {
                     position.index_use = crate::IndexUse::Optional;
                 }
                 let mut limit = context.slice.batch_rows();
@@ -349,10 +313,7 @@ impl<'p> TableScanExec<'p> {
     /// Filters and projects the fetched rows one at a time, and returns the rows that pass the
     /// filter. Stops early if the time slice runs out.
     fn process_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
-        // The rows of a `SKIP LOCKED` scan are locked later, without waiting.
-        let locks = context.reader.locks_rows() && !self.plan.skips_locked;
-        // Lock only the rows that the consumer asks for, because a LIMIT may stop early.
-        let row_at_a_time = locks || self.row_at_a_time;
+        let row_at_a_time = self.row_at_a_time;
         let left = self.stored.len() - self.processed;
         let mut batch = Vec::with_capacity(if row_at_a_time { 1 } else { left });
         while self.processed < self.stored.len() {
@@ -370,9 +331,6 @@ impl<'p> TableScanExec<'p> {
                 }
             };
             if wanted {
-                if locks {
-                    lock(&self.plan.table, &row.datums()?, context)?;
-                }
                 batch.push(project(row, &self.plan.columns)?);
             }
             if context.slice.check_steps() || row_at_a_time && !batch.is_empty() {
@@ -458,12 +416,6 @@ fn is_in_key_order(request: &ScanRequest<'_>) -> bool {
     request.source != ScanSource::AllBuckets || request.table.distribution_columns().is_empty()
 }
 
-fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
-    let bucket = key_encoding::bucket(table, |column| &row[usize::from(column)])?;
-    context.reader.lock(table, bucket, &key_encoding::primary_key(table, row)?);
-    Ok(())
-}
-
 /// Evaluates the access path's expressions to get the keys or key ranges to scan.
 fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
@@ -518,7 +470,7 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
         table: &plan.table,
         source,
         range,
-        skips_validation: plan.skips_locked,
+        skips_validation: plan.claim_mode.is_some(),
         filter,
     };
     Ok(ScanState::Range { request, prefix, position: ScanPosition::default(), others })
@@ -566,8 +518,7 @@ fn search(
 /// all rows. It is also needed to skip validation, and to see the running statement's new keys.
 fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
     plan.access.uses_global_index()
-        && !plan.skips_locked
-        && !plan.sees_own_writes
+        && plan.claim_mode.is_none()
         && context.reader.spans_replica_sets()
 }
 

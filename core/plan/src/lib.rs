@@ -17,9 +17,10 @@
 //! | [`row_security`] | the checks of row-level security policies |
 //! | [`hosted`] | statements that run user code, and the steps into which they are divided |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
+//! | [`definition_reads`] | the catalog lookups that a statement depends on |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
-//! | `bulk` | which writes can take the batch path, and the plans of `COPY` batches and pages |
+//! | `bulk` | the properties of large writes, and the plans of `COPY` batches and pages |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -42,6 +43,7 @@ pub mod catalog;
 mod columns_read;
 pub mod copy;
 pub mod ddl;
+pub mod definition_reads;
 pub mod distribute;
 pub mod exclusion;
 pub mod explain;
@@ -70,7 +72,7 @@ pub use lower::{is_hashable, layout_of, lower, plain_columns};
 pub use physical::Physical;
 pub use point_query::PointPlan;
 pub use routing_key::{KeyParam, RoutingKey};
-pub use row_lock::RowLock;
+pub use row_lock::{RowLock, RowLocking, WaitPolicy};
 
 use std::sync::Arc;
 
@@ -240,6 +242,9 @@ pub struct TableAccess {
     /// The catalog version of each referenced table's definition. If these are equal on two
     /// instances, so are the plans.
     pub definitions: Vec<CatalogVersion>,
+    /// The catalog lookups that a serializable transaction validates. Empty for internal statements,
+    /// and for schema changes, which are resolved again at the commit.
+    pub definition_reads: definition_reads::DefinitionReads,
     /// The OIDs of the user-defined functions that the statement calls.
     pub calls: Vec<u32>,
     /// Whether the statement calls `nextval` or a related function. It then runs on the leader,
@@ -255,9 +260,9 @@ pub struct TableAccess {
     pub has_lasting_effects: bool,
     /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
-    /// Whether rows are written one at a time, so that subqueries can run between them. This holds if
-    /// a volatile function reads a table that the statement writes, or if it has a [`RowQuery`].
-    pub sees_own_writes: bool,
+    /// Whether `ON CONFLICT` locks the existing rows that it finds, because it may not write them at
+    /// once.
+    pub locks_conflicts: bool,
     /// Whether the statement calls a volatile function, so that two executions can differ.
     pub is_volatile: bool,
     /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
@@ -277,17 +282,11 @@ pub struct TableAccess {
     pub unpopulated_view: Option<String>,
     /// The first table whose row-level security policies apply to the statement.
     pub secured_table: Option<SecuredTable>,
-    /// The strongest mode among the locking clauses without `SKIP LOCKED`, if there are any.
-    pub locks_rows: Option<RowLock>,
-    /// `NOWAIT`: whether the statement fails instead of waiting for a row lock.
-    pub fails_if_locked: bool,
-    /// `SKIP LOCKED`: whether rows are locked as they are returned, skipping those that other
-    /// transactions have locked.
-    pub skips_locked: bool,
+    /// The strongest mode among the locking clauses, if there are any. It determines the route and
+    /// the table locks. Rows are locked by [`Physical::LockRows`].
+    pub strongest_lock: Option<RowLock>,
     /// Whether the statement was planned with `session_replication_role` set to `replica`.
     pub is_replica_session: bool,
-    /// The strongest mode among the locking clauses with `SKIP LOCKED`, if there are any.
-    pub skip_locked_mode: Option<RowLock>,
     /// The mode in which a [step](hosted::Step) locks the rows that it finds for a later change.
     pub locks_targets: Option<RowLock>,
     /// Whether the statement is a piece of a [hosted] one. It has no text, so it is never
@@ -332,15 +331,19 @@ impl TableAccess {
         insert(&mut self.writes, id);
     }
 
-    /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
-    pub fn locks_any_rows(&self) -> bool {
-        self.locks_rows.is_some() || self.skips_locked || self.locks_targets.is_some()
+    /// Records that the statement locks rows in `mode`.
+    pub fn add_lock(&mut self, mode: RowLock) {
+        self.strongest_lock = self.strongest_lock.max(Some(mode));
     }
 
-    /// Returns the mode in which the statement locks the rows that it selects, or `None` if it has
-    /// no locking clause.
+    /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
+    pub fn locks_any_rows(&self) -> bool {
+        self.strongest_lock.is_some() || self.locks_targets.is_some()
+    }
+
+    /// Returns the strongest mode in which the statement locks rows that it selects, if it does.
     pub fn row_lock_mode(&self) -> Option<RowLock> {
-        self.locks_rows.or(self.skip_locked_mode).max(self.locks_targets)
+        self.strongest_lock.max(self.locks_targets)
     }
 
     /// Returns the tables that the statement reads or writes. A table may appear twice.
@@ -406,7 +409,6 @@ impl Plan {
             Plan::Update(plan) => Some(&plan.source),
             Plan::Delete(plan) => Some(&plan.source),
             Plan::Merge(plan) => Some(&plan.source),
-            Plan::Step(step) => step.source(),
             _ => None,
         }
     }
@@ -419,7 +421,6 @@ impl Plan {
             Plan::Update(plan) => Some(&mut plan.source),
             Plan::Delete(plan) => Some(&mut plan.source),
             Plan::Merge(plan) => Some(&mut plan.source),
-            Plan::Step(step) => step.source_mut(),
             _ => None,
         }
     }
@@ -659,7 +660,7 @@ pub enum OnConflict {
 }
 
 /// A unique key of a table, such as the arbiter index of `ON CONFLICT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Arbiter {
     PrimaryKey,
     /// A unique index, by position in the table's list of indexes.

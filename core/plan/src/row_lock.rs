@@ -12,6 +12,9 @@ use basalt_base::wire_tags;
 /// The mode of a row lock. A greater mode conflicts with every mode that a lesser one does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowLock {
+    /// An instant-duration lock, which is never held. It waits for a transaction that has written the
+    /// row, and not for one that has only locked it. Requested by `ON CONFLICT DO NOTHING`.
+    Instant,
     /// Taken by `FOR KEY SHARE`, and on the parent row of a foreign key.
     KeyShare,
     Share,
@@ -22,13 +25,13 @@ pub enum RowLock {
     Update,
 }
 
-wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4 });
+wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4, Instant = 5 });
 
 impl RowLock {
     /// Returns the locking clause that takes this lock.
     pub fn clause(self) -> &'static str {
         match self {
-            RowLock::KeyShare => "FOR KEY SHARE",
+            RowLock::Instant | RowLock::KeyShare => "FOR KEY SHARE",
             RowLock::Share => "FOR SHARE",
             RowLock::NoKeyUpdate => "FOR NO KEY UPDATE",
             RowLock::Update => "FOR UPDATE",
@@ -38,9 +41,49 @@ impl RowLock {
     /// Returns whether two different transactions cannot hold a lock in these modes together.
     pub fn conflicts_with(self, other: RowLock) -> bool {
         match self.max(other) {
-            RowLock::KeyShare | RowLock::Share => false,
+            RowLock::Instant | RowLock::KeyShare | RowLock::Share => false,
             RowLock::NoKeyUpdate => self.min(other) != RowLock::KeyShare,
             RowLock::Update => true,
         }
+    }
+}
+
+/// The treatment of a row on which another transaction holds a conflicting lock. If several clauses
+/// apply to a table, the greatest policy holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WaitPolicy {
+    Wait,
+    /// `SKIP LOCKED`.
+    Skip,
+    /// `NOWAIT`.
+    Fail,
+}
+
+/// The way in which a statement locks the rows of one table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RowLocking {
+    pub mode: RowLock,
+    pub wait: WaitPolicy,
+    /// Whether the rows are sorted, so that the statement must not wait for one while it holds a
+    /// later one.
+    pub is_ordered: bool,
+}
+
+impl From<RowLock> for RowLocking {
+    fn from(mode: RowLock) -> RowLocking {
+        RowLocking { mode, wait: WaitPolicy::Wait, is_ordered: false }
+    }
+}
+
+impl RowLocking {
+    /// Combines two clauses that apply to the same table.
+    #[must_use]
+    pub fn strongest(self, other: RowLocking) -> RowLocking {
+        RowLocking { mode: self.mode.max(other.mode), wait: self.wait.max(other.wait), ..self }
+    }
+
+    /// Returns the mode if locked rows are skipped.
+    pub fn skipping_mode(self) -> Option<RowLock> {
+        (self.wait == WaitPolicy::Skip).then_some(self.mode)
     }
 }

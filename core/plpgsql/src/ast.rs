@@ -242,6 +242,7 @@ pub enum StatementKind {
     Close(Slot),
     EndTransaction {
         commits: bool,
+        chains: bool,
     },
     Null,
 }

@@ -24,7 +24,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity::RequestedRowLock;
 use basalt_exec::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
-use basalt_plan::RowLock;
+use basalt_plan::{RowLock, WaitPolicy};
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::inline_key::Key;
 use basalt_storage::{Store, UniqueKeyChanges};
@@ -42,19 +42,25 @@ pub type LockKey = (TableId, BucketId, Key);
 pub struct LockRequest {
     pub key: LockKey,
     pub mode: RowLock,
+    pub wait: WaitPolicy,
 }
 
 impl LockRequest {
+    /// Returns a request that waits for conflicting holders.
+    pub fn new(key: LockKey, mode: RowLock) -> LockRequest {
+        LockRequest { key, mode, wait: WaitPolicy::Wait }
+    }
+
     /// Returns the request for a lock that a constraint check relies on.
     pub fn for_constraint((table, bucket, key): &ConstraintLock) -> LockRequest {
         let mode = if *bucket == UNIQUE_VALUES { RowLock::Update } else { RowLock::KeyShare };
-        LockRequest { key: (*table, *bucket, Key::new(key)), mode }
+        LockRequest::new((*table, *bucket, Key::new(key)), mode)
     }
 
     /// Returns a request that conflicts with every writer of the row, for a statement that needs to
     /// know whether the row will survive.
     pub fn against_writers(key: LockKey) -> LockRequest {
-        LockRequest { key, mode: RowLock::NoKeyUpdate }
+        LockRequest::new(key, RowLock::NoKeyUpdate)
     }
 }
 
@@ -69,6 +75,11 @@ pub struct Locker {
 }
 
 impl Locker {
+    /// Returns the locker for an autocommit statement that runs on one replica set.
+    pub fn for_autocommit(id: TransactionId) -> Locker {
+        Locker { id, statement: 0, is_distributed: false }
+    }
+
     /// Returns the locker for the transaction's next statement.
     pub fn for_statement(progress: TransactionProgress) -> Locker {
         Locker {
@@ -103,6 +114,8 @@ struct Lock {
     others: Vec<Grant>,
     /// The waiters, each of which conflicts with at least one holder.
     waiting: VecDeque<LockWaiter>,
+    /// Whether the holder has written the row, and not only locked it.
+    is_written: bool,
 }
 
 impl Lock {
@@ -122,7 +135,8 @@ impl Lock {
         transaction: Option<TransactionId>,
         mode: RowLock,
     ) -> impl Iterator<Item = TransactionId> {
-        let others = self.grants().filter(move |grant| Some(grant.id) != transaction);
+        let may_wait = mode != RowLock::Instant || self.is_written;
+        let others = self.grants().filter(move |grant| may_wait && Some(grant.id) != transaction);
         others.filter(move |grant| grant.mode.conflicts_with(mode)).map(|grant| grant.id)
     }
 
@@ -133,7 +147,7 @@ impl Lock {
     /// Grants the lock to a compatible requester. Returns `false` if it already held the lock in
     /// that mode or a stronger one.
     fn grant(&mut self, grant: Grant) -> bool {
-        if self.mode_of(grant.id) >= Some(grant.mode) {
+        if grant.mode == RowLock::Instant || self.mode_of(grant.id) >= Some(grant.mode) {
             return false;
         }
         match self.first {
@@ -150,6 +164,7 @@ impl Lock {
             let at = self.others.iter().position(|other| *other == grant);
             self.others.remove(at.expect("a released row lock is held"));
         }
+        self.is_written = self.is_written && self.grants().any(|held| held.mode > RowLock::Share);
     }
 }
 
@@ -207,7 +222,7 @@ pub fn write_locks(store: &Store, write: &RowWrite) -> impl Iterator<Item = Lock
         None => UniqueKeyChanges { added: Vec::new(), removes_referenced: true },
     };
     let mode = if keys.removes_referenced { RowLock::Update } else { RowLock::NoKeyUpdate };
-    let row = LockRequest { key: (table, write.bucket, Key::new(&write.key)), mode };
+    let row = LockRequest::new((table, write.bucket, Key::new(&write.key)), mode);
     let value = move |value| LockRequest::for_constraint(&(table, UNIQUE_VALUES, value));
     std::iter::once(row).chain(keys.added.into_iter().map(value))
 }
@@ -234,7 +249,7 @@ impl RowLocks {
         if self.rows.is_empty() || is_only_holder && self.releasing.is_empty() {
             return None;
         }
-        requests.into_iter().find(|LockRequest { key, mode }| {
+        requests.into_iter().find(|LockRequest { key, mode, .. }| {
             self.rows.get(key).is_some_and(|lock| !lock.is_available(transaction, *mode))
         })
     }
@@ -246,13 +261,36 @@ impl RowLocks {
         requests: impl IntoIterator<Item = LockRequest>,
         locker: Locker,
     ) -> Option<LockRequest> {
+        self.grant_all(requests, locker, false)
+    }
+
+    /// Like [`RowLocks::acquire`], for the locks of rows that `locker` has written.
+    pub fn acquire_written(
+        &mut self,
+        requests: impl IntoIterator<Item = LockRequest>,
+        locker: Locker,
+    ) {
+        let conflict = self.grant_all(requests, locker, true);
+        assert!(conflict.is_none(), "a written row is locked by another transaction");
+    }
+
+    fn grant_all(
+        &mut self,
+        requests: impl IntoIterator<Item = LockRequest>,
+        locker: Locker,
+        are_written: bool,
+    ) -> Option<LockRequest> {
         self.finish_release(locker.id);
         for request in requests {
+            if request.mode == RowLock::Instant && !self.rows.contains_key(&request.key) {
+                continue;
+            }
             self.work.add(WorkKind::Lock, 1);
             let lock = self.rows.entry(request.key.clone()).or_default();
             if !lock.is_available(Some(locker.id), request.mode) {
                 return Some(request);
             }
+            lock.is_written |= are_written;
             if lock.grant(Grant { id: locker.id, mode: request.mode }) {
                 self.held.entry(locker.id).or_default().push((locker.statement, request));
             }
@@ -324,7 +362,9 @@ impl RowLocks {
                 }
                 // A lock upgrade goes first, because other waiters may be waiting for this holder.
                 let is_holder = lock.mode_of(id).is_some();
-                let position = if is_holder { 0 } else { position.unwrap_or(usize::MAX) };
+                // An instant lock delays nobody, and would starve if the next writer ran before it.
+                let is_first = is_holder || mode == RowLock::Instant;
+                let position = if is_first { 0 } else { position.unwrap_or(usize::MAX) };
                 let at = position.min(lock.waiting.len());
                 lock.waiting.insert(at, LockWaiter { locker, mode, number: self.waits, resolver });
                 let other = self.wanted_locks.insert(id, (locker.statement, request));
@@ -483,12 +523,13 @@ impl RowLocks {
 
     /// Releases one lock of `transaction` and grants it to every waiter that it can now serve, or
     /// removes it if unused.
-    fn release_row(&mut self, LockRequest { key, mode }: &LockRequest, transaction: TransactionId) {
+    fn release_row(
+        &mut self,
+        LockRequest { key, mode, .. }: &LockRequest,
+        transaction: TransactionId,
+    ) {
         self.work.add(WorkKind::Lock, 1);
         let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
-        if !lock.waiting.is_empty() && basalt_runtime::canary!(KeepRowLock) {
-            return;
-        }
         lock.release(Grant { id: transaction, mode: *mode });
         for waiter in std::mem::take(&mut lock.waiting) {
             let id = waiter.locker.id;
@@ -571,7 +612,7 @@ mod tests {
     }
 
     fn request(key: &str, mode: RowLock) -> LockRequest {
-        LockRequest { key: (TableId(1), BucketId(1), Key::new(key.as_bytes())), mode }
+        LockRequest::new((TableId(1), BucketId(1), Key::new(key.as_bytes())), mode)
     }
 
     /// Runs script lines of the form `transaction command row` and returns each line's result and

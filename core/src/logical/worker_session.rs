@@ -17,6 +17,7 @@ use basalt_catalog::replication::SubscriptionDef;
 use basalt_exec::{Host, NullSink};
 use basalt_pgwire::connection_string::ConnectionString;
 use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_session::runner::Caller;
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, SessionContext, pid, session_values};
 use basalt_types::schema::TableDef;
@@ -71,6 +72,7 @@ pub async fn run<T>(
         interrupt,
         SessionContext { superuser: true, database, ..context },
         |host| {
+            host.set_caller(Caller::Subscription);
             let result = body(host);
             match host.context.transaction {
                 None => result,
@@ -192,9 +194,6 @@ impl Progress {
     /// # Errors
     /// `40001` if another worker has started. After any error, this value must be discarded.
     pub fn commit(&self, host: &mut SqlHost<'_>) -> SqlResult<()> {
-        if basalt_runtime::canary!(ProgressAfterCommit) && host.context.transaction.is_some() {
-            host.commit_durably()?;
-        }
         ensure_transaction(host);
         let sql = format!(
             "UPDATE {} SET lsn = $1, copied_table = $2, copied_rows = $3 WHERE id = 0 AND epoch = $4",

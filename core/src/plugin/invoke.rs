@@ -16,6 +16,8 @@ use basalt_catalog::plugins::role_name;
 use basalt_exec::Host;
 use basalt_plugin_abi::protocol::{Callback, HostCall, Input, Output, Reply, Route};
 use basalt_runtime::Mono;
+use basalt_session::retry::RetryPolicy;
+use basalt_session::runner::Caller;
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, InterruptReason, SessionContext, session_values};
 
@@ -24,7 +26,7 @@ use super::state::{Counters, Module, Service, ServicePhase};
 use super::values::{to_error, to_failure};
 use super::{host_calls, network, queries, rpc, tables};
 use crate::errors::starting;
-use crate::routine::host::{Retries, SqlHost};
+use crate::routine::host::SqlHost;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -108,6 +110,7 @@ pub async fn run_detached(
     let interrupt = Interrupt::default();
     let version = context.settings.borrow().version();
     let mut fiber = pin!(SqlHost::run(instance, &interrupt, context, |host| {
+        host.set_caller(Caller::Plugin);
         let result = run(host, &service.module, service, &callback);
         return_context(&service.module, host.context.clone(), version);
         result
@@ -212,7 +215,7 @@ struct Invocation<'a, 'h> {
     module: &'a Module,
     service: &'a Rc<Service>,
     /// The attempts of the transaction that the plugin itself has begun, if there is one.
-    own_transaction: Option<Retries>,
+    own_transaction: Option<RetryPolicy>,
     /// Whether the plugin has been told to unwind.
     is_cancelled: bool,
 }
@@ -315,7 +318,7 @@ impl Invocation<'_, '_> {
         let is_new = self.host.context.transaction.is_none();
         if is_new {
             self.host.begin(false);
-            self.own_transaction = Some(Retries::default());
+            self.own_transaction = Some(self.host.retry_policy());
         }
         is_new
     }

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::SessionValues;
 use basalt_parser::{SessionStmt, Stmt};
+use basalt_plan::definition_reads::DefinitionReads;
 use basalt_plan::{Plan, Prepared};
-use basalt_planner::bind::BindContext;
-use basalt_planner::bind::DefinitionContext;
+use basalt_planner::bind::{BindContext, DefinitionContext};
 use basalt_planner::cache::CacheKey;
 use basalt_planner::prepare;
 use basalt_session::settings::LoginInfo;
@@ -56,16 +56,14 @@ impl State {
             is_distributed,
             is_replica_session,
             session_user,
+            lookups: RefCell::default(),
         };
         let key = CacheKey {
             text: sql.into(),
             params: types.to_vec(),
             search_path: context.search_path.clone(),
             catalog_version: ring.catalog.version,
-            database: match basalt_runtime::canary!(PlanCacheIgnoresDatabase) {
-                true => basalt_base::DatabaseId::DEFAULT,
-                false => context.database,
-            },
+            database: context.database,
             user: context.user,
             style: context.values.style.clone(),
             is_replica_session,
@@ -102,6 +100,11 @@ impl State {
                 plan.query_id = basalt_parser::query_id(sql);
                 plan.access.forward = parsed.forward;
                 plan.access.is_replica_session = is_replica_session;
+                if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
+                    let committed = self.committed_catalog(context.database)?;
+                    plan.access.definition_reads =
+                        DefinitionReads::new(catalog.lookups.take(), &committed);
+                }
                 let plan = Arc::new(plan);
                 // Do not cache DDL plans, because they can embed the session user and are rarely
                 // repeated.
@@ -181,10 +184,7 @@ pub async fn refresh_catalog(
             state.now.mono + state.config.times.leader_wait_timeout / REFRESH_TIMEOUT_DIVISOR,
         )
     };
-    let reached = async {
-        basalt_runtime::canary!(ServeOldCatalog)
-            || readiness::sync_with_ring(instance, deadline).await.is_some()
-    };
+    let reached = async { readiness::sync_with_ring(instance, deadline).await.is_some() };
     match unless_interrupted(interrupt, reached).await {
         Some(true) if instance.borrow().catalog_version() == version => {
             if cause.is_table_changed() {

@@ -121,6 +121,11 @@ pub async fn handle_request(
                 Err(error) => Err(error),
             }
         }
+        ShardRequest::Unlock { transaction, number, mode, rows } => {
+            let rows = lock_requests(&rows, mode).into_iter().map(|row| row.key).collect();
+            instance.borrow_mut().transactions.unlock(transaction, number, mode, &rows);
+            Ok(None)
+        }
         ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
             instance.borrow_mut().begin_global_writes(transaction, ring_index).map(|()| None)
         }
@@ -156,9 +161,6 @@ pub async fn handle_request(
             Err(SqlError::internal("misrouted request"))
         }
         ShardRequest::Decide { transaction, others, clock } => {
-            if basalt_runtime::canary!(SnapshotOmitsValidated) {
-                write_admission::wait_until_thawed(instance).await;
-            }
             if !instance.borrow().is_shard_leader() {
                 return ResponseKind::NotLeader(None);
             }
@@ -168,12 +170,7 @@ pub async fn handle_request(
                 Err(error) => return ResponseKind::Failed(error),
             };
             let index = decided.unwrap_or_default();
-            return respond_when_committed(
-                instance,
-                index.filter(|_| !basalt_runtime::canary!(DecideBeforeDurable)),
-                response,
-            )
-            .await;
+            return respond_when_committed(instance, index, response).await;
         }
         ShardRequest::PinBuckets { transaction } => {
             global_snapshot::wait_for_schema_changes(instance).await;
@@ -241,7 +238,7 @@ pub async fn handle_request(
 
 fn lock_requests(rows: &[(TableId, (BucketId, Bytes))], mode: RowLock) -> Vec<LockRequest> {
     let keys = rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key)));
-    keys.map(|key| LockRequest { key, mode }).collect()
+    keys.map(|key| LockRequest::new(key, mode)).collect()
 }
 
 /// Prepares a transaction and responds with a yes vote. Except on the primary participant, the vote
@@ -273,8 +270,7 @@ async fn prepare(
             Ok((index, has_read)) => {
                 // The primary's decision cannot commit before its prepare entry does.
                 let is_primary = primary == instance.borrow().own_group();
-                let index =
-                    index.filter(|_| !is_primary && !basalt_runtime::canary!(VoteBeforeDurable));
+                let index = index.filter(|_| !is_primary);
                 return vote(instance, index, has_read).await;
             }
             Err(error) => error,
@@ -518,7 +514,10 @@ impl State {
             let is_free = self.is_row_available(row, progress.id);
             if is_free {
                 let (table, bucket, key) = &row.key;
-                reads.add_key(*table, *bucket, key.as_slice(), ColumnSet::ALL);
+                // Others may still update a row that is locked `FOR KEY SHARE`.
+                let columns =
+                    if row.mode == RowLock::KeyShare { ColumnSet::NONE } else { ColumnSet::ALL };
+                reads.add_key(*table, *bucket, key.as_slice(), columns);
                 self.transactions.lock(progress, [row.clone()]);
             }
             locked.push(is_free);

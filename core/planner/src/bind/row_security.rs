@@ -84,7 +84,7 @@ impl Binder<'_> {
         alias: &str,
     ) -> SqlResult<Logical> {
         let Some(secured) = self.secured(table, self.view_owner) else { return Ok(scan) };
-        let locked = self.is_locked(alias).then_some(PolicyCommand::Update);
+        let locked = self.locking_of(alias).map(|_| PolicyCommand::Update);
         self.filter_by_policies(scan, &secured, locked.into_iter().chain([PolicyCommand::Select]))
     }
 
@@ -103,10 +103,6 @@ impl Binder<'_> {
     pub(super) fn secured_target(&mut self, target: &DmlTarget) -> Option<SecuredTarget> {
         let secured = self.secured(&target.table, target.base_role())?;
         let is_read = self.privileges.target_reads > target.earlier_reads;
-        // A referential action would otherwise share the checks of the statement's write set.
-        self.needs_host |=
-            target.table.constraints.foreign_keys.iter().any(|key| key.updates_rows())
-                && !target.table.referencing_tables().is_empty();
         Some(SecuredTarget { secured, is_read })
     }
 
