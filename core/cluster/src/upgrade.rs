@@ -13,7 +13,7 @@ const NAMED_INSTANCES_MAX: usize = 5;
 impl RingState {
     /// Returns the newest format that any instance may write.
     pub fn format(&self) -> FormatVersion {
-        self.cluster.as_ref().map_or(FormatVersion::FIRST, |cluster| cluster.version)
+        self.cluster.as_ref().map_or(FormatVersion::BASE, |cluster| cluster.version)
     }
 
     /// Returns the format of the upgrade that has begun but is not finalized, if there is one.
@@ -35,9 +35,7 @@ impl RingState {
         if format <= self.format() {
             return Ok(Applied::NoChange(String::new()));
         }
-        let is_counted =
-            |i: &&Instance| i.is_online() || !basalt_runtime::canary!(FinalizeIgnoresOffline);
-        let outdated = self.members_before(format).filter(is_counted);
+        let outdated = self.members_before(format);
         let names: Vec<&str> = outdated.map(|instance| instance.name.as_str()).collect();
         if !names.is_empty() {
             let mut list = names[..names.len().min(NAMED_INSTANCES_MAX)].join(", ");

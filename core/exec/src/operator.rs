@@ -19,9 +19,9 @@ use super::ExecContext;
 use super::aggregate::HashAggregateExec;
 use super::apply::ApplyExec;
 use super::join::{HashJoinExec, NestedLoopJoinExec};
+use super::lock_rows::LockRowsExec;
 use super::memory::row_bytes;
 use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
-use super::skip_locked::LockRowsExec;
 use super::sort::SortExec;
 use super::window::WindowExec;
 use crate::count_star::CountExec;
@@ -233,8 +233,8 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys, top.as_ref()))
         }
-        Physical::LockRows { input, tables, top } => {
-            Box::new(LockRowsExec::new(input, tables, top.as_ref()))
+        Physical::LockRows { input, tables, top, phase } => {
+            Box::new(LockRowsExec::new(input, tables, top.as_ref(), *phase))
         }
         Physical::Limit { input, limit, offset } => {
             Box::new(LimitExec::new(open_with_limit(input, true), limit.as_ref(), offset.as_ref()))
@@ -326,8 +326,7 @@ struct CteScanExec {
 
 impl Operator for CteScanExec {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let lazy =
-            context.own_writes.and_then(|own| own.ctes.batch_at(self.param, self.at, context));
+        let lazy = context.hosted.and_then(|hosted| hosted.batch_at(self.param, self.at, context));
         if let Some(batch) = lazy {
             let batch = ready!(batch)?;
             self.at += batch.as_ref().map_or(0, Vec::len);
@@ -441,9 +440,7 @@ struct ProjectExec<'p> {
 impl ProjectExec<'_> {
     fn next_input(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let exprs = self.exprs;
-        if self.row_at_a_time
-            || !Lookahead::applies(context)
-            || !announce_nextval(exprs, 0, context)
+        if self.row_at_a_time || !context.reader.is_remote() || !announce_nextval(exprs, 0, context)
         {
             return self.input.next(context);
         }

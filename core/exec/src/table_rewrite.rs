@@ -16,10 +16,9 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 
 use super::ExecContext;
-use super::operator::eval_exprs;
 use crate::constraint_errors;
-use crate::row_builder::RowBuilder;
-use crate::write_set::WriteSet;
+use crate::write::row_builder::DerivedRow;
+use crate::write::row_rules::RowRules;
 
 /// A conversion of a table's rows from its old definition to a new one.
 pub struct TableRewrite {
@@ -27,8 +26,9 @@ pub struct TableRewrite {
     into: TableRef,
     layout: Arc<RowLayout>,
     columns: Vec<Expr>,
-    /// The builder that applies `columns`, if no column is filled from a sequence.
-    builder: RowBuilder,
+    /// The row that `columns` compute, and its encoding.
+    new: DerivedRow,
+    encoded: Vec<u8>,
     pub sequence_columns: Vec<SequenceColumn>,
     checks: Vec<RowCheckStep>,
     arena: ByteArena,
@@ -60,9 +60,11 @@ impl TableRewrite {
         let checks = RowCheckStep::for_generated_columns(&into)?.into_iter().chain(constraints);
         let checks = checks.chain(RowCheckStep::for_partition(&into)?).collect();
         let (from_layout, layout) = (layout_of(from), layout_of(&into));
-        let builder = RowBuilder::new(columns.iter().cloned().enumerate(), &from_layout, &layout);
+        let new =
+            DerivedRow::new(columns.iter().cloned().enumerate().collect(), &from_layout, &layout);
         Ok(TableRewrite {
-            builder,
+            new,
+            encoded: Vec::new(),
             is_attach: from.partitioning.ancestors != into.partitioning.ancestors,
             from_layout,
             into,
@@ -92,7 +94,7 @@ impl TableRewrite {
         row: &[u8],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<RowWrite>> {
-        let rules = WriteSet::new(&self.into, &self.layout, &self.checks);
+        let rules = RowRules::new(&self.into, &self.layout, &self.checks);
         let reword = |error| constraint_errors::for_existing_row(error, self.is_attach);
         if self.columns.is_empty() {
             // Decode with the new layout, in which added columns have their missing values.
@@ -101,27 +103,23 @@ impl TableRewrite {
             return Ok(None);
         }
         let old = RowRef::new(&self.from_layout, row)?;
-        if self.sequence_columns.is_empty() {
-            let built = self.builder.build(old, &rules, context);
-            let ((bucket, key), row) = built.map_err(reword)?;
-            let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(row)));
-            return Ok(Some(RowWrite { table: self.into.id, bucket, key, row }));
-        }
-        let old = old.datums()?;
-        let mut row = eval_exprs(self.columns.iter(), &old, context)?;
-        for serial in &mut self.sequence_columns {
-            row[serial.column] = serial.next(&self.into)?;
-        }
-        rules.complete_row(&mut row, context).map_err(reword)?;
-        let (bucket, key) = rules.locate(&row)?;
-        let mut encoded = Vec::new();
-        self.layout.encode(&row, &mut encoded)?;
-        Ok(Some(RowWrite {
-            table: self.into.id,
-            bucket,
-            key: key.into(),
-            row: Some(encoded.into()),
-        }))
+        self.new.compute(old, context).map_err(reword)?;
+        let is_plain = self.sequence_columns.is_empty() && self.checks.is_empty();
+        let row = if is_plain && self.new.encode(old, rules, &mut self.encoded)? {
+            self.new.decode(old, self.into.primary_key.iter().map(|column| usize::from(*column)))?
+        } else {
+            let row = self.new.decode(old, 0..self.layout.len())?;
+            for serial in &mut self.sequence_columns {
+                row[serial.column] = serial.next(&self.into)?;
+            }
+            rules.complete_row(row, context).map_err(reword)?;
+            self.encoded.clear();
+            self.layout.encode(row, &mut self.encoded)?;
+            row
+        };
+        let (bucket, key) = rules.locate(row)?;
+        let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(&self.encoded)));
+        Ok(Some(RowWrite { table: self.into.id, bucket, key, row }))
     }
 }
 

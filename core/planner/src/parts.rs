@@ -9,70 +9,84 @@
 //!                                          └── part 0         part 0:  Scan t, b = 1
 //! ```
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use basalt_expr::Expr;
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::hosted::{PART_PARAM, Part, Step};
+use basalt_plan::hosted::{PART_PARAM, Part};
 use basalt_plan::logical::{CteScan, Scan, WORKING_TABLE};
-use basalt_plan::partition::Routing;
-use basalt_plan::{Logical, Plan, PointPlan, Prepared, RowLock, TableAccess, lower};
+use basalt_plan::{Logical, Plan, PointPlan, Prepared, TableAccess, lower};
 use basalt_types::SqlType;
-use basalt_types::schema::TableRef;
-
-/// The rows that a DML statement changes, as part of the rows of its source.
-#[derive(Clone)]
-pub struct Targets {
-    pub table: TableRef,
-    pub routing: Option<Arc<Routing>>,
-    /// The position of the table's first column.
-    pub offset: usize,
-    pub mode: RowLock,
-}
 
 /// A subtree that has been taken out of the plan.
 struct Subtree {
     plan: Logical,
-    targets: Option<Targets>,
-    /// Whether it yields the statement's source rows themselves.
-    is_source: bool,
 }
 
 /// The parts of one statement so far.
 #[derive(Default)]
-pub struct Parts(RefCell<Vec<Subtree>>);
+pub struct Parts {
+    subtrees: RefCell<Vec<Subtree>>,
+    /// The number of plan nodes that have stayed in the remainder because of user code.
+    calls: Cell<usize>,
+    /// The parameters that hold the results of subqueries with user code.
+    calling_params: RefCell<Vec<usize>>,
+}
 
 impl Parts {
-    /// Replaces the parts of the optimized `plan` with scans. The rows of `targets` are locked as
-    /// they are read, so that they stay current until they are written.
-    pub fn extract(&self, plan: &mut Logical, targets: Option<&Targets>) {
-        self.extract_from(plan, targets, true);
+    /// Returns whether any operator of the statement calls user code.
+    pub fn has_calls(&self) -> bool {
+        self.calls.get() > 0
     }
 
-    fn extract_from(&self, plan: &mut Logical, targets: Option<&Targets>, is_source: bool) {
-        if has_expr(plan, Expr::calls_user_code) {
+    /// Calls `plan` to plan the subquery or CTE whose result is the parameter number `param`.
+    pub fn in_subquery<T>(&self, param: usize, plan: impl FnOnce() -> T) -> T {
+        let (before, planned) = (self.calls.get(), plan());
+        if self.calls.get() > before {
+            self.calling_params.borrow_mut().push(param);
+        }
+        planned
+    }
+
+    /// Returns whether `plan` outputs the result of a subquery with user code. A part gets its
+    /// parameters in advance, so that code would run even if no row needed it.
+    fn outputs_call(&self, plan: &mut Logical) -> bool {
+        let mut is_found = false;
+        if let Logical::Project { exprs, .. } = plan {
+            for expr in exprs {
+                expr.walk(&mut |part| {
+                    if let Expr::Param { index, .. } = part {
+                        is_found |= self.calling_params.borrow().contains(index);
+                    }
+                });
+            }
+        }
+        is_found
+            || matches!(
+                plan,
+                Logical::Project { .. } | Logical::Limit { .. } | Logical::Sort { .. }
+            ) && plan.inputs_mut().into_iter().any(|input| self.outputs_call(input))
+    }
+
+    /// Replaces the parts of the optimized `plan` with scans.
+    pub fn extract(&self, plan: &mut Logical) {
+        if plan.calls_user_code() || self.outputs_call(plan) {
+            self.calls.update(|calls| calls + 1);
             lift_calls(plan);
-            return plan
-                .inputs_mut()
-                .into_iter()
-                .for_each(|input| self.extract_from(input, targets, false));
+            return plan.inputs_mut().into_iter().for_each(|input| self.extract(input));
         }
         if scans_of(plan).is_empty() && !has_expr(plan, Expr::has_side_effects) {
             return;
         }
-        let mut all = self.0.borrow_mut();
+        let mut all = self.subtrees.borrow_mut();
         let columns = plan.types().into_iter().map(|ty| ("?column?".to_owned(), ty)).collect();
         let scan = CteScan {
             param: PART_PARAM + all.len(),
             name: format!("part {}", all.len() + 1),
             columns,
         };
-        all.push(Subtree {
-            plan: std::mem::replace(plan, Logical::CteScan(scan)),
-            targets: targets.cloned(),
-            is_source,
-        });
+        all.push(Subtree { plan: std::mem::replace(plan, Logical::CteScan(scan)) });
     }
 
     /// Plans the parts of `hosted`, whose correlated parameters start at `first_outer_param`.
@@ -95,7 +109,7 @@ impl Parts {
                 Prepared { params, outer_params: bound.len(), ..hosted.internal(plan, access) };
             Part { statement: Arc::new(statement), arguments, inputs, is_repeated }
         };
-        self.0.take().into_iter().map(plan).collect()
+        self.subtrees.take().into_iter().map(plan).collect()
     }
 }
 
@@ -104,19 +118,14 @@ impl Subtree {
     fn access(&mut self, whole: &TableAccess, catalog: &dyn Catalog) -> TableAccess {
         let (scans, has_side_effects) =
             (scans_of(&mut self.plan), has_expr(&mut self.plan, Expr::has_side_effects));
-        let skips_locked = scans.iter().any(|scan| scan.skips_locked);
         let mut access = TableAccess {
             uses_sequences: whole.uses_sequences && has_side_effects,
             may_wait: whole.may_wait && has_side_effects,
             has_lasting_effects: whole.has_lasting_effects && has_side_effects,
             notifies: whole.notifies && has_side_effects,
-            sees_own_writes: self.plan.sees_own_writes(),
             is_volatile: self.plan.is_volatile(),
             reads_sequence: whole.reads_sequence,
-            locks_rows: whole.locks_rows,
-            fails_if_locked: whole.fails_if_locked,
-            skips_locked,
-            skip_locked_mode: whole.skip_locked_mode.filter(|_| skips_locked),
+            strongest_lock: self.plan.strongest_lock(),
             ..TableAccess::default()
         };
         for scan in &scans {
@@ -126,33 +135,11 @@ impl Subtree {
                 .iter()
                 .for_each(|table| access.add_with_indexes(table, false));
         }
-        let is_read = |targets: &&Targets| {
-            scans.iter().any(|scan| match &scan.relation {
-                Relation::Table(of) if of.partitioning.ancestors.contains(&targets.table.id) => {
-                    true
-                }
-                relation => relation.id() == targets.table.id,
-            })
-        };
-        match self.targets.as_ref().filter(is_read) {
-            Some(targets) if self.is_source => access.locks_targets = Some(targets.mode),
-            // User code has yet to choose among these rows, so all of them are locked.
-            Some(targets) if !skips_locked => {
-                access.locks_rows = access.locks_rows.max(Some(targets.mode))
-            }
-            _ => {}
-        }
         access
     }
 
     fn lower(self, access: &TableAccess, param_count: usize) -> Plan {
         let source = lower(self.plan);
-        if let Some(Targets { table, routing, offset, .. }) =
-            self.targets.filter(|_| access.locks_targets.is_some())
-        {
-            let source = Box::new(source);
-            return Plan::Step(Box::new(Step::LockTargets { table, routing, source, offset }));
-        }
         match PointPlan::from_physical(&source, param_count) {
             Some(point) if !access.locks_any_rows() => Plan::Point(point),
             _ => Plan::Query(source),

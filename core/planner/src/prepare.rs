@@ -10,7 +10,7 @@ use basalt_expr::Expr;
 use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{ChangedTable, HostedPlan};
-use basalt_plan::logical::{Scan, WORKING_TABLE};
+use basalt_plan::logical::{LockedTable, Scan, WORKING_TABLE};
 use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
@@ -25,7 +25,7 @@ use super::bind::{
     Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
 use crate::optimizer::rewrite;
-use crate::parts::{Parts, Targets};
+use crate::parts::Parts;
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
 /// that the client declared, with `Unknown` for unspecified ones.
@@ -37,15 +37,14 @@ pub fn prepare(
 ) -> SqlResult<Prepared> {
     let mut binder = Binder::new(context, source, params.clone());
     let mut prepared = plan_statement(&mut binder, stmt, source, context, params.clone());
-    if let Ok(Prepared { access, .. }) = &prepared
-        && binder.has_missed_writes(&access.writes)
-    {
+    if prepared.as_ref().is_ok_and(|prepared| binder.has_missed_writes(prepared)) {
         binder = Binder::new(context, source, params.clone());
-        binder.access.writes.clone_from(&access.writes);
+        binder.calls_volatile_functions = true;
         prepared = plan_statement(&mut binder, stmt, source, context, params);
     }
     binder.check_schema_usage(stmt)?;
     let mut prepared = finish_requirements(prepared?);
+    prepared.converts_params |= binder.parses_params_differently();
     prepared.access.changes_only_temporary_tables =
         changes_only_temporary_tables(&prepared, context.catalog);
     Ok(prepared)
@@ -103,7 +102,8 @@ fn plan_statement(
             let change = binder.schema_change(ddl)?;
             // A `TRUNCATE` can fire triggers.
             let tables = binder.changed_tables(None)?.filter(|tables| !tables.is_empty());
-            let hosted = tables.map(|tables| Arc::new(HostedPlan { parts: Vec::new(), tables }));
+            let hosted =
+                tables.map(|tables| Arc::new(HostedPlan { tables, ..HostedPlan::default() }));
             return Ok(Prepared {
                 hosted,
                 ..without_rows(Plan::Ddl(change, ddl.options), &mut binder.access)
@@ -156,7 +156,9 @@ fn plan_statement(
         planner.changed_tables = binder.changed_tables(foreign_keys.as_deref())?;
     }
     let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);
-    let subqueries = run_before.map(|subquery| planner.subquery(subquery)).collect();
+    let plan_subquery =
+        |(param, subquery)| planner.parts.in_subquery(param, || planner.subquery(subquery));
+    let subqueries = (params.len()..).zip(run_before).map(plan_subquery).collect();
     let prepared = Prepared {
         text: source.text().into(),
         query_id: 0,
@@ -289,9 +291,7 @@ impl<'a> Planner<'a> {
             }
             // A point plan cannot lock rows or run data-modifying CTEs.
             BoundStatement::Query { plan, columns } => {
-                let allows_point_plan = access.locks_rows.is_none()
-                    && !access.skips_locked
-                    && access.direct_writes.is_empty();
+                let allows_point_plan = !access.locks_any_rows() && access.direct_writes.is_empty();
                 (self.query(plan, allows_point_plan), Some(columns))
             }
             BoundStatement::Call(call) => {
@@ -316,13 +316,29 @@ impl<'a> Planner<'a> {
         let bytes = |id: &TableId| Some((*id, self.catalog.table_bytes(*id)?));
         prepared.planned_bytes = read.filter_map(bytes).collect();
         self.add_index_tables(&mut prepared);
+        prepared.access.locks_conflicts = self.locks_conflicts(&prepared);
         if let Some(tables) =
             self.changed_tables.clone().filter(|_| !matches!(prepared.plan, Plan::Call(_)))
         {
             let parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
-            prepared.hosted = Some(Arc::new(HostedPlan { parts, tables }));
+            let calls_functions = self.parts.has_calls();
+            prepared.hosted = Some(Arc::new(HostedPlan { parts, tables, calls_functions }));
         }
         prepared
+    }
+
+    /// Returns whether `prepared` has an `ON CONFLICT` clause that may not write a row that it finds.
+    fn locks_conflicts(&self, prepared: &Prepared) -> bool {
+        let plans = prepared.subqueries.iter().map(|subquery| &subquery.plan);
+        plans.chain([&prepared.plan]).any(|plan| match plan {
+            Plan::Insert(Insert { on_conflict: OnConflict::Update(update), .. }) => {
+                update.condition.is_some()
+                    || update.query.is_some()
+                    || self.changed_tables.is_some()
+            }
+            Plan::Insert(insert) => matches!(insert.on_conflict, OnConflict::Nothing(_)),
+            _ => false,
+        })
     }
 
     /// Adds the hidden tables of the global indexes that `prepared` may use to its accessed tables.
@@ -482,15 +498,18 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans the source of a statement that changes the rows of `table` at column `offset`. If the
-    /// statement is hosted, it locks them in `mode`.
+    /// statement is hosted, it locks them in `mode`, so that they stay current until they are written.
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
         let changed = self.changed_tables.iter().flatten().find(|of| of.table.id == table.id);
         let routing = changed.and_then(|of| Some(of.partitions.as_ref()?.routing.clone()));
-        let targets = Targets { table: table.clone(), routing, offset, mode };
-        self.plan_with(plan, table.view().is_none().then_some(targets))
+        let is_locked = self.changed_tables.is_some() && table.view().is_none();
+        self.plan_with(
+            plan,
+            is_locked.then(|| LockedTable::at(offset, table, routing, mode.into())),
+        )
     }
 
-    fn plan_with(&self, mut plan: Logical, targets: Option<Targets>) -> Physical {
+    fn plan_with(&self, mut plan: Logical, targets: Option<LockedTable>) -> Physical {
         self.inline_ctes(&mut plan);
         plan.rewrite_exprs(&mut |expr| {
             self.renumber(expr);
@@ -499,8 +518,11 @@ impl<'a> Planner<'a> {
         });
         let mut plan = rewrite(plan, self.catalog, &self.next_param);
         collect_partitions(&mut plan, &mut self.partitions.borrow_mut());
+        if let Some(targets) = targets {
+            plan = Logical::LockRows { input: Box::new(plan), tables: vec![targets] };
+        }
         if self.changed_tables.is_some() {
-            self.parts.extract(&mut plan, targets.as_ref());
+            self.parts.extract(&mut plan);
         }
         lower(plan)
     }
@@ -519,8 +541,8 @@ impl<'a> Planner<'a> {
             }
             let SubqueryBody::Query(query) = &self.subqueries[at].body else { return };
             let mut query = query.clone();
-            *plan = match query.is_volatile() {
-                // A no-op LIMIT blocks predicate pushdown, so that a volatile CTE computes all its
+            *plan = match query.is_volatile() || query.strongest_lock().is_some() {
+                // A no-op LIMIT blocks predicate pushdown, so that the CTE computes or locks all its
                 // rows.
                 true => Logical::Limit { input: Box::new(query), limit: None, offset: None },
                 false => query,

@@ -312,7 +312,7 @@ impl<E: Engine> Session<E> {
             }
             _ => needs_block(prepared),
         };
-        if needs_block || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
+        if needs_block || !is_last {
             self.begin_implicit();
         }
         Ok(())
@@ -504,11 +504,7 @@ impl<E: Engine> Session<E> {
         let block = self.block.as_mut().filter(|block| block.state != BlockState::Implicit);
         let Some(block) = block else { return Err(only_in_block(command)) };
         let has_name = |savepoint: &Savepoint| savepoint.name == name;
-        let found = if basalt_runtime::canary!(UseOldestSavepoint) {
-            block.savepoints.iter().position(has_name)
-        } else {
-            block.savepoints.iter().rposition(has_name)
-        };
+        let found = block.savepoints.iter().rposition(has_name);
         let Some(at) = found else {
             let message = format!("savepoint \"{name}\" does not exist");
             return Err(SqlError::new(SqlState::InvalidSavepointSpecification, message));

@@ -26,7 +26,9 @@ use basalt_exec::{
     point_query,
 };
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::{ColumnSet, ColumnsRead, PointPlan, RowLock, TableAccess};
+use basalt_plan::{
+    ColumnSet, ColumnsRead, PointPlan, RowLock, RowLocking, TableAccess, WaitPolicy,
+};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
@@ -61,7 +63,7 @@ pub struct StoreReader<'a> {
     coverage: BucketCoverage,
     /// The columns to record with each read. `None` stands for all columns of every table.
     columns: Option<&'a ColumnsRead>,
-    /// The mode in which `SKIP LOCKED` tries to lock rows.
+    /// The mode in which [`Reader::lock`] locks rows.
     lock_mode: RowLock,
     /// The existing row that caused a uniqueness conflict. See [`Reader::note_conflict`].
     conflicting_row: RefCell<Option<LockKey>>,
@@ -89,6 +91,8 @@ pub enum BucketCoverage {
 pub struct TxnOverlay<'a> {
     /// The transaction's uncommitted writes, which are invisible to other transactions.
     pub writes: &'a Store,
+    /// The [timestamp](crate::transactions::own_writes_ts) at which `writes` are read.
+    pub writes_ts: Timestamp,
     /// The read set to which this statement's reads are added.
     pub reads: &'a RefCell<ReadSet>,
     /// The row locking context, or `None` if the statement locks no rows.
@@ -99,10 +103,7 @@ pub struct TxnOverlay<'a> {
 #[derive(Clone, Copy)]
 pub struct LockContext<'a> {
     /// The rows to lock when the statement ends.
-    pub rows: &'a RefCell<Vec<LockKey>>,
-    /// Whether every row that the statement finds is locked, not only the explicitly requested
-    /// ones.
-    pub locks_all: bool,
+    pub rows: &'a RefCell<Vec<LockRequest>>,
     pub locks: &'a RowLocks,
     pub transaction: Option<TransactionId>,
 }
@@ -175,7 +176,7 @@ impl<'a> StoreReader<'a> {
 
     /// Sets the recorded columns and the row lock mode from a statement's `access`.
     pub fn with_access(self, access: &'a TableAccess) -> StoreReader<'a> {
-        let lock_mode = access.row_lock_mode().unwrap_or(self.lock_mode);
+        let lock_mode = access.locks_targets.unwrap_or(self.lock_mode);
         StoreReader { lock_mode, ..self.with_columns(&access.columns_read) }
     }
 
@@ -232,12 +233,17 @@ impl<'a> StoreReader<'a> {
         load.record_read(table, bucket);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
-            if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
+            if let Some(seen) = own.writes.get(table, bucket, key, own.writes_ts) {
                 return point_query::send(plan, seen.row, sink);
             }
         }
         let seen = store.get(table, bucket, key, self.snapshot_ts);
         point_query::send(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
+    }
+
+    /// Returns the timestamp at which the writes of the transaction itself are read.
+    fn writes_ts(&self) -> Timestamp {
+        self.overlay.map_or(Timestamp::MAX, |own| own.writes_ts)
     }
 
     fn observe_row<'s>(&self, seen: &VisibleVersion<'s>) -> Option<&'s [u8]> {
@@ -253,8 +259,7 @@ impl<'a> StoreReader<'a> {
     /// different version of the table, or if it does not serve the bucket.
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardReplica> {
         let shard = self.shard(table)?;
-        let is_local = shard.ledger.has_owned_since(bucket, self.bucket_changes)
-            || basalt_runtime::canary!(ServeForeignBucket);
+        let is_local = shard.ledger.has_owned_since(bucket, self.bucket_changes);
         if is_local { Ok(shard) } else { Err(SqlError::bucket_not_owned()) }
     }
 
@@ -274,7 +279,6 @@ impl<'a> StoreReader<'a> {
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
             Some(_) if self.is_own_definition(table) => Ok(shard),
-            Some(_) if basalt_runtime::canary!(RunOldPlan) => Ok(shard),
             // A table in the catalog may also not have been created on this replica yet.
             _ => Err(SqlError::table_changed().with_table(&table.schema, &table.name)),
         }
@@ -324,7 +328,7 @@ impl Reader for StoreReader<'_> {
         let ShardReplica { store, load, .. } = self.owner_of(table, bucket)?;
         load.record_read(table.id, bucket);
         if let Some(own) = self.overlay
-            && let Some(seen) = own.writes.get(table.id, bucket, key, Timestamp::MAX)
+            && let Some(seen) = own.writes.get(table.id, bucket, key, own.writes_ts)
         {
             return Ok(seen.row.map(Bytes::copy_from_slice));
         }
@@ -411,19 +415,15 @@ impl Reader for StoreReader<'_> {
                     None => {
                         batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key.into(), hit.seen)))
                     }
-                    Some(TxnOverlay { writes, .. }) => {
+                    Some(TxnOverlay { writes, writes_ts, .. }) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
-                            let own =
-                                writes.get(table, hit.bucket, hit.primary_key, Timestamp::MAX);
-                            own.is_some_and(|own| {
-                                own.row.is_some() || !basalt_runtime::canary!(FindDeletedByIndex)
-                            })
+                            writes.get(table, hit.bucket, hit.primary_key, writes_ts).is_some()
                         };
                         let hits = hits.map(|hit| {
                             let seen = if is_replaced(&hit) { HIDDEN } else { hit.seen };
                             (hit.bucket, hit.index_key.into(), seen)
                         });
-                        let own = writes.index_scan(table, index, range, Timestamp::MAX);
+                        let own = writes.index_scan(table, index, range, writes_ts);
                         let own = in_direction(own, backwards)
                             .map(|hit| (hit.bucket, hit.index_key.into(), hit.seen.into_overlay()));
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
@@ -453,36 +453,35 @@ impl Reader for StoreReader<'_> {
         self.coverage == BucketCoverage::All && self.shard.is_some_and(|own| !own.ledger.owns_all())
     }
 
-    fn locks_rows(&self) -> bool {
-        self.overlay.and_then(|own| own.locking).is_some_and(|locking| locking.locks_all)
-    }
-
     fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        if let Some(locking) = self.overlay.and_then(|own| own.locking)
-            && !basalt_runtime::canary!(LockNothing)
-        {
-            locking.rows.borrow_mut().push((table.id, bucket, Key::new(key)));
-        }
+        // This fails only in a statement that locks no rows.
+        drop(self.lock_row(table, bucket, key, self.lock_mode.into()));
     }
 
-    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        let locking = self.overlay.and_then(|own| Some((own.reads, own.locking?)));
-        let Some((reads, locking)) = locking else {
+    fn lock_row(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        locking: RowLocking,
+    ) -> SqlResult<bool> {
+        let Some(TxnOverlay { reads, locking: Some(context), .. }) = self.overlay else {
             return Err(SqlError::internal("row lock requested by a non-locking statement"));
         };
-        let row = (table.id, bucket, Key::new(key));
-        let request = LockRequest { key: row.clone(), mode: self.lock_mode };
-        if locking.locks.first_conflict([request], locking.transaction).is_some() {
-            basalt_runtime::sometimes!("statement: skips a locked row");
-            return Ok(false);
+        let RowLocking { mode, wait, .. } = locking;
+        let request = LockRequest { key: (table.id, bucket, Key::new(key)), mode, wait };
+        if wait == WaitPolicy::Skip {
+            if context.locks.first_conflict([request.clone()], context.transaction).is_some() {
+                basalt_runtime::sometimes!("statement: skips a locked row");
+                return Ok(false);
+            }
+            // During a long scan, another transaction may have locked, changed and released the row.
+            if self.shard(table)?.store.is_written_after(table.id, bucket, key, self.snapshot_ts) {
+                return Ok(false);
+            }
+            reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);
         }
-        // During a long scan, another transaction may have locked, changed and released the row.
-        let store = &self.shard(table)?.store;
-        if store.is_written_after(table.id, bucket, key, self.snapshot_ts) {
-            return Ok(false);
-        }
-        reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);
-        locking.rows.borrow_mut().push(row);
+        context.rows.borrow_mut().push(request);
         Ok(true)
     }
 
@@ -616,7 +615,7 @@ impl<'s> ScanBatch<'s, '_> {
         let backwards = self.position.backwards;
         let rows = store.scan(table, bucket, range, self.snapshot);
         let own =
-            self.reader.overlay.map(|own| own.writes.scan(table, bucket, range, Timestamp::MAX));
+            self.reader.overlay.map(|own| own.writes.scan(table, bucket, range, own.writes_ts));
         let own = own.filter(|own| own.clone().next().is_some());
         if own.is_none() && !backwards {
             return self.add_stored(bucket, rows);

@@ -22,10 +22,11 @@
 //! |---|---|
 //! | a consumer's instance | [`slots`], [`reader`], [`merge`], [`position`] |
 //! | a replica set's leader | [`source`] |
-//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], [`applier`] |
+//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], [`applier`], `importer` |
 //! | every instance | [`maintenance`], [`state`], [`message`] |
 
 pub mod applier;
+mod importer;
 pub mod maintenance;
 pub mod merge;
 pub mod message;

@@ -273,10 +273,46 @@ fn cross_type_keys_script() {
 }
 
 #[test]
+fn statement_snapshot_script() {
+    let script = include_str!("scripts/statement_snapshot.txt");
+    check_on_one_and_three_sets("statement_snapshot.txt", script);
+    check_in_slices("statement_snapshot.txt", script);
+    let read_committed = "> set default_transaction_isolation = 'read committed'\nSET\n";
+    check_on_one_and_three_sets("statement_snapshot.txt", &format!("{read_committed}\n{script}"));
+}
+
+#[test]
+fn write_stages_script() {
+    let script = include_str!("scripts/write_stages.txt");
+    check_on_one_and_three_sets("write_stages.txt", script);
+    check_in_slices("write_stages.txt", script);
+}
+
+#[test]
 fn own_writes_script() {
     let script = include_str!("scripts/own_writes.txt");
     check_on_one_and_three_sets("own_writes.txt", script);
     check_in_slices("own_writes.txt", script);
+}
+
+#[test]
+fn name_precedence_script() {
+    check_on_one_and_three_sets("name_precedence.txt", include_str!("scripts/name_precedence.txt"));
+}
+
+#[test]
+fn column_changes_script() {
+    check_on_one_and_three_sets("column_changes.txt", include_str!("scripts/column_changes.txt"));
+}
+
+#[test]
+fn literal_forms_script() {
+    check_on_one_and_three_sets("literal_forms.txt", include_str!("scripts/literal_forms.txt"));
+}
+
+#[test]
+fn long_lists_script() {
+    check_on_one_and_three_sets("long_lists.txt", include_str!("scripts/long_lists.txt"));
 }
 
 #[test]

@@ -135,6 +135,7 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         self.count_relation()?;
         if call.name == "generate_series" && !call.with_ordinality && !is_left_join {
+            self.with_column_definitions(SqlType::Int8, call.alias)?;
             // An uncorrelated series is streamed instead of built as an array, and can be joined
             // like a table.
             let mut at = ExprBinder::new(scope, "FROM");
@@ -223,6 +224,13 @@ impl Binder<'_> {
                 let arguments = Arguments::from_list(args)?;
                 let scope = Scope::default();
                 let mut at = ExprBinder::new(&scope, "FROM");
+                if name.schema.is_none()
+                    && super::function::is_built_in(&name.name)
+                    && !binder.is_user_call(&name, &arguments, &at)?
+                    && let Some(call) = function(factor)?
+                {
+                    return binder.lateral_function(&call, Logical::one_row(), &scope, false);
+                }
                 let bound = arguments.exprs.iter().map(|arg| binder.expr(arg, &mut at));
                 let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
                 at.reject_marks()?;
@@ -309,7 +317,8 @@ impl Binder<'_> {
         };
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
-        let bound = self.with_depth_check(|binder| binder.query(query));
+        let bind = |binder: &mut Self| binder.with_depth_check(|binder| binder.query(query));
+        let bound = self.outside_from(|binder| binder.with_resolved_names(bind));
         (self.ctes, self.outer, self.edits) = (ctes, outer, edits);
         self.aliased(bound?, name, alias)
     }
@@ -367,6 +376,9 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let cte = self.ctes.iter().rposition(|cte| cte.name == name.name);
         if let Some(at) = cte.filter(|_| name.schema.is_none()) {
+            self.reject_locking_of_cte(
+                &alias.map_or_else(|| name.name.clone(), |alias| fold(&alias.name)),
+            )?;
             let bound =
                 self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
             return self.aliased(bound, &name.name, alias);
@@ -400,6 +412,7 @@ impl Binder<'_> {
             }
         }
         let (mut plan, mut scope) = self.scan(relation.clone(), alias)?;
+        self.mark_locked_scan(&mut plan)?;
         if let Relation::Table(table) = &relation {
             plan =
                 self.visible_rows(own_rows(plan, table, is_only), table, &scope.tables[0].name)?;
@@ -462,15 +475,12 @@ impl Binder<'_> {
         let mut scope = Scope::default();
         scope.add(table, columns)?;
         let columns = (0..relation.width()).collect();
-        let (conditions, skips_locked) = (Vec::new(), false);
-        let sees_own_writes = self.in_volatile_call && self.access.writes.contains(&relation.id());
-        self.access.sees_own_writes |= sees_own_writes;
-        if self.in_volatile_call && !sees_own_writes {
-            self.unmarked_reads.push(relation.id());
+        let (conditions, locking) = (Vec::new(), None);
+        if self.in_volatile_call {
+            self.volatile_reads.push(relation.id());
         }
         let (alias, index) = (name, None);
-        let scan =
-            Scan { relation, alias, conditions, columns, skips_locked, index, sees_own_writes };
+        let scan = Scan { relation, alias, conditions, columns, locking, index };
         Ok((Logical::Scan(scan), scope))
     }
 
@@ -992,17 +1002,19 @@ fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
 
 /// Returns all columns of a relation, including hidden ones, as scope columns.
 pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
+    let mut removed = 0;
     (0..relation.width())
         .filter_map(|index| {
             let (name, ty, typmod) = relation.column(index)?;
             let (qualified_only, domain) = match relation {
                 Relation::Table(table) => {
                     let def = &table.columns[index];
+                    removed += def.removed_before as usize;
                     (def.hidden, def.domain.as_ref().map(|domain| domain.oid))
                 }
                 Relation::Virtual(_) => (false, None),
             };
-            let number = i16::try_from(index + 1).unwrap_or(i16::MAX);
+            let number = i16::try_from(index + removed + 1).unwrap_or(i16::MAX);
             let origin = Some((relation.id(), number));
             let name = name.to_owned();
             Some(ScopeColumn { name, ty, typmod, origin, domain, qualified_only, required: None })

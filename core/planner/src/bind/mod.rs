@@ -47,8 +47,10 @@ mod gin_index;
 mod grant;
 mod group_by;
 mod insert;
+mod locking;
 mod merge;
 mod modifying_cte;
+mod name_precedence;
 mod outer_aggregate;
 mod partition;
 mod partition_recursion;
@@ -161,6 +163,17 @@ pub struct BindContext<'a> {
     pub style: &'a FormatSettings,
     /// The `check_function_bodies` setting: whether `CREATE FUNCTION` validates the body.
     pub checks_function_bodies: bool,
+    /// The further state that DDL captures. `None` for other statements, whose plans are shared.
+    pub definition: Option<DefinitionContext<'a>>,
+}
+
+/// The session state that becomes part of a definition.
+#[derive(Clone, Copy)]
+pub struct DefinitionContext<'a> {
+    /// The value of the literal `'now'`, in microseconds since 2000-01-01 UTC.
+    pub transaction_time: i64,
+    /// The `search_path` setting as it was written, with `$user`.
+    pub search_path: &'a [String],
 }
 
 /// The state for binding one statement.
@@ -210,15 +223,19 @@ pub struct Binder<'a> {
     in_cte: bool,
     /// Whether the binder is inside a branch that `CASE` or `COALESCE` may skip.
     in_branch: bool,
-    /// Whether the binder is inside the body of a `VOLATILE` function that may be called after the
-    /// statement has started to write.
+    /// Whether the binder is inside the body of a `VOLATILE` function that is inlined.
     in_volatile_call: bool,
-    /// The relations that such functions read and that were not known to be written at that point.
-    unmarked_reads: Vec<TableId>,
+    /// The relations that such functions read.
+    volatile_reads: Vec<TableId>,
+    /// Whether `VOLATILE` SQL functions are called instead of inlined, so that each call has its own
+    /// snapshot.
+    pub calls_volatile_functions: bool,
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
     privileges: privileges::PrivilegeState,
+    /// The locking clauses that apply to the `FROM` items being bound.
+    locking_clauses: Vec<locking::LockingClause>,
     /// The views that are being expanded, outermost first. Never contains a view twice.
     view_stack: Vec<TableId>,
     /// The OIDs of the SQL functions currently being inlined, outermost first.
@@ -237,6 +254,8 @@ pub struct Binder<'a> {
     edits: Option<Vec<stored_text::TextEdit>>,
     /// Whether the query or expression being bound is only stored, so that its plan is not run.
     only_defines: bool,
+    /// Whether the text being bound was normalized earlier. See [`Binder::has_resolved_names`].
+    in_resolved_text: bool,
     /// Whether the text to store is the body of a function, which refers to relations by OID.
     stores_body: bool,
     /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
@@ -349,6 +368,7 @@ impl<'a> Binder<'a> {
         params: Vec<SqlType>,
     ) -> Binder<'a> {
         let mut exprs = ExprBuilder::new(ParamTypes::declared(params), context.style.clone());
+        exprs.literal_time = context.definition.map(|session| session.transaction_time);
         exprs.installed = context.catalog.extensions().iter().map(|def| def.extension).collect();
         Binder {
             context,
@@ -375,9 +395,11 @@ impl<'a> Binder<'a> {
             in_cte: false,
             in_branch: false,
             in_volatile_call: false,
-            unmarked_reads: Vec::new(),
+            volatile_reads: Vec::new(),
+            calls_volatile_functions: false,
             view_owner: None,
             privileges: privileges::PrivilegeState::default(),
+            locking_clauses: Vec::new(),
             view_stack: Vec::new(),
             function_stack: Vec::new(),
             inlined_nodes: 0,
@@ -386,9 +408,15 @@ impl<'a> Binder<'a> {
             pads_with_nulls: false,
             edits: None,
             only_defines: false,
+            in_resolved_text: false,
             stores_body: false,
             renaming: None,
         }
+    }
+
+    /// Returns whether a string literal in place of a parameter could have had another value.
+    pub fn parses_params_differently(&self) -> bool {
+        self.exprs.has_restricted_interval_param
     }
 
     /// Returns the declared or inferred type of each statement parameter.
@@ -396,11 +424,12 @@ impl<'a> Binder<'a> {
         self.exprs.params.clone().finish()
     }
 
-    /// Returns whether a volatile function was bound before the part of the statement that writes
-    /// the table it reads. `writes` are all written tables. The statement must then be bound again,
-    /// with those writes recorded in advance.
-    pub fn has_missed_writes(&self, writes: &[TableId]) -> bool {
-        self.unmarked_reads.iter().any(|table| writes.contains(table))
+    /// Returns whether an inlined `VOLATILE` function would miss writes of the statement `prepared` or
+    /// of its user code, because it would read the statement's snapshot.
+    pub fn has_missed_writes(&self, prepared: &basalt_plan::Prepared) -> bool {
+        let is_written =
+            |table| prepared.hosted.is_some() || prepared.access.writes.contains(table);
+        self.volatile_reads.iter().any(is_written)
     }
 
     /// Runs `bind` one nesting level deeper, or returns `54001` if that would exceed the depth

@@ -178,6 +178,7 @@ impl Binder<'_> {
             });
             tables.push(Arc::new(ChangedTable {
                 table: table.clone(),
+                layout: basalt_plan::layout_of(table),
                 row_type: table.row_type(),
                 triggers: triggers
                     .map(|def| self.bound_trigger(table, def))
@@ -197,8 +198,8 @@ impl Binder<'_> {
         let condition = def.condition.as_ref().map(|when| {
             let text = when.text();
             let source = Source::new(&text);
-            let bound =
-                Binder::new(self.context, &source, Vec::new()).trigger_condition(table, &text);
+            let bound = Binder::new(self.context, &source, Vec::new())
+                .with_resolved_names(|binder| binder.trigger_condition(table, &text));
             bound.map(Expr::fold).map_err(super::copy::without_position)
         });
         Ok(BoundTrigger { def: Arc::new(def.clone()), condition: condition.transpose()? })

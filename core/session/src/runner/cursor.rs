@@ -38,7 +38,7 @@ pub(super) async fn declare(
         return Err(duplicate(name, "already exists"));
     }
     let query = frontend.plan(sql, &declared.declared_params).await?;
-    if query.access.locks_rows.is_some() && options.with_hold {
+    if query.access.locks_any_rows() && options.with_hold {
         let message = "DECLARE CURSOR WITH HOLD ... FOR UPDATE is not supported";
         return Err(SqlError::new(SqlState::FeatureNotSupported, message)
             .with_detail("Holdable cursors must be READ ONLY."));

@@ -34,7 +34,7 @@ impl Transactions {
 
     /// Returns whether any transaction reads a global snapshot or is about to take one.
     pub fn has_pinned_buckets(&self) -> bool {
-        !self.bucket_pins.is_empty() || self.open.values().any(|open| open.is_pinned)
+        !self.bucket_pins.is_empty() || self.open.values().any(OpenTransaction::has_global_snapshot)
     }
 
     /// Makes handovers wait for a statement of the transaction `id` until the guard is dropped.
@@ -80,10 +80,7 @@ impl Transactions {
             running.map(|(id, at)| BucketUser { id, since: Some(at), is_abortable: true });
         let logged = logged_users(shard, buckets);
         let logged = logged.map(|id| BucketUser { id, since: None, is_abortable: false });
-        let is_ignored = |user: &BucketUser| {
-            basalt_runtime::canary!(SendRowsEarly) && shard.ledger.transaction(user.id).is_some()
-        };
-        open.chain(running).chain(logged).filter(|user| !is_ignored(user)).collect()
+        open.chain(running).chain(logged).collect()
     }
 
     fn has_locks_in(&self, id: TransactionId, buckets: &BTreeSet<BucketId>) -> bool {
@@ -127,7 +124,7 @@ impl OpenTransaction {
         };
         // Only a replica set that has all rows can check deferred constraints by itself.
         let has_deferred = !self.deferred_checks.is_empty() || !self.constraint_modes.is_empty();
-        self.is_pinned
+        self.has_global_snapshot()
             || self.draft.pins_buckets
             || has_deferred
             || has_read(&self.reads)
