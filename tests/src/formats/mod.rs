@@ -7,7 +7,8 @@
 //! | `builtins.txt` | the OID and name of a type or function, which stored expressions refer to |
 //!
 //! A failure means that a change would break a rolling upgrade. Do not edit the files of a release:
-//! mark the new field or variant with `#[since(n)]` instead.
+//! mark the new field or variant with `#[since(n)]` instead. The files of a format that no release has
+//! yet are recorded again after each change.
 
 mod record;
 
@@ -121,10 +122,10 @@ fn path(format: FormatVersion, file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("formats/{format}/{file}"))
 }
 
-/// Returns the lines of `file` in every format up to the current one.
+/// Returns the lines of `file` in every format from the base format to the current one.
 fn released_lines(file: &str) -> Vec<String> {
     let read = |format| std::fs::read_to_string(path(FormatVersion(format), file)).unwrap();
-    let text: String = (FormatVersion::FIRST.0..=FormatVersion::CURRENT.0).map(read).collect();
+    let text: String = (FormatVersion::BASE.0..=FormatVersion::CURRENT.0).map(read).collect();
     text.lines().map(str::to_owned).collect()
 }
 
@@ -153,4 +154,16 @@ fn released_formats_are_unchanged() {
     let released: BTreeSet<String> = released_lines("builtins.txt").into_iter().collect();
     let changed: Vec<String> = (&released ^ &builtins()).into_iter().collect();
     assert!(changed.is_empty(), "the previous release could not use these: {changed:?}");
+}
+
+/// Checks that the expressions and rows in a backup of release 0.1 keep their meaning.
+#[test]
+fn built_in_objects_of_release_0_1_keep_their_oids() {
+    // The fourth word of a type's line is a frame, which starts with its format.
+    let identity = |line: &str| line.split(' ').take(3).collect::<Vec<_>>().join(" ");
+    let current: BTreeSet<String> = builtins().iter().map(|line| identity(line)).collect();
+    let released = std::fs::read_to_string(path(FormatVersion::RELEASE_0_1, "builtins.txt"));
+    for line in released.unwrap().lines() {
+        assert!(current.contains(&identity(line)), "{line} is missing");
+    }
 }

@@ -14,6 +14,7 @@ use basalt_expr::regex::RegexCache;
 use basalt_expr::step_budget::StepBudget;
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::scram::Verifier;
+use basalt_plan::catalog::Catalog;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::prepare;
@@ -164,6 +165,7 @@ impl Engine for FakeEngine {
             user: context.user,
             style: &context.values.style,
             checks_function_bodies: context.settings.borrow().checks_function_bodies(),
+            definition: None,
         };
         let parsed = basalt_parser::parse(sql)?.remove(0);
         let prepared = prepare(&parsed.stmt, &parsed.source(sql), bind, types.to_vec())?;
