@@ -36,6 +36,7 @@ pub struct FkTable {
 /// One foreign key. `child` and `parent` are positions in [`ForeignKeyPlan::tables`].
 #[derive(Clone, Debug)]
 pub struct FkConstraint {
+    pub oid: u32,
     pub name: String,
     pub child: usize,
     pub parent: usize,

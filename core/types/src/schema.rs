@@ -375,6 +375,9 @@ pub struct Constraints {
     pub foreign_keys: Vec<ForeignKeyDef>,
     /// The tables that have foreign keys referencing this table, possibly including itself.
     pub referenced_by: Vec<TableId>,
+    /// The foreign keys, of this table or referencing it, that `DISABLE TRIGGER ALL` has suspended for
+    /// changes to this table. Some may have been dropped since.
+    pub disabled_keys: Vec<ConstraintId>,
     /// The triggers, sorted by name, which is the order in which they fire.
     pub triggers: Vec<crate::trigger::TriggerDef>,
 }

@@ -6,7 +6,7 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
-use basalt_base::{wire_struct, wire_tags};
+use basalt_base::{ConstraintId, TableId, wire_struct, wire_tags};
 
 use super::schema::{
     CheckDef, CheckOption, ColumnDef, Constraints, Deferral, Distribution, Engine, ForeignKeyDef,
@@ -140,7 +140,37 @@ impl Wire for IndexMethod {
 }
 
 wire_struct!(CheckDef { id, name, condition, calls, is_validated });
-wire_struct!(Constraints { checks, foreign_keys, referenced_by, triggers });
+
+/// Disabled keys follow the referencing tables, after the invalid OID 0, so that the definitions in a
+/// backup of format 1 decode unchanged.
+impl Wire for Constraints {
+    fn write(&self, w: &mut Writer) {
+        let mut oids = self.referenced_by.clone();
+        if !self.disabled_keys.is_empty() {
+            oids.push(TableId(0));
+            oids.extend(self.disabled_keys.iter().map(|key| TableId(key.0)));
+        }
+        self.checks.write(w);
+        self.foreign_keys.write(w);
+        oids.write(w);
+        self.triggers.write(w);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<Constraints> {
+        let (checks, foreign_keys) = (Wire::read(r)?, Wire::read(r)?);
+        let mut oids = Vec::<TableId>::read(r)?.into_iter();
+        let referenced_by = oids.by_ref().take_while(|oid| oid.0 != 0).collect();
+        let disabled_keys = oids.map(|oid| ConstraintId(oid.0)).collect();
+        Ok(Constraints {
+            checks,
+            foreign_keys,
+            referenced_by,
+            disabled_keys,
+            triggers: Wire::read(r)?,
+        })
+    }
+}
+
 wire_tags!(ReferentialAction { NoAction = 0, Restrict = 1, Cascade = 2, SetNull = 3, SetDefault = 4 });
 wire_struct!(ForeignKeyDef {
     id,
@@ -335,6 +365,7 @@ mod tests {
                     is_validated: true,
                 }],
                 referenced_by: vec![TableId(16_384)],
+                disabled_keys: Vec::new(),
             },
             security: Default::default(),
             partitioning: Default::default(),

@@ -160,6 +160,9 @@ impl Resolver<'_> {
             TableAlteration::SetTriggerFiring { name, firing } => {
                 super::triggers::set_firing(table, name.as_deref(), *firing)?
             }
+            TableAlteration::EnableAllTriggers(to) => {
+                super::triggers::enable_all(table, *to, self.catalog, self.requester)?
+            }
             TableAlteration::EnableRowSecurity(to) => table.security.is_enabled = *to,
             TableAlteration::ForceRowSecurity(to) => table.security.is_forced = *to,
             TableAlteration::SetViewOptions { options, is_reset } => {

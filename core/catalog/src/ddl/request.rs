@@ -425,6 +425,8 @@ pub enum TableAlteration {
         name: Option<String>,
         firing: TriggerFiring,
     },
+    /// `ENABLE TRIGGER ALL`, or `DISABLE TRIGGER ALL` for false, which also applies to foreign keys.
+    EnableAllTriggers(bool),
     RenameTo(String),
     RenameColumn {
         from: String,
@@ -942,6 +944,7 @@ wire_enum!(TableAlteration {
     71 = DropExpression { column, if_exists },
     190 = SetReplicaIdentity(identity),
     70 = SetTriggerFiring { name, firing },
+    133 = EnableAllTriggers(is_enabled),
     130 = EnableRowSecurity(is_enabled),
     131 = ForceRowSecurity(is_forced),
     132 = SetViewOptions { options, is_reset },

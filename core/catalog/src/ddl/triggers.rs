@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableDef;
 use basalt_types::trigger::{TriggerDef, TriggerFiring};
@@ -13,7 +13,7 @@ use super::comments::{Comment, PG_TRIGGER};
 use super::drop::{describe_relation, describe_trigger};
 use super::request::{ObjectName, TriggerChange};
 use super::resolve::Resolver;
-use crate::catalog::Access;
+use crate::catalog::{Access, Catalog};
 
 impl Resolver<'_> {
     pub(super) fn change_trigger(
@@ -152,6 +152,42 @@ pub(super) fn set_firing(
         .filter(|def| name.is_none_or(|name| def.name == name))
         .for_each(|def| def.firing = firing);
     Ok(())
+}
+
+/// Enables or disables all triggers of `table`, and the foreign keys that its changes affect, which
+/// are system triggers in PostgreSQL.
+///
+/// # Errors
+/// If there are such keys, 42501 unless `user` is a superuser, and 0A000 for disabling those of a
+/// partitioned table.
+pub(super) fn enable_all(
+    table: &mut TableDef,
+    is_enabled: bool,
+    catalog: &Catalog,
+    user: UserId,
+) -> SqlResult<()> {
+    let children = table.referencing_tables().into_iter().filter_map(|id| catalog.by_id(id));
+    let incoming = children
+        .flat_map(|child| &child.constraints.foreign_keys)
+        .filter(|key| table.is_referenced_by(key));
+    let keys: Vec<_> = table.constraints.foreign_keys.iter().chain(incoming).collect();
+    if let Some(key) = keys.first() {
+        if !catalog.is_superuser(user) {
+            let message = format!("permission denied: \"{}\" is a system trigger", key.name);
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        if table.is_partitioned() && !is_enabled {
+            return Err(SqlError::unsupported("disabling the foreign keys of a partitioned table")
+                .with_hint("Disable the triggers of each partition."));
+        }
+    }
+    table.constraints.disabled_keys =
+        keys.iter().filter(|_| !is_enabled).map(|key| key.id).collect();
+    set_firing(
+        table,
+        None,
+        if is_enabled { TriggerFiring::Origin } else { TriggerFiring::Disabled },
+    )
 }
 
 /// Fails with `0A000` if a trigger mentions `column`, whose type is about to change.

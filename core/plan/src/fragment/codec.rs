@@ -139,7 +139,7 @@ macro_rules! code_enum {
     };
 }
 
-code_wire!(bool, u16, BucketId, String, SqlType);
+code_wire!(bool, u16, u32, BucketId, String, SqlType);
 
 impl Code for usize {
     fn put(&self, e: &mut Encoder<'_>) {
@@ -399,7 +399,7 @@ code_struct!(ForeignKeyPlan { tables, keys } if has_tables);
 code_struct!(FkTable { table, checks; layout = table_layout(&table) });
 code_struct!(FkConstraint {
     name, child, parent, columns, referenced, arbiter, match_full, is_validated, may_lose_parents,
-    on_delete, on_update, children, finds_by_key;
+    on_delete, on_update, children, finds_by_key, oid;
     deferral = Deferral::NotDeferrable, partitions = None, child_root = None
 });
 code_enum!(FkAction { 1 = NoAction, 2 = Restrict, 3 = Cascade, 4 = Set(assignments), });

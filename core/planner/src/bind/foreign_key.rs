@@ -210,10 +210,7 @@ impl Binder<'_> {
                 }
             }
         }
-        found.keys.sort_by_cached_key(|key| {
-            let defined = &found.tables[key.child].table.constraints.foreign_keys;
-            defined.iter().find(|def| def.name == key.name).map(|def| def.id)
-        });
+        found.keys.sort_unstable_by_key(|key| key.oid);
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 
@@ -325,6 +322,7 @@ impl Binder<'_> {
         };
         let (children, finds_by_key) = child_scan(&table, key, referenced);
         found.keys.push(FkConstraint {
+            oid: key.id.0,
             name: key.name.clone(),
             child,
             parent,

@@ -276,11 +276,13 @@ pub(super) fn has_instead_trigger(view: &TableDef, action: &str) -> bool {
     events.any(|event| has_row_trigger(view, TriggerTiming::InsteadOf, event))
 }
 
-/// Binds `ENABLE` or `DISABLE TRIGGER`. Foreign keys have no triggers, so `ALL` is the same as
-/// `USER`.
+/// Binds `ENABLE` or `DISABLE TRIGGER`.
 pub(super) fn set_firing(name: &Ident, firing: TriggerFiring) -> TableAlteration {
-    let is_all = name.quote_style.is_none() && matches!(fold(name).as_str(), "all" | "user");
-    TableAlteration::SetTriggerFiring { name: (!is_all).then(|| fold(name)), firing }
+    match (name.quote_style, fold(name).as_str()) {
+        (None, "all") => TableAlteration::EnableAllTriggers(firing != TriggerFiring::Disabled),
+        (None, "user") => TableAlteration::SetTriggerFiring { name: None, firing },
+        (_, name) => TableAlteration::SetTriggerFiring { name: Some(name.to_owned()), firing },
+    }
 }
 
 /// Checks that the timing, level and events of `def` fit each other and `table`.

@@ -55,6 +55,9 @@ impl KeyQueue {
         self.keys.extend(missing.map(|key| KeyState::new(ForeignKey::new(plan, key).types)));
         let rules = RowRules::new(&plan.tables[table].table, &plan.tables[table].layout, &[]);
         for (key, state) in plan.keys.iter().zip(&mut self.keys) {
+            if rules.table.constraints.disabled_keys.iter().any(|id| id.0 == key.oid) {
+                continue;
+            }
             if key.child == table {
                 state.add_child(key, rules, change, context)?;
             }
