@@ -171,7 +171,12 @@ impl<'p> ExclusionExec<'p> {
             }
             if self.action == ExclusionAction::Fail {
                 // The violation is not final if another transaction is about to change that row.
-                context.reader.lock_before_error(&self.plan.table, location.0, &location.1);
+                context.reader.lock_before_error(
+                    &self.plan.table,
+                    location.0,
+                    &location.1,
+                    basalt_plan::RowLock::Instant,
+                );
                 return Poll::Ready(Err(violation(self.plan, row, &other)));
             }
             sink.row(row)?;
