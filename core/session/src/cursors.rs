@@ -154,7 +154,7 @@ pub struct Cursors {
     /// The numbers of cursors that have been opened, and of the names that were generated for them.
     opened: u64,
     unnamed: u64,
-    /// The value of `opened` at the start of the latest client statement that runs routines.
+    /// The value of `opened` at the start of the innermost statement that may be repeated.
     pub(crate) statement_mark: u64,
 }
 
@@ -200,6 +200,17 @@ impl Cursors {
     /// Returns the position of the next cursor that a routine opens.
     pub fn mark(&self) -> u64 {
         self.opened
+    }
+
+    /// Starts a statement that may be repeated, unless it moves a cursor that is already open. Returns
+    /// the mark of the enclosing statement.
+    pub fn begin_statement(&mut self) -> u64 {
+        std::mem::replace(&mut self.statement_mark, self.opened)
+    }
+
+    /// Returns to the enclosing statement, whose mark is `outer_mark`.
+    pub fn end_statement(&mut self, outer_mark: u64) {
+        self.statement_mark = outer_mark;
     }
 
     /// Closes the cursors that routines have opened since `mark`.

@@ -387,8 +387,7 @@ impl<E: Engine> Session<E> {
         let runs_routines = prepared.hosted.is_some() || matches!(prepared.plan, Plan::Call(_));
         if runs_routines || runner::reads_session_views(prepared) {
             self.context.routines.portals.replace(self.portals.rows());
-            let mut cursors = self.cursors();
-            cursors.statement_mark = cursors.mark();
+            self.cursors().begin_statement();
         }
         runner::check(Caller::Client, &mut self.context, prepared)
     }

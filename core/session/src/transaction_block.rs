@@ -26,6 +26,7 @@ use basalt_types::Datum;
 
 use super::client_stream::IdleLimit;
 use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag};
+use super::execution;
 use super::settings::SettingOverrides;
 use crate::exported_snapshot;
 use crate::listen_notify::ChannelAction;

@@ -145,7 +145,6 @@ impl Frontend for HostFrontend<'_, '_> {
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Tag> {
         let HostFrontend { host, rows, .. } = self;
         host.check_tables_not_in_use(prepared)?;
-        host.note_writes(prepared);
         let transaction = host.transaction()?;
         let count = match prepared.plan {
             Plan::Session(_) => host.run_in_engine(prepared, params, *rows)?,

@@ -53,7 +53,10 @@ impl<'h> SqlHost<'h> {
             } else {
                 SnapshotExtent::GlobalWanted
             };
+            let statements = self.context.routines.statements.borrow().clone();
+            let outer_mark = self.context.routines.cursors.borrow_mut().begin_statement();
             let (result, scope) = self.in_scope(SnapshotScope::new(extent), attempt);
+            self.context.routines.cursors.borrow_mut().end_statement(outer_mark);
             let (error, command_id) = match (result, &scope.snapshot) {
                 (Err(error), Some(snapshot))
                     if error.is_statement_outdated()
@@ -86,6 +89,7 @@ impl<'h> SqlHost<'h> {
             self.notices.truncate(notices);
             self.revive();
             self.restore_session(before);
+            self.context.routines.statements.replace(statements);
             attempts = attempts.saturating_add(1);
         }
     }
