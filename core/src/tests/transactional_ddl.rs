@@ -142,7 +142,8 @@ fn sequence_functions_wait_for_a_change_of_the_sequence() {
          a: rollback => ROLLBACK
          b => n101
          a: begin; alter sequence s increment 10 => ALTER SEQUENCE
-         b: begin; select 'n' || nextval('s') => ...
+         b: begin => BEGIN
+         b: select 'n' || nextval('s') => ...
          a: commit => COMMIT
          b => n111
          b: commit => COMMIT",
