@@ -1,9 +1,9 @@
 //! SQL cursors, which fetch the rows of a query incrementally in either direction.
 //!
-//! The query reads its tables when the cursor is declared, and its result is kept until the cursor is
-//! closed. The cursor is therefore insensitive to later changes, and any row can be fetched again.
-//! Only volatile functions run later, when their rows are first fetched. A cursor is positioned
-//! before the first row, on a row, or after the last row:
+//! The query reads its tables when the cursor is declared, and its result is kept until the cursor
+//! is closed. The cursor is therefore insensitive to later changes, and any row can be fetched
+//! again. Only volatile functions run later, when their rows are first fetched. A cursor is
+//! positioned before the first row, on a row, or after the last row:
 //!
 //! ```text
 //!              FETCH 2       FETCH ALL       FETCH PRIOR
@@ -177,7 +177,8 @@ impl Cursors {
         }
     }
 
-    /// Adds a cursor under the unused `name`, or under a generated name for `None`. Returns the name.
+    /// Adds a cursor under the unused `name`, or under a generated name for `None`. Returns the
+    /// name.
     pub(crate) fn add(&mut self, name: Option<&str>, cursor: Cursor) -> String {
         let name = name.map_or_else(|| self.generate_name(), str::to_owned);
         let cursor = Cursor { savepoints: self.savepoints, serial: self.opened, ..cursor };
@@ -202,8 +203,8 @@ impl Cursors {
         self.opened
     }
 
-    /// Starts a statement that may be repeated, unless it moves a cursor that is already open. Returns
-    /// the mark of the enclosing statement.
+    /// Starts a statement that may be repeated, unless it moves a cursor that is already open.
+    /// Returns the mark of the enclosing statement.
     pub fn begin_statement(&mut self) -> u64 {
         std::mem::replace(&mut self.statement_mark, self.opened)
     }

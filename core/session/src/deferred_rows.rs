@@ -1,8 +1,8 @@
 //! The rows of a cursor or portal whose volatile functions run only when the rows are fetched.
 //!
-//! Other statements run between two fetches, and a transaction's statements cannot overlap. The query
-//! is therefore divided. One statement reads the tables when the cursor is opened, and each fetch
-//! runs another statement, which calls the functions in the select list:
+//! Other statements run between two fetches, and a transaction's statements cannot overlap. The
+//! query is therefore divided. One statement reads the tables when the cursor is opened, and each
+//! fetch runs another statement, which calls the functions in the select list:
 //!
 //! ```text
 //!   DECLARE c CURSOR FOR SELECT a + 1, f(b) FROM t      SELECT a + 1, b FROM t
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! As in PostgreSQL, the rows come from the cursor's snapshot, and a volatile function sees the
-//! database as of the fetch. A call elsewhere, such as in `WHERE`, cannot be deferred. If it has side
-//! effects for rows that may never be fetched, the query fails with [`premature_effects`].
+//! database as of the fetch. A call elsewhere, such as in `WHERE`, cannot be deferred. If it has
+//! side effects for rows that may never be fetched, the query fails with [`premature_effects`].
 
 use std::sync::Arc;
 
@@ -110,7 +110,8 @@ fn extract_early(expr: &mut Expr, is_volatile: IsVolatile<'_>, early: &mut Vec<E
             args.iter_mut().for_each(|arg| extract_early(arg, is_volatile, early))
         }
         Expr::Cast { input, .. } => extract_early(input, is_volatile, early),
-        // An expression such as `CASE` may skip some of its operands, so only their inputs are taken.
+        // An expression such as `CASE` may skip some of its operands, so only their inputs are
+        // taken.
         _ => expr.rewrite(&mut |part| {
             if matches!(part, Expr::Column { .. } | Expr::Param { .. }) {
                 extract(part);

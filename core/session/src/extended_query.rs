@@ -249,8 +249,8 @@ impl<E: Engine> Session<E> {
         Box::pin(self.send_portal_rows(name, max_rows, is_committed)).await
     }
 
-    /// Runs `prepared`, the query of the portal `name`, and keeps its rows in the portal, from which
-    /// `Execute` messages fetch them. The first of those messages asks for `wanted` rows.
+    /// Runs `prepared`, the query of the portal `name`, and keeps its rows in the portal, from
+    /// which `Execute` messages fetch them. The first of those messages asks for `wanted` rows.
     pub(super) async fn suspend_portal(
         &mut self,
         name: &str,
@@ -312,8 +312,9 @@ impl<E: Engine> Session<E> {
         self.queue_channel_actions().await
     }
 
-    /// Sends the next `max_rows` rows of the suspended portal `name`, or all of them if `max_rows` is
-    /// 0. As in PostgreSQL, the portal stays suspended if the limit is reached exactly at the last row.
+    /// Sends the next `max_rows` rows of the suspended portal `name`, or all of them if `max_rows`
+    /// is 0. As in PostgreSQL, the portal stays suspended if the limit is reached exactly at the
+    /// last row.
     async fn send_portal_rows(
         &mut self,
         name: &str,

@@ -66,11 +66,12 @@ impl ChannelAction {
     }
 }
 
-/// The channel actions of one statement and its functions, in order, without repeated notifications.
+/// The channel actions of one statement and its functions, in order, without repeated
+/// notifications.
 #[derive(Debug, Default)]
 pub struct ChannelActionSet {
-    /// The position of each action. A `LISTEN` or `UNLISTEN` also has it in its key, because repeating
-    /// one matters if the other came between.
+    /// The position of each action. A `LISTEN` or `UNLISTEN` also has it in its key, because
+    /// repeating one matters if the other came between.
     positions: BTreeMap<(ChannelAction, Option<usize>), usize>,
     bytes: usize,
 }
@@ -210,8 +211,8 @@ pub fn notify(channel: &str, payload: &str) -> SqlResult<ChannelAction> {
 }
 
 impl<E: Engine> Session<E> {
-    /// Adds the channel actions of a successful statement to its transaction block. Outside a block,
-    /// applies them as soon as the commit is durable.
+    /// Adds the channel actions of a successful statement to its transaction block. Outside a
+    /// block, applies them as soon as the commit is durable.
     pub(super) async fn queue_channel_actions(&mut self) -> SqlResult<()> {
         let all = self.context.channels.statement_actions.borrow_mut().take();
         if all.is_empty() {

@@ -1,9 +1,9 @@
 //! The decision whether work that has failed may run again.
 //!
 //! Retries are nested. A coordinator repeats a statement whose own reads were overwritten, the
-//! dispatcher routes it again after a bucket has moved, and its session plans it again after a schema
-//! change. Each level has a [`RetryPolicy`], whose [`RetryScope`] names the failures that it can
-//! cure. Every other failure goes to the next level, and finally to the client.
+//! dispatcher routes it again after a bucket has moved, and its session plans it again after a
+//! schema change. Each level has a [`RetryPolicy`], whose [`RetryScope`] names the failures that it
+//! can cure. Every other failure goes to the next level, and finally to the client.
 
 use std::time::Duration;
 

@@ -139,8 +139,8 @@ impl AdvisoryClaims {
         released
     }
 
-    /// Removes one session-level hold of session `pid` on `lock`, or all its holds for `None`. Returns
-    /// the number removed from each lock. The locks stay claimed until
+    /// Removes one session-level hold of session `pid` on `lock`, or all its holds for `None`.
+    /// Returns the number removed from each lock. The locks stay claimed until
     /// [`AdvisoryClaims::release_unheld`], so that [`AdvisoryClaims::restore_holds`] can undo this.
     pub fn remove_holds(
         &mut self,

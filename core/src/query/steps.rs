@@ -251,7 +251,8 @@ impl Dispatcher<'_> {
             unless_interrupted(call.interrupt, pending).await
         };
         let Some(response) = response else {
-            // The request was already sent, so a write may have been executed despite the interrupt.
+            // The request was already sent, so a write may have been executed despite the
+            // interrupt.
             return Err(call
                 .interrupt
                 .check()
@@ -280,8 +281,8 @@ impl Dispatcher<'_> {
         let ResponseKind::Rows { types, rows: result, changes, .. } = &mut response else {
             return Err(SqlError::internal("unexpected response type"));
         };
-        // Repeat the statement's changes to its session first, because they can affect the format of
-        // its rows.
+        // Repeat the statement's changes to its session first, because they can affect the format
+        // of its rows.
         let applied = std::mem::take(changes)
             .apply(&CallContext::new(CallMode::FastPath(&instance.borrow()), statement));
         // A cancellation comes too late for a write that has committed.
@@ -303,7 +304,8 @@ impl Dispatcher<'_> {
         if error.state == SqlState::QueryCanceled {
             self.call.interrupt.check()?;
         }
-        // The statement planned successfully here, so the error depends on rows and counts as a read.
+        // The statement planned successfully here, so the error depends on rows and counts as a
+        // read.
         if let Some(transaction) = &self.call.context.transaction
             && error.state.is_data_error()
         {

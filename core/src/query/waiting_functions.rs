@@ -92,8 +92,8 @@ impl CallContext<'_> {
         })
     }
 
-    /// Makes the statement's unlocks final before it sleeps or requests another lock, whose holder may be
-    /// waiting for them.
+    /// Makes the statement's unlocks final before it sleeps or requests another lock, whose holder
+    /// may be waiting for them.
     fn finish_unlocks(&self) -> SqlResult<()> {
         let effects = self.statement.side_effects;
         if effects.current().unlocks.is_empty() {

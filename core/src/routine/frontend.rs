@@ -48,7 +48,8 @@ impl<'h> SqlHost<'h> {
     ) -> SqlResult<u64> {
         self.with_runner(rows, async |frontend| {
             let tag = runner::run_utility(frontend, stmt, prepared, params).await?;
-            Ok(tag.rows.unwrap_or(frontend.sent))
+            // As in PostgreSQL, only returned rows count, not those that `EXECUTE` has changed.
+            Ok(if prepared.columns.is_some() { tag.rows.unwrap_or(frontend.sent) } else { 0 })
         })
     }
 

@@ -48,9 +48,9 @@ pub fn check(caller: Caller, context: &mut SessionContext, prepared: &Prepared) 
 /// Checks that `prepared` is a kind of statement that `caller` may run.
 ///
 /// # Errors
-/// 0A000 or 25001 if it is not, and 42501 in a security-restricted operation. If the statement needs
-/// a session that is on another instance, returns [`SqlError::bucket_not_owned`], which sends the
-/// call back there.
+/// 0A000 or 25001 if it is not, and 42501 in a security-restricted operation. If the statement
+/// needs a session that is on another instance, returns [`SqlError::bucket_not_owned`], which sends
+/// the call back there.
 pub fn check_caller(
     caller: Caller,
     context: &SessionContext,
@@ -183,8 +183,8 @@ fn check_restricted(prepared: &Prepared) -> SqlResult<()> {
     Err(SqlError::new(SqlState::InsufficientPrivilege, message))
 }
 
-/// Fails with SQLSTATE 25006 if `prepared` writes or locks rows, and the transaction of `context` is
-/// read-only or has read from a follower.
+/// Fails with SQLSTATE 25006 if `prepared` writes or locks rows, and the transaction of `context`
+/// is read-only or has read from a follower.
 fn check_writable(context: &SessionContext, prepared: &Prepared) -> SqlResult<()> {
     let Some(command) = writing_command(prepared) else { return Ok(()) };
     let transaction = context.transaction.as_deref();

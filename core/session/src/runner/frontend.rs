@@ -50,8 +50,8 @@ pub trait Frontend {
     /// Lets other tasks run if the caller has used up its turn. Fails on an interrupt.
     async fn yield_if_needed(&mut self) -> SqlResult<()>;
 
-    /// Waits until the commits that earlier results depend on are durable. This must precede a change
-    /// of the session that no rollback undoes.
+    /// Waits until the commits that earlier results depend on are durable. This must precede a
+    /// change of the session that no rollback undoes.
     async fn settle(&mut self) -> SqlResult<()>;
 
     /// Awaits an `operation` of the engine, subject to the statement's timeout and cancellation.

@@ -11,8 +11,8 @@ use crate::context::SessionContext;
 use crate::engine::{Engine, depends_on_schema};
 use crate::settings::SettingOverrides;
 
-/// Returns the error that `planned` is or will cause, if a stale catalog could explain it. The caller
-/// then refreshes the catalog and plans the statement once more.
+/// Returns the error that `planned` is or will cause, if a stale catalog could explain it. The
+/// caller then refreshes the catalog and plans the statement once more.
 pub fn catalog_doubt(planned: &SqlResult<Arc<Prepared>>) -> Option<SqlError> {
     match planned {
         // Another instance may have just refreshed the view.
@@ -48,8 +48,8 @@ pub fn is_current(prepared: &Prepared, version: CatalogVersion, context: &Sessio
     }
 }
 
-/// Records the row locks of `prepared` in its transaction if it has succeeded. Otherwise removes the
-/// values that the current user may not read from the error in `result`.
+/// Records the row locks of `prepared` in its transaction if it has succeeded. Otherwise removes
+/// the values that the current user may not read from the error in `result`.
 #[inline]
 pub fn record_result<T>(
     engine: &impl Engine,

@@ -6,10 +6,10 @@
 //!                              └► the engine ─► record_result ─► finish_ddl
 //! ```
 //!
-//! A [`Caller`] determines which statements are allowed. A [`Frontend`] supplies the two things that
-//! callers do differently: waiting, and delivering results. A client's session is a task that holds
-//! encoded replies behind commit barriers, whereas a routine blocks its fiber and receives values.
-//! The runner knows nothing of the wire protocol.
+//! A [`Caller`] determines which statements are allowed. A [`Frontend`] supplies the two things
+//! that callers do differently: waiting, and delivering results. A client's session is a task that
+//! holds encoded replies behind commit barriers, whereas a routine blocks its fiber and receives
+//! values. The runner knows nothing of the wire protocol.
 
 mod checks;
 mod cursor;

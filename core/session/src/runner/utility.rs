@@ -22,8 +22,9 @@ use crate::portal::no_statement;
 use crate::settings::{NO_ROLE, SESSION_AUTHORIZATION, Settings, is_transaction_mode};
 use crate::temporary_tables::drop_schema;
 
-/// Runs the utility statement `stmt`, whose [described](super::describe) plan is `prepared`. It must
-/// not begin or end a transaction or savepoint, which only a client's transaction block can do.
+/// Runs the utility statement `stmt`, whose [described](super::describe) plan is `prepared`. It
+/// must not begin or end a transaction or savepoint, which only a client's transaction block can
+/// do.
 pub async fn run_utility(
     frontend: &mut impl Frontend,
     stmt: &SessionStmt,
@@ -243,8 +244,8 @@ async fn discard_temporary(frontend: &mut impl Frontend) -> SqlResult<()> {
         .await
 }
 
-/// Executes `LOCK TABLE` in the mode that `keywords` spell. `waits` is `false` for `NOWAIT`. Locking
-/// a view locks the tables that it reads.
+/// Executes `LOCK TABLE` in the mode that `keywords` spell. `waits` is `false` for `NOWAIT`.
+/// Locking a view locks the tables that it reads.
 async fn lock_tables(
     frontend: &mut impl Frontend,
     tables: &[QualifiedName],
