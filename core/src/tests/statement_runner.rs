@@ -84,8 +84,7 @@ fn repeated_routine_neither_finds_its_prepared_statement_nor_skips_cursor_rows()
     }
 }
 
-/// Returns whether `statement` should mean the same with `EXECUTE` in a routine. A timeout that is
-/// set there does not apply to the running statement.
+/// Returns whether `statement` should mean the same with `EXECUTE` in a routine.
 fn may_run_in_routine(statement: &str) -> bool {
     let refused = [
         "begin",
@@ -108,7 +107,7 @@ fn may_run_in_routine(statement: &str) -> bool {
     !statement
         .split(';')
         .any(|part| refused.iter().any(|start| part.trim_start().starts_with(start)))
-        && !["\\bind", "\\c ", "$1", "index concurrently", " plugin ", "statement_timeout"]
+        && !["\\bind", "\\c ", "$1", "index concurrently", " plugin "]
             .iter()
             .any(|text| statement.contains(text))
 }
@@ -116,7 +115,12 @@ fn may_run_in_routine(statement: &str) -> bool {
 /// Runs a golden script in two more clusters, with its statements inside `EXECUTE` in `DO` blocks.
 /// Both must report the script's errors. One runs the queries directly, to compare the rows.
 fn check_in_routines(name: &str, script: &str) {
-    let [mut direct, mut without_queries, mut with_queries] = [(); 3].map(|()| Session::new());
+    let [mut direct, mut without_queries, mut with_queries] = [(); 3].map(|()| {
+        let mut session = Session::new();
+        // The clock must advance during a loop, or no timeout could end it.
+        session.world.turn_time = 5 * super::MS;
+        session
+    });
     let error = |output: &str| output.strip_prefix("ERROR ").map(|rest| rest[..5].to_owned());
     golden::check_results(name, script, |statement| {
         let (expected, is_wrapped) = (direct.run(statement), may_run_in_routine(statement));
