@@ -97,6 +97,20 @@ pub struct TxnOverlay<'a> {
     pub locking: Option<LockContext<'a>>,
 }
 
+impl<'a> TxnOverlay<'a> {
+    /// Returns the buffered write to a row that the statement sees, which is `Some(None)` for a
+    /// delete.
+    fn row(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<Option<&'a [u8]>> {
+        Some(self.writes.get(table, bucket, key, self.writes_ts).filter(is_written)?.row)
+    }
+}
+
+/// Returns whether `own`, which was read from a transaction's buffered writes, is a write. A key
+/// that only later commands have written has no row either, but must not hide the committed one.
+fn is_written(own: &VisibleVersion<'_>) -> bool {
+    own.ts != Timestamp(0)
+}
+
 /// The context in which a statement requests row locks.
 #[derive(Clone, Copy)]
 pub struct LockContext<'a> {
@@ -229,8 +243,8 @@ impl<'a> StoreReader<'a> {
         load.record_read(table, bucket);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
-            if let Some(seen) = own.writes.get(table, bucket, key, own.writes_ts) {
-                return point_query::send(plan, seen.row, sink);
+            if let Some(row) = own.row(table, bucket, key) {
+                return point_query::send(plan, row, sink);
             }
         }
         let seen = store.get(table, bucket, key, self.snapshot_ts);
@@ -326,9 +340,9 @@ impl Reader for StoreReader<'_> {
         let ShardReplica { store, load, .. } = self.owner_of(table, bucket)?;
         load.record_read(table.id, bucket);
         if let Some(own) = self.overlay
-            && let Some(seen) = own.writes.get(table.id, bucket, key, own.writes_ts)
+            && let Some(row) = own.row(table.id, bucket, key)
         {
-            return Ok(seen.row.map(Bytes::copy_from_slice));
+            return Ok(row.map(Bytes::copy_from_slice));
         }
         if store.is_cold(table.id) {
             return self.get_cold(store, table.id, bucket, key);
@@ -413,15 +427,15 @@ impl Reader for StoreReader<'_> {
                     None => {
                         batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key.into(), hit.seen)))
                     }
-                    Some(TxnOverlay { writes, writes_ts, .. }) => {
+                    Some(own) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
-                            writes.get(table, hit.bucket, hit.primary_key, writes_ts).is_some()
+                            own.row(table, hit.bucket, hit.primary_key).is_some()
                         };
                         let hits = hits.map(|hit| {
                             let seen = if is_replaced(&hit) { HIDDEN } else { hit.seen };
                             (hit.bucket, hit.index_key.into(), seen)
                         });
-                        let own = writes.index_scan(table, index, range, writes_ts);
+                        let own = own.writes.index_scan(table, index, range, own.writes_ts);
                         let own = in_direction(own, backwards)
                             .map(|hit| (hit.bucket, hit.index_key.into(), hit.seen.into_overlay()));
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
@@ -715,8 +729,8 @@ impl<'s, F: Iterator<Item = ScanEntry<'s>>, O: Iterator<Item = ScanEntry<'s>>> I
                 self.stored.next()
             }
             Some((_, found, _)) if found == own => {
-                self.stored.next();
-                self.own.next()
+                let stored = self.stored.next();
+                self.own.next().filter(|(_, _, own)| is_written(own)).or(stored)
             }
             _ => self.own.next(),
         }

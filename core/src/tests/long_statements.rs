@@ -293,11 +293,13 @@ fn race(change: &str, statement: &str, check: impl Fn(&mut World, &str, &str)) {
             "CREATE TABLE"
         ));
         let fill = "insert into t select g, g from generate_series(1, 2000) g";
-        assert!(world.returns(0, LONG, fill, "INSERT 0 2000"));
+        world.query(0, LONG, fill);
+        world.run(Duration::from_secs(3));
+        assert!(world.received(0, LONG, "INSERT 0 2000"), "{:?}", world.response(0, LONG));
         world.query(0, SHORT, change);
         world.run(Duration::from_millis(delay));
         world.query(0, LONG, statement);
-        world.run(Duration::from_secs(2));
+        world.run(Duration::from_secs(4));
         let answer = |world: &World, conn| world.response(0, conn).unwrap().0;
         let (changed, ran) = (answer(&world, SHORT), answer(&world, LONG));
         check(&mut world, &changed, &ran);

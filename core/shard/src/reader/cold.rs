@@ -21,7 +21,7 @@ use basalt_storage::{KeyRange, Store, VisibleVersion};
 use bytes::Bytes;
 use itertools::{Either, Itertools};
 
-use super::{StoreReader, in_direction, remaining_range};
+use super::{StoreReader, in_direction, is_written, remaining_range};
 use crate::replica::ShardReplica;
 
 /// The number of blocks that a long scan reads at once.
@@ -274,6 +274,7 @@ impl<'c> ColdScan<'c> {
         let own =
             self.own_writes().map(|own| own.scan(table, bucket, range, self.reader.writes_ts()));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
+        let own = own.filter(|(_, seen)| is_written(seen));
         let own = own.map(|(key, seen)| ColdEntry::of_row(bucket, key.to_key(), own_row(seen)));
         let stored = self.cold.scan(bucket, range, plan);
         let stored = match self.own_writes() {
@@ -323,9 +324,7 @@ impl<'c> ColdScan<'c> {
         let is_wanted = move |bucket: BucketId, key: &[u8]| {
             only.is_none_or(|only| only == bucket)
                 && ledger.owns(bucket)
-                && writes.is_none_or(|own| {
-                    own.get(table, bucket, key, self.reader.writes_ts()).is_none()
-                })
+                && self.reader.overlay.is_none_or(|own| own.row(table, bucket, key).is_none())
         };
         let stored = self.cold.index_scan(index, range, plan, is_wanted)?;
         let stored = match writes {
@@ -341,7 +340,7 @@ impl<'c> ColdScan<'c> {
         };
         let own = writes.map(|own| own.index_scan(table, index, range, self.reader.writes_ts()));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
-        let own = own.map(|hit| ColdEntry {
+        let own = own.filter(|hit| is_written(&hit.seen)).map(|hit| ColdEntry {
             bucket: hit.bucket,
             key: Key::new(hit.index_key),
             primary_key_len: hit.primary_key.len(),

@@ -113,8 +113,7 @@ impl<'s> InvertedScan<'s, '_> {
 
     /// Returns the transaction's buffered write to a row, which is `Some(None)` for a delete.
     fn own_row(&self, bucket: BucketId, key: &Key) -> Option<Option<&'s [u8]>> {
-        let own = self.own_writes()?;
-        Some(own.get(self.request.table.id, bucket, key.as_slice(), self.reader.writes_ts())?.row)
+        self.reader.overlay?.row(self.request.table.id, bucket, key.as_slice())
     }
 
     /// Returns the visible version of a row in memory.
