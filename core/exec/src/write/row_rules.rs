@@ -93,6 +93,14 @@ impl<'p> RowRules<'p> {
         Ok(())
     }
 
+    /// Sets the declared generated columns of `row` to NULL, as a `BEFORE` trigger sees them.
+    pub fn clear_generated_columns(&self, row: &mut Row) {
+        let generated = self.checks.iter().map_while(|check| check.generates).map(usize::from);
+        for column in generated.filter(|column| !self.table.columns[*column].hidden) {
+            row[column] = Datum::Null;
+        }
+    }
+
     /// Checks the policies and constraints of a `row` whose generated columns are computed.
     pub fn check_row(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
         for check in self.checks.iter().filter(|check| check.kind == CheckKind::Policy) {

@@ -301,11 +301,14 @@ impl<'p> TableWriter<'p> {
     pub(super) fn fire_before(
         &mut self,
         old: Option<&[Datum]>,
-        new: Option<&mut Row>,
+        mut new: Option<&mut Row>,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
         let Some(table) = self.hosted else { return Ok(true) };
+        if let Some(row) = new.as_deref_mut() {
+            self.rules.clear_generated_columns(row);
+        }
         let group = self.group(table, event_of(old, new.as_deref().map(Vec::as_slice)), writes)?;
         writes.events.triggers.groups[group].fire_before(old, new, context)
     }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use basalt_base::SqlResult;
+use basalt_base::codec::Writer;
+use basalt_base::{SqlResult, Wire};
 use basalt_plan::RowLock;
 use basalt_plan::foreign_key::{
     ChildUse, FkAction, FkConstraint, ForeignKeyPlan, KeyTask, NewReference, RemovedKey,
@@ -186,7 +187,7 @@ impl KeyState {
         let moved =
             change.moved.filter(|row| key.partitions.is_some() && !are_equal(old, row, referenced));
         let new = change.new.or(moved);
-        if new.is_some_and(|new| are_equal(old, new, referenced)) {
+        if new.is_some_and(|new| are_identical(old, new, referenced)) {
             return Ok(());
         }
         let values = key_values(old, referenced);
@@ -204,6 +205,19 @@ impl KeyState {
         keys.insert(encoded, removed);
         Ok(())
     }
+}
+
+/// Also tells 2.0 from 2.00, because PostgreSQL runs the referential action for such a change.
+fn are_identical(old: &[Datum], new: &[Datum], columns: &[ColumnIndex]) -> bool {
+    let encode = |value: &Datum| {
+        let mut writer = Writer::new();
+        value.write(&mut writer);
+        writer.into_bytes()
+    };
+    columns.iter().map(|at| (&old[usize::from(*at)], &new[usize::from(*at)])).all(|(old, new)| {
+        let has_one_form = matches!(old, Datum::Int4(_) | Datum::Int8(_) | Datum::Text(_));
+        old == new && (has_one_form || encode(old) == encode(new))
+    })
 }
 
 fn are_equal(old: &[Datum], new: &[Datum], columns: &[ColumnIndex]) -> bool {
