@@ -45,6 +45,7 @@
 //! continues under its new definition, unless its rows were replaced or an index was dropped.
 
 mod bucket_users;
+mod conflict_detail;
 mod draft_view;
 mod follower;
 mod global_writes;
@@ -76,6 +77,7 @@ use super::row_locks::{LockKey, RowLocks};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
+pub use conflict_detail::with_conflict_of;
 pub use spill_state::{SpillLimits, SpillTask};
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
@@ -804,7 +806,7 @@ impl Transactions {
             // rows that a table lock or a schema change must cover.
             return Err(match validity {
                 ReadValidity::StatementOutdated => SqlError::statement_outdated(),
-                _ => read_conflict(),
+                _ => open.explain_conflict(shard, progress.id),
             });
         }
         if newest_table > open.table_changes && open.snapshot_ts < newest {
@@ -1105,13 +1107,13 @@ impl Transactions {
         let reads =
             [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
         if shard.conflicting_prepared(Some(progress.id), reads).is_some() {
-            return Err(read_conflict());
+            return Err(open.explain_conflict(shard, progress.id));
         }
         if !basalt_runtime::canary!(CommitUnvalidated)
             && open.validity(shard) != ReadValidity::Valid
         {
             basalt_runtime::sometimes!("transaction: commit validation fails");
-            return Err(read_conflict());
+            return Err(open.explain_conflict(shard, progress.id));
         }
         Ok(&open.writes)
     }
@@ -1124,7 +1126,7 @@ impl ShardReplica {
         let is_owned = writes.iter().all(|write| self.ledger.owns(write.bucket));
         match self.ledger.conflicting_writer(writes, Some(id)) {
             None if is_owned => Ok(()),
-            _ => Err(read_conflict()),
+            _ => Err(conflict_detail::write_conflict(self, writes, id)),
         }
     }
 

@@ -218,7 +218,7 @@ impl State {
         if let Some(progress) = attempt.transaction
             && !self.may_write(progress.id)
         {
-            return AttemptOutcome::Finished((Err(read_conflict()), wait));
+            return AttemptOutcome::Finished((Err(self.explain_conflict(progress.id)), wait));
         }
         if attempt.snapshot_pin.is_some() && self.is_outdated(attempt) {
             return AttemptOutcome::Outdated;

@@ -53,7 +53,7 @@ use basalt_base::{GroupId, SqlResult, Timestamp};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
-use basalt_shard::transactions::read_conflict;
+use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
 use crate::errors::outcome_unknown;
 use crate::follower::client::call_participant;
@@ -162,7 +162,13 @@ pub async fn prepare(
         // Validate only after all prepares, because the reads must still hold while all writes are
         // locked.
         let valid = validate(instance, transaction, &readers, deadline).await;
-        valid.map_err(|error| if error.is_statement_outdated() { read_conflict() } else { error })
+        valid.map_err(|error| {
+            if error.is_statement_outdated() {
+                with_conflict_of(read_conflict(), error)
+            } else {
+                error
+            }
+        })
     };
     match unless_interrupted(interrupt, ready).await {
         Some(ready) => ready,

@@ -98,6 +98,14 @@ impl State {
         parts.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
     }
 
+    /// Returns the `40001` error for the transaction `id`, whose reads are invalid.
+    pub fn explain_conflict(&self, id: TransactionId) -> SqlError {
+        match &self.shard {
+            Some(shard) => self.transactions.explain_conflict(shard, id),
+            None => basalt_shard::transactions::read_conflict(),
+        }
+    }
+
     /// Aborts the open transactions of the sessions on the instance at `peer`.
     pub fn abort_transactions_of(&mut self, peer: &PeerAddr) {
         let Some(id) = self.instance_at(peer) else { return };

@@ -12,7 +12,7 @@ use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
-use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost};
+use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost, with_conflict_of};
 use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
@@ -582,9 +582,11 @@ impl State {
             transactions.advance_snapshot(shard, progress.id);
         }
         validated.map_err(|error| match transactions.validity(shard, progress.id) {
-            ReadValidity::StatementOutdated => SqlError::statement_outdated(),
+            ReadValidity::StatementOutdated => {
+                with_conflict_of(SqlError::statement_outdated(), error)
+            }
             ReadValidity::Valid if transactions.is_only_statement_in_doubt(shard, progress.id) => {
-                SqlError::statement_outdated()
+                with_conflict_of(SqlError::statement_outdated(), error)
             }
             ReadValidity::Valid | ReadValidity::Invalidated => error,
         })
@@ -604,7 +606,7 @@ impl State {
         match transactions.validity(shard, progress.id) {
             ReadValidity::Valid => Ok(()),
             ReadValidity::StatementOutdated => Err(SqlError::statement_outdated()),
-            ReadValidity::Invalidated => Err(read_conflict()),
+            ReadValidity::Invalidated => Err(transactions.explain_conflict(shard, progress.id)),
         }
     }
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use basalt_base::error::QuotedValues;
-use basalt_base::{SqlError, SqlResult, TableId, UserId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_types::privilege::{Privileges, RoleAttribute};
 use basalt_types::schema::{ColumnIndex, RelationKind, TableDef};
 
@@ -146,6 +146,23 @@ impl Catalog {
     /// also shows the columns that the statement assigned.
     pub fn redact(&self, user: UserId, required: &[Required], mut error: SqlError) -> SqlError {
         let Some(quoted) = error.fields.quoted.take() else { return error };
+        if error.state != SqlState::SerializationFailure {
+            return self.redact_values(user, required, quoted, error);
+        }
+        // The key is that of another transaction. It stays with the error, so that the caller of a
+        // SECURITY DEFINER routine is checked again and has the last word.
+        error.fields.detail = quoted.values.first().cloned();
+        let key = QuotedValues { values: Vec::new(), ..quoted.clone() };
+        self.redact_values(user, required, key, error).with_quoted_values(quoted)
+    }
+
+    fn redact_values(
+        &self,
+        user: UserId,
+        required: &[Required],
+        quoted: QuotedValues,
+        mut error: SqlError,
+    ) -> SqlError {
         let rights = self.rights(user);
         let table = self.tables.get(quoted.table).map(|table| &**table);
         if table.is_some_and(|table| self.applies_policies(user, table)) {

@@ -15,7 +15,7 @@ use basalt_exec::constraint_locks::REMOVED_KEYS;
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
-use super::{OpenTransaction, Transactions, conflict, read_conflict};
+use super::{OpenTransaction, Transactions, conflict};
 use crate::replica::ShardReplica;
 use crate::row_locks::{LockRequest, Locker, RowLocks, bucket_of, write_locks};
 
@@ -81,10 +81,7 @@ impl Transactions {
         writes: &[RowWrite],
         id: TransactionId,
     ) -> SqlResult<()> {
-        let is_owned = writes.iter().all(|write| shard.ledger.owns(write.bucket));
-        if !is_owned || shard.ledger.conflicting_writer(writes, Some(id)).is_some() {
-            return Err(read_conflict());
-        }
+        shard.check_writes(writes, id)?;
         let requests = writes.iter().flat_map(|write| write_locks(&shard.store, write));
         if self.open.get(&id).is_some_and(|open| open.has_unlocked_writes)
             && self.locks.first_conflict(requests, Some(id)).is_some()

@@ -223,11 +223,23 @@ impl ReadSet {
             return false;
         }
         let mut written = store.written_after(at, |table| self.has_read(table));
+        self.first_conflict(store, at, written.by_ref().take(WRITES_MAX)).is_none()
+            && written.next().is_none()
+    }
+
+    /// Returns the first of the rows `written` after the snapshot timestamp `at` that invalidates
+    /// these reads, as its table, bucket and primary key.
+    pub fn first_conflict<'s>(
+        &self,
+        store: &Store,
+        at: Timestamp,
+        mut written: impl Iterator<Item = (TableId, BucketId, &'s [u8])>,
+    ) -> Option<(TableId, BucketId, &'s [u8])> {
         // A range query of the map for each write would cost more than the comparison.
         let sources = LazyCell::new(|| self.ranges.iter().collect::<Vec<_>>());
         // Each comparison covers all of a row's versions, so a frequently updated row needs only one.
         let mut unchanged = BTreeSet::new();
-        let has_conflict = written.by_ref().take(WRITES_MAX).any(|(table, bucket, key)| {
+        written.find(|&(table, bucket, key)| {
             let exists = || {
                 store.cached_row(table, bucket, key, Timestamp::MAX).map(|row| row.is_some()).ok()
             };
@@ -242,12 +254,11 @@ impl ReadSet {
                         && unchanged.insert((*source, key))
                         && source.is_changed_by(store, row, at, versions())
                 })
-        });
-        !has_conflict && written.next().is_none()
+        })
     }
 
     /// Returns the tables that were read. A table can occur more than once.
-    fn tables(&self) -> impl Iterator<Item = TableId> {
+    pub fn tables(&self) -> impl Iterator<Item = TableId> {
         let first_after = |table: u32| {
             let found = self.presences.range((TableId(table), BucketId(0), Key::new(&[]))..).next();
             found.map(|(table, ..)| *table)

@@ -23,7 +23,7 @@ use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, 
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, Prepared};
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::transactions::read_conflict;
+use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::reader::DistributedReader;
@@ -268,7 +268,11 @@ async fn run_read_committed(
         };
         transaction.restart_statement();
         if !statement.side_effects.is_reversible() {
-            return Err(if error.is_statement_outdated() { read_conflict() } else { error });
+            return Err(if error.is_statement_outdated() {
+                with_conflict_of(read_conflict(), error)
+            } else {
+                error
+            });
         }
         if !error.is_statement_outdated() {
             let is_transient = error.state == SqlState::SerializationFailure

@@ -1,0 +1,173 @@
+//! The detail of a serialization failure, which names the row and the other transaction.
+//!
+//! The row is searched only after validation has failed, so a commit does not pay for it. The
+//! description travels in [`QuotedValues`], and becomes the error's detail only after the client's
+//! instance has found that the user may read the key.
+
+use basalt_base::error::QuotedValues;
+use basalt_base::{BucketId, SqlError, TableId, Timestamp, TransactionId};
+use basalt_types::{RowWrite, lsn, text_format};
+
+use super::{OpenTransaction, Transactions, conflict, read_conflict};
+use crate::replica::ShardReplica;
+
+/// The number of writes of each kind that are searched for the row.
+const WRITES_SEARCHED_MAX: usize = 10_000;
+
+/// The write of another transaction that has caused a serialization failure.
+struct ConflictingWrite<'a> {
+    table: TableId,
+    bucket: BucketId,
+    key: &'a [u8],
+    /// The new row, if it is not in the store yet.
+    row: Option<&'a [u8]>,
+    /// The prepared transaction that has the write, or `None` if it has committed.
+    prepared_by: Option<TransactionId>,
+}
+
+impl<'a> ConflictingWrite<'a> {
+    fn prepared(id: TransactionId, write: &'a RowWrite) -> ConflictingWrite<'a> {
+        let RowWrite { table, bucket, .. } = *write;
+        let (key, row) = (&write.key[..], write.row.as_deref());
+        ConflictingWrite { table, bucket, key, row, prepared_by: Some(id) }
+    }
+
+    /// Returns a write that stands for the intents of a large transaction, which block all of `table`.
+    fn intents(id: TransactionId, table: TableId) -> ConflictingWrite<'a> {
+        ConflictingWrite {
+            table,
+            bucket: BucketId::GLOBAL,
+            key: &[],
+            row: None,
+            prepared_by: Some(id),
+        }
+    }
+
+    fn to_error(&self, shard: &ShardReplica) -> SqlError {
+        let (error, store) = (read_conflict(), &shard.store);
+        let Some(table) = store.table(self.table) else { return error };
+        let versions = || store.versions(self.table, self.bucket, self.key);
+        let row = self.row.or_else(|| versions().find_map(|version| version.row));
+        let row = row.and_then(|row| store.decode_row(self.table, row));
+        let key = table.primary_key.iter().map(|at| {
+            let column = table.columns.get(usize::from(*at)).filter(|column| !column.hidden)?;
+            let value =
+                row.as_ref()?.datum(usize::from(*at)).ok().filter(|value| !value.is_null())?;
+            Some((column.name.clone(), text_format::to_string(column.ty, &value)))
+        });
+        let (subject, columns) = match key.collect::<Option<(Vec<String>, Vec<String>)>>() {
+            Some((names, values)) => {
+                (format!("Key ({})=({})", names.join(", "), values.join(", ")), names)
+            }
+            // The table has no primary key, or the deleted row is on disk.
+            None => (
+                "A row".to_owned(),
+                table.columns.iter().map(|column| column.name.clone()).collect(),
+            ),
+        };
+        let writer = match self.prepared_by {
+            Some(id) => format!(
+                "is being changed by a transaction that instance {} is committing",
+                id.instance
+            ),
+            None => {
+                let stamps = versions().map(|version| version.ts).filter(|ts| *ts < Timestamp::MAX);
+                let at = stamps.max().map(|stamp| format!(" at {}", lsn::format(stamp.0)));
+                format!("was changed by a transaction that committed{}", at.unwrap_or_default())
+            }
+        };
+        // The entries of a global index are in a hidden table.
+        let table = table.indexed_table().and_then(|id| store.table(id)).unwrap_or(table);
+        let values = vec![format!("{subject} of relation \"{}\" {writer}.", table.name)];
+        let redacted_detail = error.fields.detail.clone();
+        error.with_quoted_values(QuotedValues {
+            table: table.id,
+            owner: table.owner,
+            columns,
+            values,
+            redacted_detail,
+        })
+    }
+}
+
+impl OpenTransaction {
+    /// Returns the `40001` error for the invalid reads of this transaction, whose ID is `id`.
+    pub(super) fn explain_conflict(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
+        let (store, at, read_sets) =
+            (&shard.store, self.snapshot_ts, [&self.reads, &self.latest.reads]);
+        let committed = read_sets.iter().find_map(|reads| {
+            let written = store.written_after(at, |table| reads.has_read(table));
+            let (table, bucket, key) =
+                reads.first_conflict(store, at, written.take(WRITES_SEARCHED_MAX))?;
+            Some(ConflictingWrite { table, bucket, key, row: None, prepared_by: None })
+        });
+        let prepared = || {
+            let others = shard.ledger.prepared().filter(|(other, _)| *other != id);
+            let writes = others.flat_map(|(other, prepared)| {
+                prepared.writes.iter().map(move |write| (other, write))
+            });
+            let (other, write) = writes.take(WRITES_SEARCHED_MAX).find(|(_, write)| {
+                read_sets.iter().any(|reads| reads.conflicts_with(store, write, at))
+            })?;
+            Some(ConflictingWrite::prepared(other, write))
+        };
+        let has_read = |table: &TableId| read_sets.iter().any(|reads| reads.has_read(*table));
+        let large = || {
+            shard.ledger.prepared().filter(|(other, _)| *other != id).find_map(
+                |(other, prepared)| {
+                    Some(ConflictingWrite::intents(
+                        other,
+                        prepared.intents.iter().copied().find(has_read)?,
+                    ))
+                },
+            )
+        };
+        match committed.or_else(prepared).or_else(large) {
+            Some(write) => write.to_error(shard),
+            None if read_sets
+                .iter()
+                .flat_map(|reads| reads.tables())
+                .any(|table| store.is_flushed_after(table, at)) =>
+            {
+                conflict("a cold table that it read has since been written and flushed")
+            }
+            None => read_conflict(),
+        }
+    }
+}
+
+impl Transactions {
+    /// Returns the `40001` error for the transaction `id`, whose reads are invalid. It names no row
+    /// if the cause is another one, such as a bucket move or a flush.
+    pub fn explain_conflict(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
+        self.open.get(&id).map_or_else(read_conflict, |open| open.explain_conflict(shard, id))
+    }
+}
+
+/// Returns the `40001` error for the transaction `id`, which cannot commit `writes`.
+pub(super) fn write_conflict(
+    shard: &ShardReplica,
+    writes: &[RowWrite],
+    id: TransactionId,
+) -> SqlError {
+    let found = writes.iter().take(WRITES_SEARCHED_MAX).find_map(|write| {
+        let other = shard.ledger.conflicting_writer(std::slice::from_ref(write), Some(id))?;
+        // A large transaction blocks whole tables, and need not have written this row.
+        let is_small = shard
+            .ledger
+            .prepared()
+            .any(|(id, prepared)| id == other && prepared.intents.is_empty());
+        Some(if is_small {
+            ConflictingWrite::prepared(other, write)
+        } else {
+            ConflictingWrite::intents(other, write.table)
+        })
+    });
+    found.map_or_else(read_conflict, |write| write.to_error(shard))
+}
+
+/// Returns `error` with the conflicting row that the serialization failure `cause` names, if any.
+pub fn with_conflict_of(mut error: SqlError, cause: SqlError) -> SqlError {
+    error.fields.quoted = cause.fields.quoted;
+    error
+}
