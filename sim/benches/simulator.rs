@@ -3,7 +3,7 @@
 //! The two simulators alternate within one run, so that both see the same machine load. An event is
 //! anything that crosses the boundary between a node and the simulator: a timer set or fired, or a
 //! message sent or received. `basalt-sim` runs the whole database with all checks enabled, on plans
-//! from the `net` scenario. The madsim nodes only count and discard the messages that they receive.
+//! with network faults. The madsim nodes only count and discard the messages that they receive.
 //!
 //! ```text
 //! cargo bench -p basalt-sim
@@ -14,8 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use basalt_sim::feature::Feature;
+use basalt_sim::generator::generate;
+use basalt_sim::plan::Recipe;
 use basalt_sim::run::{SUBJECTS, run};
-use basalt_sim::scenario::{Scenario, plan};
 use madsim::net::Endpoint;
 use madsim::runtime::Runtime;
 
@@ -64,9 +66,9 @@ fn events_per_second(events: impl FnOnce() -> u64) -> f64 {
 /// Runs `PLANS_PER_ROUND` consecutive seeds, starting at `first`, and returns the total event
 /// count.
 fn run_database(first: u64) -> u64 {
-    let net = Scenario::by_name("net").expect("the scenario exists");
+    let net = Recipe::only(&[Feature::Mixed, Feature::Replicated, Feature::Network]);
     let events = (first..first + PLANS_PER_ROUND).map(|seed| {
-        let verdict = run(&plan(net, seed, SUBJECTS[0]));
+        let verdict = run(&generate(&net, seed, SUBJECTS[0]).expect("the recipe is consistent"));
         assert!(verdict.failure.is_none(), "seed {seed}: {:?}", verdict.failure);
         verdict.events
     });

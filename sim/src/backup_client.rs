@@ -1,4 +1,4 @@
-//! A client that backs up the cluster of the `feed` scenario, and checks that it can be restored.
+//! A client that backs up the cluster of the `feed` workload, and checks that it can be restored.
 //!
 //! During the faults, it runs the real backup job against an object store that fails requests and
 //! loses responses, and kills the job at random. Afterward, it restores into new clusters of other
@@ -17,15 +17,16 @@ use basalt_core::runtime::Rng;
 use bytes::Bytes;
 
 use crate::faults::FaultKind;
+use crate::feature::Feature;
 use crate::light_cluster::{Cluster, DCS};
-use crate::plan::{FEED_BACKUP, Plan};
+use crate::plan::Plan;
 use crate::workload::feed::replica::{Replica, Tables, difference, is_tracked};
-use crate::workload::feed::{self, drop_slots, parse_tables, request, select_tables};
+use crate::workload::feed::{drop_slots, parse_tables, request, select_tables};
 use crate::workload::program::{Problem, ProgramClient, Session};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const TABLE_NAMES: &str =
-    "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 2200";
+    "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 'feed'::regnamespace";
 /// The SQLSTATE with which a job is ended. It is one that the job does not retry.
 const KILLED: SqlState = SqlState::RaiseException;
 const INCREMENTAL: Options = Options { mode: Mode::Incremental, starts_over: false };
@@ -34,7 +35,8 @@ const INCREMENTAL: Options = Options { mode: Mode::Incremental, starts_over: fal
 pub fn client(plan: &Plan, rng: &Rng) -> Option<ProgramClient> {
     let may_lose_slot = plan.faults.iter().any(|fault| fault.kind == FaultKind::DiskFull);
     let work = move |session| run(session, may_lose_slot);
-    plan.limits.contains_key(FEED_BACKUP).then(|| feed::client(rng.fork("backup"), work))
+    plan.has(Feature::Backup)
+        .then(|| ProgramClient::with_task(plan, Feature::Feed, rng.fork("backup"), work))
 }
 
 async fn run(session: Session, may_lose_slot: bool) -> Result<(), Problem> {
@@ -139,7 +141,7 @@ fn restore_tables(
         |row: Vec<String>| ((row[0].clone(), number(&row[1])), [number(&row[2]), number(&row[3])]);
     let tables: Tables = target.values(&select_tables(&names))?.into_iter().map(row).collect();
     for (table, id) in tables.keys().filter(|(table, _)| table == "account") {
-        if target.values(&format!("SELECT id FROM {table} WHERE id = {id}"))?.len() != 1 {
+        if target.values(&format!("SELECT id FROM feed.{table} WHERE id = {id}"))?.len() != 1 {
             return Err(format!(
                 "after restoring backup {backup}, row {id} of {table} is in another bucket"
             ));

@@ -33,10 +33,7 @@ use crate::node::{
     Ownership, PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
     VoterConfig,
 };
-use crate::plan::{
-    BUCKETS, COLD_SPILL_BYTES, ENTRY_ROWS, FLUSH_BYTES, IN_DOUBT_MS, LEADER_WAIT_MS, NodeTier,
-    PAGE_ROWS, SLICE_ROWS,
-};
+use crate::plan::{Limit, NodeTier};
 use crate::plugin::SimLoader;
 use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
 
@@ -498,20 +495,20 @@ fn tier(identity: &NodeConfig) -> (&'static str, TierDefinition) {
 
 fn limits(identity: &NodeConfig) -> Limits {
     let default = Limits::default();
-    let limit = |name: &str, default: u64| identity.limits.get(name).copied().unwrap_or(default);
+    let limit = |name: Limit, default: u64| identity.limits.get(&name).copied().unwrap_or(default);
     // The segment size must be a multiple of the page size.
-    let segment = limit("wal_segment_bytes", default.wal_segment).next_multiple_of(4_096);
-    let size = |name: &str, default: usize| {
+    let segment = limit(Limit::WalSegmentBytes, default.wal_segment).next_multiple_of(4_096);
+    let size = |name: Limit, default: usize| {
         usize::try_from(limit(name, default as u64)).expect("the limit fits in usize")
     };
-    let statement_memory = size("statement_bytes", default.statement_memory);
-    let log_before_snapshot = limit("log_before_snapshot_bytes", default.log_before_snapshot);
+    let statement_memory = size(Limit::StatementBytes, default.statement_memory);
+    let log_before_snapshot = limit(Limit::LogBeforeSnapshotBytes, default.log_before_snapshot);
     Limits {
-        memory: limit("memory_bytes", default.memory),
-        uncommitted: limit("uncommitted_bytes", default.uncommitted),
-        message: size("message_bytes", default.message),
+        memory: limit(Limit::MemoryBytes, default.memory),
+        uncommitted: limit(Limit::UncommittedBytes, default.uncommitted),
+        message: size(Limit::MessageBytes, default.message),
         statement_memory,
-        spill_from: size(crate::plan::SPILL_BYTES, statement_memory / 4 * 3),
+        spill_from: size(Limit::SpillBytes, statement_memory / 4 * 3),
         temporary: default.temporary,
         // As in the default configuration, two maximal statements fit at a time.
         statements_memory: 2 * statement_memory,
@@ -519,16 +516,17 @@ fn limits(identity: &NodeConfig) -> Limits {
         log_before_snapshot,
         // Let the interval grow more slowly than by default, so that snapshots stay frequent.
         data_before_log_growth: 8 * log_before_snapshot,
-        snapshot_chunk: size("snapshot_chunk_bytes", default.snapshot_chunk),
+        snapshot_chunk: size(Limit::SnapshotChunkBytes, default.snapshot_chunk),
         // Keep logins cheap, because the password hashing cost does not affect correctness.
         scram_iterations: 8,
-        connections: size("connections", default.connections),
-        slice_rows: size(SLICE_ROWS, default.slice_rows),
-        entry_rows: size(ENTRY_ROWS, default.entry_rows),
-        page_rows: size(PAGE_ROWS, default.page_rows),
-        buckets: u16::try_from(limit(BUCKETS, default.buckets.into())).expect("the count fits"),
-        cold: identity.limits.get(FLUSH_BYTES).map_or(default.cold, |bytes| {
-            cold_limits(*bytes, identity.limits.get(COLD_SPILL_BYTES).copied())
+        connections: size(Limit::Connections, default.connections),
+        slice_rows: size(Limit::SliceRows, default.slice_rows),
+        entry_rows: size(Limit::EntryRows, default.entry_rows),
+        page_rows: size(Limit::PageRows, default.page_rows),
+        buckets: u16::try_from(limit(Limit::Buckets, default.buckets.into()))
+            .expect("the count fits"),
+        cold: identity.limits.get(&Limit::FlushBytes).map_or(default.cold, |bytes| {
+            cold_limits(*bytes, identity.limits.get(&Limit::ColdSpillBytes).copied())
         }),
     }
 }
@@ -553,19 +551,19 @@ fn cold_limits(flush_at: u64, spill_at: Option<u64>) -> ColdLimits {
 
 fn times(identity: &NodeConfig) -> Times {
     let default = Times::default();
-    let number = |name: &str| identity.limits.get(name).copied();
+    let number = |name: Limit| identity.limits.get(&name).copied();
     let millis =
-        |name: &str, default: Duration| number(name).map_or(default, Duration::from_millis);
-    let ticks = |name: &str, default: usize| number(name).map_or(default, |ticks| ticks as usize);
+        |name: Limit, default: Duration| number(name).map_or(default, Duration::from_millis);
+    let ticks = |name: Limit, default: usize| number(name).map_or(default, |ticks| ticks as usize);
     let mut group = default.group;
-    group.tick = millis("tick_ms", group.tick);
-    group.election_ticks = ticks("election_ticks", group.election_ticks);
-    group.heartbeat_ticks = ticks("heartbeat_ticks", group.heartbeat_ticks);
+    group.tick = millis(Limit::TickMs, group.tick);
+    group.election_ticks = ticks(Limit::ElectionTicks, group.election_ticks);
+    group.heartbeat_ticks = ticks(Limit::HeartbeatTicks, group.heartbeat_ticks);
     Times {
         group,
-        report: millis("report_ms", default.report),
-        join_retry: millis("join_retry_ms", default.join_retry),
-        leader_wait_timeout: millis(LEADER_WAIT_MS, default.leader_wait_timeout),
-        in_doubt_timeout: millis(IN_DOUBT_MS, default.in_doubt_timeout),
+        report: millis(Limit::ReportMs, default.report),
+        join_retry: millis(Limit::JoinRetryMs, default.join_retry),
+        leader_wait_timeout: millis(Limit::LeaderWaitMs, default.leader_wait_timeout),
+        in_doubt_timeout: millis(Limit::InDoubtMs, default.in_doubt_timeout),
     }
 }

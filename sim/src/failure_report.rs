@@ -8,17 +8,19 @@
 //! | `story.txt` | The last 200 lines of the event log. |
 //! | `history.edn` | Every client operation, in Jepsen's format. |
 //! | `script.sql` | The generated SQL that the smallest plan sent, with the cluster's replies, if the plan has any. |
-//! | `space-time.html` | The smallest plan's event log, and a diagram with one column per instance and one row per event. |
+//! | `space-time.html` | The smallest plan's timeline and event log, and a diagram with one column per instance and one row per event. |
 
 use std::fmt::Write;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::feature::names;
+use crate::generator::generate;
 use crate::plan::Plan;
 use crate::run::{Verdict, run_recorded, subject};
-use crate::scenario::{Scenario, plan_without};
 use crate::shrink::{ShrinkLimits, ShrinkResult, shrink};
+use crate::timeline::{self, escape};
 
 /// The number of event log lines that a bundle keeps.
 pub const EVENT_LOG_LINES: usize = 200;
@@ -33,11 +35,11 @@ pub struct Bundle {
     pub shrunk: Option<ShrinkResult>,
 }
 
-/// Returns the bundle directory for `plan` under `root`. An edited plan gets a checksum suffix, so
-/// that running a `minimal.json` does not overwrite the bundle that it came from.
+/// Returns the bundle directory for `plan` under `root`. An edited or constrained plan gets a
+/// checksum suffix, so that it does not overwrite another bundle of its seed.
 pub fn bundle_dir(root: &Path, plan: &Plan) -> PathBuf {
-    let name = format!("{}-{}", plan.scenario, plan.seed);
-    if matches_seed(plan) {
+    let name = format!("seed-{}", plan.seed);
+    if plan.recipe == Default::default() && matches_seed(plan) {
         return root.join(name);
     }
     root.join(format!("{name}-{:08x}", crc32fast::hash(plan.to_json().as_bytes())))
@@ -77,7 +79,7 @@ pub fn write_bundle(
     }
     let smallest = shrunk.as_ref().map_or(plan, |shrunk| &shrunk.plan);
     fs::write(dir.join("space-time.html"), space_time(smallest))?;
-    if plan.sql.is_some() {
+    if plan.sql.is_some() || plan.shared.is_some() {
         let verdict = shrunk.as_ref().map_or(verdict, |shrunk| &shrunk.verdict);
         fs::write(dir.join("script.sql"), sql_script(smallest, verdict))?;
     }
@@ -96,15 +98,14 @@ pub fn sql_script(plan: &Plan, verdict: &Verdict) -> String {
         let _ = writeln!(out, "{}", history.namespace.database_setup()[0]);
         out.push_str(&history.to_script());
     }
+    for statement in plan.shared.iter().flat_map(|shared| &shared.schema) {
+        let _ = writeln!(out, "{};", statement.text);
+    }
+    out.extend(verdict.shared.iter().map(ToString::to_string));
     for line in verdict.failure.iter().flat_map(|failure| failure.message.lines()) {
         let _ = writeln!(out, "-- {line}");
     }
     out
-}
-
-/// Returns the names of the kinds of statement that were switched off when `plan` was generated.
-fn omitted_kinds(plan: &Plan) -> &[String] {
-    plan.sql.as_ref().map_or(&[], |sql| &sql.without)
 }
 
 /// Formats the result of a run. For a failure, this includes the check, the end of the event log
@@ -113,14 +114,14 @@ pub fn describe(plan: &Plan, verdict: &Verdict, file: &Path) -> String {
     let mut out = String::new();
     match &verdict.failure {
         None => {
-            let _ = writeln!(out, "seed {} scenario {}: clean", plan.seed, plan.scenario);
+            let _ = writeln!(out, "seed {} ({}): clean", plan.seed, names(&plan.features));
         }
         Some(failure) => {
             let _ = writeln!(
                 out,
-                "seed {} scenario {}: check {} failed: {}",
+                "seed {} ({}): check {} failed: {}",
                 plan.seed,
-                plan.scenario,
+                names(&plan.features),
                 failure.check.name(),
                 failure.message
             );
@@ -144,10 +145,17 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
     if !matches_seed(plan) {
         return None;
     }
-    let mut command = format!("basalt-sim run --seed {} --scenario {}", plan.seed, plan.scenario);
+    let mut command = format!("basalt-sim run --seed {}", plan.seed);
     let _ = write!(command, " --subject {}", plan.subject);
-    if !omitted_kinds(plan).is_empty() {
-        let _ = write!(command, " --without {}", omitted_kinds(plan).join(","));
+    let recipe = &plan.recipe;
+    for (option, list) in [
+        ("with", names(&recipe.with)),
+        ("without", names(&recipe.without)),
+        ("omit-sql", recipe.omitted_sql.join(",")),
+    ] {
+        if !list.is_empty() {
+            let _ = write!(command, " --{option} {list}");
+        }
     }
     for canary in &plan.canaries {
         let _ = write!(command, " --canary {canary}");
@@ -155,12 +163,10 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
     Some(command)
 }
 
-/// Returns whether the plan's seed and scenario generate this plan, ignoring planted bugs.
+/// Returns whether the plan's seed and recipe generate this plan, ignoring planted bugs.
 fn matches_seed(plan: &Plan) -> bool {
-    let (scenario, capabilities) = (Scenario::by_name(&plan.scenario), subject(&plan.subject));
-    let generated = scenario
-        .zip(capabilities)
-        .map(|(s, capabilities)| plan_without(s, plan.seed, capabilities, omitted_kinds(plan)));
+    let generated = subject(&plan.subject)
+        .and_then(|capabilities| generate(&plan.recipe, plan.seed, capabilities).ok());
     generated
         .is_some_and(|generated| Plan { canaries: plan.canaries.clone(), ..generated } == *plan)
 }
@@ -194,10 +200,11 @@ pub fn space_time(plan: &Plan) -> String {
     };
     let _ = write!(
         html,
-        "<h1>{} seed {}</h1><p>{}</p><pre>{}</pre><table><tr><th>time (s)</th>",
-        plan.scenario,
+        "<h1>Seed {}</h1><p>{}</p><pre>{}</pre>{}<pre>{}</pre><table><tr><th>time (s)</th>",
         plan.seed,
+        names(&plan.features),
         escape(&title),
+        timeline::render(&verdict),
         escape(&event_log_tail(&verdict, EVENT_LOG_LINES))
     );
     for node in 1..=nodes {
@@ -228,40 +235,31 @@ fn shorten(text: &str) -> String {
     text.chars().take(160).collect()
 }
 
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check::Check;
     use crate::run::run;
-    use crate::scenario::plan as plan_of_seed;
-
-    fn toy_plan(seed: u64) -> Plan {
-        let scenario = Scenario::by_name("disk").expect("a scenario");
-        plan_of_seed(scenario, seed, subject("toy-quorum").expect("the toy"))
-    }
+    use crate::tests::failing_toy_plan;
 
     #[test]
     fn replay_command_reproduces_the_exact_plan() {
         let file = Path::new("somewhere/plan.json");
-        let mut plan = toy_plan(3);
-        plan.canaries = vec!["toy-ack-before-sync".to_owned()];
-        let by_seed = "basalt-sim run --seed 3 --scenario disk --subject toy-quorum \
-                       --canary toy-ack-before-sync";
+        let mut plan = failing_toy_plan();
+        let dir = bundle_dir(Path::new("b"), &plan);
+        let by_seed = format!(
+            "basalt-sim run --seed {} --subject toy-quorum --with disks --canary toy-ack-before-sync",
+            plan.seed
+        );
         assert_eq!(replay_command(&plan, file), by_seed);
-        assert_eq!(bundle_dir(Path::new("b"), &plan), Path::new("b/disk-3"));
         plan.clients.pop();
         assert_eq!(replay_command(&plan, file), "basalt-sim run --plan somewhere/plan.json");
-        assert_ne!(bundle_dir(Path::new("b"), &plan), Path::new("b/disk-3"));
+        assert_ne!(bundle_dir(Path::new("b"), &plan), dir);
     }
 
     #[test]
     fn a_bundle_holds_the_smaller_plan_and_its_diagram() {
-        let mut plan = toy_plan(3);
-        plan.canaries = vec!["toy-ack-before-sync".to_owned()];
+        let plan = failing_toy_plan();
         let verdict = run(&plan);
         let root = std::env::temp_dir().join(format!("basalt-bundle-{}", std::process::id()));
         let bounds = ShrinkLimits { runs: 100, until: None };
@@ -273,6 +271,7 @@ mod tests {
         assert_eq!(run(&minimal).failure.map(|f| f.check), Some(Check::Linearizability));
         let html = read("space-time.html");
         assert!(html.contains("linearizability") && html.contains("class=\"event\""));
+        assert!(html.contains(">fault ") && html.contains(">operations of c"));
         // With shrinking disabled, the earlier `minimal.json` must be removed.
         let none = ShrinkLimits { runs: 0, until: None };
         write_bundle(&root, &plan, &verdict, none, &mut |_, _| {}).unwrap();

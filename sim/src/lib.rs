@@ -2,11 +2,11 @@
 //!
 //! A seed goes through these stages:
 //!
-//! 1. [`scenario`] generates a plan: the topology, limits, client operations and [`faults`].
+//! 1. [`generator`] draws [`feature`]s, and then a plan: the topology, limits, clients and [`faults`].
 //! 2. [`world`] executes the plan in simulated time. Each machine has a [`disk`] and a [`clock`], a
 //!    [`network`] connects the machines, and the clients ([`workload`]) use the real wire protocol.
 //! 3. [`check`] monitors the run and then verifies its history. The [`oracle`] verifies the replies
-//!    to generated SQL programs, which [`sql_scenario`] adds to a plan.
+//!    to generated SQL.
 //! 4. [`run`] combines these into a verdict and a trace hash, which are the same on any machine.
 //! 5. [`sweep`] runs many seeds in parallel, [`shrink`] minimizes a failing plan, [`mutants`]
 //!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a failure.
@@ -25,6 +25,8 @@ pub mod determinism;
 pub mod disk;
 pub mod failure_report;
 pub mod faults;
+pub mod feature;
+pub mod generator;
 mod light_cluster;
 pub mod mutants;
 pub mod network;
@@ -36,10 +38,9 @@ pub mod queue;
 pub mod replay;
 pub mod run;
 pub mod scale;
-pub mod scenario;
 pub mod shrink;
-pub mod sql_scenario;
 pub mod sweep;
+mod timeline;
 pub mod toy;
 pub mod workload;
 pub mod world;

@@ -15,13 +15,15 @@ use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::failure_report::{self, Bundle};
 use basalt_sim::faults;
 use basalt_sim::faults::FaultKind;
+use basalt_sim::feature::{Feature, KNOWN_BUGS, names};
+use basalt_sim::generator::{PRESETS, Preset, generate, plugin_plan};
 use basalt_sim::mutants::{MutantResult, Search, mutants, test_mutants};
-use basalt_sim::plan::Plan;
+use basalt_sim::oracle::postgres::Postgres;
+use basalt_sim::oracle::serial;
+use basalt_sim::plan::{Plan, Recipe};
 use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::run::{SUBJECTS, Verdict, run, run_recorded, subject};
-use basalt_sim::scenario::{SCENARIOS, Scenario, plan_without, plugin_plan};
 use basalt_sim::shrink::{ShrinkLimits, ShrinkResult};
-use basalt_sim::sql_scenario;
 use basalt_sim::sweep::{SweepSummary, sweep};
 use basalt_sqlgen::program::Kind;
 use clap::{Args, Parser, Subcommand};
@@ -55,23 +57,20 @@ enum CliCommand {
         /// Range of seeds, as A..B with B excluded.
         #[arg(long, value_parser = seed_range)]
         seeds: (u64, u64),
-        /// Scenario name, or `all`.
-        #[arg(long, default_value = "all")]
-        scenario: String,
         #[arg(long)]
         jobs: Option<usize>,
         /// Write the results to this file as JSON.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// Also fail if a coverage mark was not reached, a kind of fault never took effect, or too
-        /// many seeds used a waiver.
+        /// Also fail if a mark, a kind of fault or a pair of features was not covered, a waiver was
+        /// overused, or a workload completed too few transactions.
         #[arg(long)]
         thorough: bool,
         /// Number of times that each coverage mark must be reached.
         #[arg(long, default_value_t = 1)]
         min_hits: u64,
         #[command(flatten)]
-        subject: SubjectOption,
+        subject: PlanOptions,
         #[command(flatten)]
         leaves: BundleOptions,
     },
@@ -99,7 +98,7 @@ enum CliCommand {
         #[arg(long)]
         jobs: Option<usize>,
         #[command(flatten)]
-        subject: SubjectOption,
+        subject: PlanOptions,
     },
     /// Tests a plugin. The basalt-plugin-test crate runs this command.
     Plugin {
@@ -121,6 +120,13 @@ enum CliCommand {
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
+    /// Runs one seed, and replays its transactions on shared tables on a PostgreSQL server.
+    Postgres {
+        /// HOST:PORT of a server that trusts the user postgres in a scratch database basalt_sim.
+        address: String,
+        #[command(flatten)]
+        which: PlanSource,
+    },
     /// Prints the plan of a seed as JSON.
     Plan {
         #[command(flatten)]
@@ -131,7 +137,7 @@ enum CliCommand {
         /// Bundle directory, directory of recordings, or single recording.
         dir: PathBuf,
     },
-    /// Lists scenarios, faults, workloads, checks, subjects and bugs that can be planted.
+    /// Lists presets, features, faults, checks, subjects and bugs that can be planted.
     List,
     /// Runs a plan from standard input and prints its trace digest, for the determinism check.
     #[command(hide = true)]
@@ -144,13 +150,25 @@ enum CliCommand {
 }
 
 #[derive(Args)]
-struct SubjectOption {
+struct PlanOptions {
     /// System under test.
     #[arg(long, default_value = SUBJECTS[0].subject)]
     subject: String,
     /// Kinds or groups of statements to leave out of generated SQL, separated by commas.
     #[arg(long, value_delimiter = ',')]
-    without: Vec<String>,
+    omit_sql: Vec<String>,
+    /// Named set of features that every run has.
+    #[arg(long, default_value = PRESETS[0].name, value_parser = preset)]
+    preset: Preset,
+    /// Further features that every run has, separated by commas.
+    #[arg(long, value_delimiter = ',', value_parser = feature)]
+    with: Vec<Feature>,
+    /// Features that no run has, separated by commas.
+    #[arg(long, value_delimiter = ',', value_parser = feature)]
+    without: Vec<Feature>,
+    /// Plant the bug with this name. May be repeated.
+    #[arg(long)]
+    canary: Vec<String>,
 }
 
 /// Options for the bundles that failing runs write.
@@ -168,16 +186,11 @@ struct BundleOptions {
 struct PlanSource {
     #[arg(long, required_unless_present = "plan")]
     seed: Option<u64>,
-    #[arg(long, default_value = "everything")]
-    scenario: String,
     /// Read the plan from this file instead of generating it from a seed.
     #[arg(long)]
     plan: Option<PathBuf>,
-    /// Plant the bug with this name. May be repeated.
-    #[arg(long)]
-    canary: Vec<String>,
     #[command(flatten)]
-    subject: SubjectOption,
+    subject: PlanOptions,
 }
 
 /// Prints a line to standard output, ignoring errors such as a closed pipe.
@@ -221,7 +234,6 @@ fn main() -> ExitCode {
         }
         CliCommand::Sweep {
             seeds: (from, to),
-            scenario,
             jobs,
             json,
             thorough,
@@ -235,7 +247,7 @@ fn main() -> ExitCode {
                 min_hits,
                 bundle_options: &bundle_options,
             };
-            run_sweep(from, to, &scenario, jobs, out, &subject)
+            run_sweep(from, to, jobs, out, &subject)
         }
         CliCommand::Shrink { which: source, runs, leaves: bundle_options } => {
             run_shrink(&source, runs, &bundle_options)
@@ -254,6 +266,7 @@ fn main() -> ExitCode {
             let result = basalt_sim::scale::run(instances, seed, &|line| print_line!("{line}"));
             Ok(result.inspect_err(|error| print_line!("FAILED: {error}")).map_or(1, |_| 0))
         }
+        CliCommand::Postgres { address, which } => compare_with_postgres(&which, &address),
         CliCommand::Replay { dir } => replay(&dir),
         CliCommand::List => {
             list();
@@ -277,22 +290,59 @@ fn seed_range(text: &str) -> Result<(u64, u64), String> {
     if from < to { Ok((from, to)) } else { Err(format!("{from}..{to} is empty")) }
 }
 
-fn make_plan(options: &SubjectOption, seed: u64, scenario: &str) -> Result<Plan, String> {
-    let subject_name = &options.subject;
-    sql_scenario::validate_switches(&options.without)?;
-    let capabilities = subject(subject_name).ok_or(format!("unknown subject {subject_name}"))?;
-    let scenario = Scenario::by_name(scenario)
-        .ok_or(format!("unknown scenario {scenario}; see basalt-sim list"))?;
-    Ok(plan_without(scenario, seed, capabilities, &options.without))
+fn preset(name: &str) -> Result<Preset, &'static str> {
+    PRESETS.iter().copied().find(|preset| preset.name == name).ok_or("see basalt-sim list")
+}
+
+fn feature(name: &str) -> Result<Feature, &'static str> {
+    Feature::by_name(name).ok_or("see basalt-sim list")
+}
+
+fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
+    if let Some(name) = options.omit_sql.iter().find(|name| Kind::named(name).is_empty()) {
+        return Err(format!("unknown statement kind {name}; see basalt-sim list"));
+    }
+    let capabilities =
+        subject(&options.subject).ok_or(format!("unknown subject {}", options.subject))?;
+    let bugs = mutants(&options.subject);
+    if let Some(name) = options.canary.iter().find(|name| bugs.iter().all(|bug| bug.name != *name))
+    {
+        return Err(format!("unknown bug {name}; see basalt-sim list"));
+    }
+    let recipe = Recipe {
+        with: options.with.iter().chain(options.preset.features).copied().collect(),
+        without: options.without.iter().copied().collect(),
+        omitted_sql: options.omit_sql.clone(),
+    };
+    Ok(Plan { canaries: options.canary.clone(), ..generate(&recipe, seed, capabilities)? })
+}
+
+/// Runs a plan, and replays its transactions on shared tables on the PostgreSQL server at `address`.
+fn compare_with_postgres(source: &PlanSource, address: &str) -> Result<u8, String> {
+    let plan = chosen_plan(source)?;
+    let shared = plan.shared.as_ref().ok_or("the plan has no shared tables; add --with shared")?;
+    let (mut postgres, verdict) = (Postgres::connect(address)?, run(&plan));
+    let result = match verdict.failure.filter(|failure| failure.check != Check::Replay) {
+        Some(failure) => Err(format!("check {} failed: {}", failure.check.name(), failure.message)),
+        None => serial::check(shared, &verdict.shared, &mut postgres),
+    };
+    match &result {
+        Ok(serial::Conclusion::Serializable) => {
+            print_line!("PostgreSQL agrees on {} transactions", verdict.shared.len())
+        }
+        Ok(serial::Conclusion::Undecided) => print_line!("there are too many orders to try"),
+        Err(message) => print_line!("{message}"),
+    }
+    Ok(u8::from(result.is_err()))
 }
 
 fn chosen_plan(source: &PlanSource) -> Result<Plan, String> {
     let mut plan = match (&source.plan, source.seed) {
         (Some(path), _) => read_plan(path)?,
-        (None, Some(seed)) => make_plan(&source.subject, seed, &source.scenario)?,
+        (None, Some(seed)) => return make_plan(&source.subject, seed),
         (None, None) => return Err("either --seed or --plan is required".to_owned()),
     };
-    plan.canaries.extend(source.canary.iter().cloned());
+    plan.canaries.extend(source.subject.canary.iter().cloned());
     Ok(plan)
 }
 
@@ -520,26 +570,15 @@ struct SweepOutput<'a> {
 fn run_sweep(
     from: u64,
     to: u64,
-    scenario: &str,
     jobs: Option<usize>,
     out: SweepOutput<'_>,
-    source: &SubjectOption,
+    source: &PlanOptions,
 ) -> Result<u8, String> {
-    let names: Vec<&str> = match scenario {
-        "all" => SCENARIOS.iter().map(|s| s.name).collect(),
-        one => vec![one],
-    };
-    // Validate the names now, so that a worker thread does not panic on them.
-    for name in &names {
-        make_plan(source, from, name)?;
-    }
-    let plans: Vec<(u64, String)> =
-        (from..to).flat_map(|seed| names.iter().map(move |n| (seed, (*n).to_owned()))).collect();
-    let progress = progress_bar(plans.len() as u64);
+    // Validate the options now, so that a worker thread does not panic on them.
+    make_plan(source, from)?;
+    let progress = progress_bar(to - from);
     let failed = Mutex::new(0u64);
-    let make = |seed: u64, name: &str| {
-        make_plan(source, seed, name).expect("subject and scenario were validated")
-    };
+    let make = |seed| make_plan(source, seed).expect("the options were validated");
     let bundle_options = out.bundle_options;
     let on_result = |plan: &Plan, verdict: &Verdict| {
         if verdict.failure.is_some() {
@@ -563,10 +602,10 @@ fn run_sweep(
                 bounds,
                 &mut |_, _| {},
             );
-            let (seed, scenario) = (plan.seed, &plan.scenario);
+            let seed = plan.seed;
             progress.suspend(|| match bundle {
                 Ok(b) => {
-                    print_line!("seed {seed} scenario {scenario}: {}\n", describe_bundle(plan, &b))
+                    print_line!("seed {seed}: {}\n", describe_bundle(plan, &b))
                 }
                 Err(error) => report_bundle_error(bundle_options, &error),
             });
@@ -574,12 +613,12 @@ fn run_sweep(
         progress.set_message(format!("{} failed", failed.lock().expect("no worker panics")));
         progress.inc(1);
     };
-    let summary = sweep(&plans, &make, jobs_or_all(jobs), Some(&echo_command), &on_result);
+    let summary = sweep(from..to, &make, jobs_or_all(jobs), Some(&echo_command), &on_result);
     progress.finish_and_clear();
     let gaps = if source.subject.starts_with("toy-") {
         Vec::new()
     } else {
-        summary.coverage_gaps(out.min_hits)
+        [summary.coverage_gaps(out.min_hits), summary.pair_gaps()].concat()
     };
     print_summary(&summary, &gaps);
     if let Some(path) = out.json {
@@ -596,12 +635,15 @@ fn print_summary(summary: &SweepSummary, gaps: &[String]) {
     for line in summary.waiver_lines() {
         print_line!("{line}");
     }
+    for (workload, percent) in summary.success_rates.percentages() {
+        print_line!("completed: {percent:>3}% of {}", workload.name());
+    }
     for done in summary.failures() {
         if let Some(failure) = &done.failure {
             print_line!(
-                "failing: seed {} scenario {} check {}",
+                "failing: seed {} ({}) check {}",
                 done.seed,
-                done.scenario,
+                names(&done.features),
                 failure.check.name()
             );
         }
@@ -620,7 +662,7 @@ fn summary_json(summary: &SweepSummary) -> String {
         .map(|done| {
             serde_json::json!({
                 "seed": done.seed,
-                "scenario": done.scenario,
+                "features": done.features,
                 "hash": format!("{:016x}", done.trace_hash),
                 "check": done.failure.as_ref().map(|f| f.check.name()),
                 "message": done.failure.as_ref().map(|f| &f.message),
@@ -659,7 +701,7 @@ fn run_shrink(
     let plan = chosen_plan(source)?;
     let verdict = run(&plan);
     let Some(failure) = &verdict.failure else {
-        print_line!("seed {} scenario {} does not fail", plan.seed, plan.scenario);
+        print_line!("seed {} does not fail", plan.seed);
         return Ok(0);
     };
     let progress = progress_bar(u64::from(runs));
@@ -704,7 +746,15 @@ fn describe_size(plan: &Plan) -> String {
     format!(
         "{} faults, {} operations, {} instances, {:.1} s",
         plan.faults.len(),
-        plan.clients.iter().map(|client| client.ops.len()).sum::<usize>() + statements,
+        plan.clients.iter().map(|client| client.ops.len()).sum::<usize>()
+            + statements
+            + plan
+                .shared
+                .iter()
+                .flat_map(|shared| &shared.clients)
+                .flat_map(|client| &client.transactions)
+                .map(Vec::len)
+                .sum::<usize>(),
         plan.topology.nodes.len(),
         plan.chaos_ms as f64 / 1e3
     )
@@ -714,17 +764,19 @@ fn run_mutants(
     search: Search,
     only: &[String],
     jobs: Option<usize>,
-    source: &SubjectOption,
+    source: &PlanOptions,
 ) -> Result<u8, String> {
-    make_plan(source, 0, "everything")?;
+    let capabilities =
+        subject(&source.subject).ok_or(format!("unknown subject {}", source.subject))?;
     let mut wanted = mutants(&source.subject);
     if let Some(unknown) = only.iter().find(|name| wanted.iter().all(|m| m.name != **name)) {
         return Err(format!("unknown bug {unknown}; see basalt-sim list"));
     }
     wanted.retain(|mutant| only.is_empty() || only.iter().any(|name| name == mutant.name));
     let progress = progress_bar(wanted.len() as u64);
-    let make =
-        |seed: u64, name: &str| make_plan(source, seed, name).expect("the subject was validated");
+    let make = |seed, recipe: &Recipe| {
+        generate(recipe, seed, capabilities).expect("the recipe is consistent")
+    };
     let on_result = |result: &MutantResult| {
         progress.suspend(|| print_line!("{}", result.describe()));
         progress.inc(1);
@@ -740,9 +792,17 @@ fn run_mutants(
 }
 
 fn list() {
-    print_line!("scenarios");
-    for scenario in SCENARIOS {
-        print_line!("  {:<16} {}", scenario.name, scenario.description);
+    print_line!("presets");
+    for preset in PRESETS {
+        print_line!("  {:<20} {}", preset.name, names(preset.features));
+    }
+    for features in Feature::ALL.chunk_by(|a, b| a.dimension() == b.dimension()) {
+        print_line!("features: {}", format!("{:?}", features[0].dimension()).to_lowercase());
+        for feature in features {
+            let note =
+                if KNOWN_BUGS.contains(feature) { " (off: exposes a known bug)" } else { "" };
+            print_line!("  {:<20} {}{note}", feature.name(), feature.description());
+        }
     }
     print_line!("faults");
     for kind in FaultKind::ALL {
@@ -753,11 +813,7 @@ fn list() {
         };
         print_line!("  {:>2} {:<24} {}{damage}", kind.id(), kind.name(), kind.description());
     }
-    print_line!("workloads");
-    for (name, description) in WORKLOADS {
-        print_line!("  {name:<16} {description}");
-    }
-    print_line!("generated SQL (--without takes these names and groups)");
+    print_line!("generated SQL (--omit-sql takes these names and groups)");
     for kind in Kind::ALL {
         print_line!(
             "  {:<24} {:<14} {:?}",
@@ -765,9 +821,6 @@ fn list() {
             kind.group().name(),
             kind.keyword().trim()
         );
-    }
-    for (name, description) in sql_scenario::SWITCHES {
-        print_line!("  {name:<39} {description}");
     }
     print_line!("checks");
     for (check, description) in Check::ALL {
@@ -779,21 +832,3 @@ fn list() {
         print_line!("  {:<16} bugs: {}", capabilities.subject, bugs.join(", "));
     }
 }
-
-const WORKLOADS: &[(&str, &str)] = &[
-    ("registers", "single-row reads and writes of unique values"),
-    ("inserts", "insert-only rows, read by full scans"),
-    ("pairs", "pairs of rows written and read atomically"),
-    ("bank", "transfers between accounts, and reads of all balances"),
-    ("own rows", "arithmetic on one client's rows, checked against a model"),
-    ("items", "inserts, updates and deletes with unique, indexed and text columns"),
-    ("batches", "thousands of rows inserted by one statement and counted by another"),
-    ("bulk", "statements and transactions that insert, update or delete thousands of rows"),
-    ("visitors", "sequences, foreign keys and read-only transactions"),
-    ("transactions", "multi-statement list-append transactions, some rolled back"),
-    ("messages", "several statements in one query or before one Sync, one of which fails"),
-    ("settings", "SET and SET LOCAL across commits, rollbacks and savepoints"),
-    ("cancels", "query cancellation, session termination and timeouts"),
-    ("schema", "tables and indexes created and dropped under concurrent use"),
-    ("followers", "reads just after another client's write, on the same instance"),
-];

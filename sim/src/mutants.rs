@@ -1,8 +1,6 @@
 //! Mutation testing: plants each known bug and measures how many runs it takes to detect it, and
 //! with which check.
 
-mod aims;
-
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -10,21 +8,19 @@ use basalt_core::base::limits::STACK_BYTES;
 use basalt_core::runtime::probe::Canary;
 
 use crate::check::Check;
-use crate::plan::Plan;
+use crate::faults::FaultKind;
+use crate::feature::Feature;
+use crate::plan::{Limit, Plan, Recipe};
 use crate::run::run_seeking;
 use crate::toy;
-pub use aims::Aim;
+use crate::workload::Op;
 
 /// A bug that can be planted in a subject.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
     pub name: &'static str,
-    /// The plans that expose the bug soonest.
-    pub aim: Aim,
     /// The names of the checks that are expected to detect the bug, separated by spaces.
     pub expected_checks: &'static str,
-    /// The seed at which the search starts.
-    pub first_seed: u64,
 }
 
 impl Mutant {
@@ -41,7 +37,7 @@ impl Mutant {
 pub struct Detection {
     pub check: &'static str,
     pub seed: u64,
-    /// The scenario, the seed and the check's explanation.
+    /// The seed and the check's explanation.
     pub message: String,
 }
 
@@ -91,8 +87,7 @@ impl MutantResult {
 
 /// Returns the bugs that can be planted in `subject`.
 pub fn mutants(subject: &str) -> Vec<Mutant> {
-    let of =
-        |name, expected_checks| Mutant { name, aim: Aim::of(name), expected_checks, first_seed: 0 };
+    let of = |name, expected_checks| Mutant { name, expected_checks };
     if subject.starts_with("toy-") {
         return toy::BUGS
             .iter()
@@ -106,12 +101,12 @@ pub fn mutants(subject: &str) -> Vec<Mutant> {
 }
 
 /// Tests each of `mutants` on `jobs` threads, and calls `on_result` as each test ends. `make`
-/// builds the plan for a seed and scenario name.
+/// builds the plan for a seed and recipe.
 pub fn test_mutants(
     mutants: &[Mutant],
     search: Search,
     jobs: usize,
-    make: &(dyn Fn(u64, &str) -> Plan + Sync),
+    make: &(dyn Fn(u64, &Recipe) -> Plan + Sync),
     on_result: &(dyn Fn(&MutantResult) + Sync),
 ) -> Vec<MutantResult> {
     let queue = Mutex::new(mutants.iter().copied());
@@ -129,15 +124,21 @@ pub fn test_mutants(
     })
 }
 
-/// Plants the bug `mutant` and runs the plans of its aim until `search` ends.
-fn test_mutant(mutant: Mutant, search: Search, make: &dyn Fn(u64, &str) -> Plan) -> MutantResult {
+/// Plants the bug `mutant` and runs the plans of its recipe until `search` ends.
+fn test_mutant(
+    mutant: Mutant,
+    search: Search,
+    make: &dyn Fn(u64, &Recipe) -> Plan,
+) -> MutantResult {
     let (started, expected) = (Instant::now(), mutant.expected());
     let (mut runs, mut detections, mut unexpected) = (0, Vec::new(), None);
-    for mut plan in mutant.aim.plans(mutant.first_seed, make).take(search.runs_max) {
+    let recipe = recipe_for(mutant.name);
+    let plans = (0..).map(|seed| make(seed, &recipe));
+    for mut plan in plans.filter(|plan| can_expose(plan, mutant.name)).take(search.runs_max) {
         runs += 1;
         plan.canaries = vec![mutant.name.to_owned()];
         let Some(failure) = run_seeking(&plan, &expected).failure else { continue };
-        let message = format!("{} seed {}: {}", plan.scenario, plan.seed, failure.message);
+        let message = format!("seed {}: {}", plan.seed, failure.message);
         let detection = Detection { check: failure.check.name(), seed: plan.seed, message };
         if !expected.contains(&failure.check) {
             unexpected.get_or_insert(detection);
@@ -151,18 +152,43 @@ fn test_mutant(mutant: Mutant, search: Search, make: &dyn Fn(u64, &str) -> Plan)
     MutantResult { mutant, runs, detections, unexpected, elapsed: started.elapsed() }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::scenario::Scenario;
+/// Returns the features that the bug `name` needs. Most of their seeds expose it, so its detection
+/// does not depend on a lucky schedule.
+fn recipe_for(name: &str) -> Recipe {
+    use Feature::*;
+    Recipe::only(match name {
+        "SkipReadIndex" | "ReadBeforeApplied" => &[Registers, FollowerReads],
+        "IgnoreMaxStaleness" => &[Registers, FollowerReads, Outage],
+        "CommitUnvalidated" => &[Lists],
+        "InventConflict" | "InventUnknownOutcome" => &[Lists, Sharded],
+        "PresumeCommit" | "NeverResolveInDoubt" => &[Bank, Stalls, Timeouts],
+        "ForgetReadRanges" | "TornSnapshot" => &[Shared, Sharded],
+        "LoseLastRow" => &[Bank],
+        "KeepIndexEntry" => &[Items],
+        "RecoverShortestLog" => &[Inserts, QuorumLoss],
+        "LeaseTooLong" | "AckBeforeCommit" | "AckAfterStepDown" => &[Inserts, Failovers],
+        "SkipCatchUp" | "FreezeBeforeCopy" => &[Inserts, Moves, SmallEntries],
+        "EverySetFoundsTier" => &[Registers, Tiers],
+        "SkipSyncDir" | "SnapshotDropsRow" | "LeakGcPin" => &[Inserts, Replicated, SmallFiles],
+        "AssumeColocation" | "SkipGlobalIndexFill" => &[Programs, Sharded],
+        "BackupConfirmsEarly" => &[Backup],
+        "ConfirmSentPosition" => &[Feed],
+        "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
+        "CommitInOneTurn" => &[LargeStatements, Calm],
+        _ => return Recipe::default(),
+    })
+}
 
-    #[test]
-    fn aims_name_existing_scenarios_and_bugs() {
-        let all = mutants("basalt");
-        for (aim, names) in aims::AIMS {
-            assert!(Scenario::by_name(aim.scenario).is_some(), "{}", aim.scenario);
-            let unknown = names.iter().find(|name| !all.iter().any(|mutant| mutant.name == **name));
-            assert_eq!(unknown, None, "unknown bug name");
+/// Returns whether `plan` has the size or the fault that the bug `name` needs besides its features.
+fn can_expose(plan: &Plan, name: &str) -> bool {
+    match name {
+        "CommitInOneTurn" => plan.has_op(|op| op.rows_added() > 20_000),
+        "FreezeBeforeCopy" => plan.limits[&Limit::EntryRows] == 1,
+        "IgnoreMaxStaleness" => {
+            plan.faults[0].kind == FaultKind::NetHalves
+                && plan.faults[0].at_ms > 200
+                && plan.has_op(|op| matches!(op, Op::StaleRead { bound_ms: Some(_), .. }))
         }
+        _ => true,
     }
 }

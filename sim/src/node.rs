@@ -1,7 +1,7 @@
 //! The interfaces between the simulator and a system under test: [`Node`] drives the state machine,
 //! and [`Inspectable`] exposes its state to the checks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_core::base::codec::CodecResult;
@@ -16,7 +16,7 @@ use basalt_core::storage::lsm::Archive;
 use bytes::Bytes;
 
 use crate::faults::steps::RpcMessage;
-use crate::plan::NodeTier;
+use crate::plan::{LimitOverrides, NodeTier};
 use crate::workload::{ClientProtocol, Op};
 
 /// The configuration of an instance, equivalent to its command line and configuration file.
@@ -43,7 +43,7 @@ pub struct NodeConfig {
     pub may_bootstrap: bool,
     /// Whether the instance runs the new release of a rolling upgrade.
     pub is_upgraded: bool,
-    pub limits: BTreeMap<String, u64>,
+    pub limits: LimitOverrides,
     pub canaries: Vec<String>,
     /// The blocks of all cold files of the run, from which the checks read cold tables.
     pub archive: Archive,

@@ -1,7 +1,7 @@
 //! A plan: the complete description of a run, including the cluster, the client operations and
 //! every fault with its timing.
 //!
-//! A plan is generated from a seed and a scenario, and the simulator executes only the plan.
+//! A plan is generated from a seed and a recipe, and the simulator executes only the plan.
 //! Shrinking edits plans and failure bundles store them as JSON, so a saved plan is unaffected by
 //! changes to the generator. Random choices made during the run, such as latencies and the fate of
 //! unsynced writes, come from separate streams named after their component. Removing one fault
@@ -11,98 +11,89 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_core::Times;
+use basalt_core::consensus::group::GroupTiming;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
+use crate::feature::{Dimension, Feature, Features};
 use crate::workload::program::SqlPlan;
+use crate::workload::shared::SharedPlan;
 use crate::workload::{ENGINE_CHOICES, Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
 
 /// The version of the plan's JSON format.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 
 /// The resource limits that a plan may set low enough for instances to reject requests. A plan sets
 /// at most one of them.
-pub const TIGHT_LIMITS: [&str; 4] =
-    ["memory_bytes", "uncommitted_bytes", "message_bytes", "statement_bytes"];
+pub const TIGHT_LIMITS: [Limit; 4] =
+    [Limit::MemoryBytes, Limit::UncommittedBytes, Limit::MessageBytes, Limit::StatementBytes];
 
-/// The [`Plan::limits`] key that makes the governor rebalance more often. It is applied with
-/// `ALTER SYSTEM`, not through the instance configuration.
-pub const MOVES_BUCKETS: &str = "moves_buckets";
+/// A size or timeout that a plan can override.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Limit {
+    MemoryBytes,
+    UncommittedBytes,
+    MessageBytes,
+    StatementBytes,
+    WalSegmentBytes,
+    LogBeforeSnapshotBytes,
+    SnapshotChunkBytes,
+    Connections,
+    Buckets,
+    /// The rows per log entry.
+    EntryRows,
+    /// The rows per page of a remote scan.
+    PageRows,
+    /// The rows per time slice.
+    SliceRows,
+    /// The memory use at which a statement starts to spill.
+    SpillBytes,
+    /// The size at which cold tables are flushed. It also makes their blocks and cache small.
+    FlushBytes,
+    /// The size at which a transaction spills its writes to cold tables.
+    ColdSpillBytes,
+    TickMs,
+    ElectionTicks,
+    HeartbeatTicks,
+    JoinRetryMs,
+    ReportMs,
+    LeaderWaitMs,
+    InDoubtMs,
+    /// The clients' statement, lock and idle-in-transaction timeouts.
+    TimeoutMs,
+    /// How long clients wait for a response while faults are active.
+    ClientTimeoutMs,
+    /// The factor by which all CPUs are slower than the one on which work costs were measured.
+    TimesSlower,
+}
 
-/// The [`Plan::limits`] key for the clients' statement, lock and idle-in-transaction timeouts.
-pub const TIMEOUT_MS: &str = "timeout_ms";
+/// The limits that differ from their production defaults.
+pub type LimitOverrides = BTreeMap<Limit, u64>;
 
-/// The [`Plan::limits`] key that creates the insert-only table without a primary key.
-pub const KEYLESS: &str = "keyless";
+/// The constraints under which a seed draws its features.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Recipe {
+    pub with: Features,
+    pub without: Features,
+    /// The kinds and groups of statements that generated programs leave out.
+    pub omitted_sql: Vec<String>,
+}
 
-/// The [`Plan::limits`] key that shards the `items` table across all replica sets, instead of
-/// making it global.
-pub const SPREADS_ITEMS: &str = "spreads_items";
+impl Recipe {
+    /// Returns the recipe that requires `features` and leaves all others to the seed.
+    pub fn with(features: &[Feature]) -> Recipe {
+        Recipe { with: features.iter().copied().collect(), ..Recipe::default() }
+    }
 
-/// The [`Plan::limits`] key that makes bucket handovers abort transactions instead of waiting for
-/// them, as they otherwise do only after a long timeout.
-pub const IMPATIENT_MOVES: &str = "impatient_moves";
-
-/// The [`Plan::limits`] key that makes the tables of the transactional workloads global, except for
-/// the child table of the foreign key.
-pub const GLOBAL_TABLES: &str = "global_tables";
-
-/// The [`Plan::limits`] key for the cold tables, as a bit set of positions in [`ENGINE_CHOICES`].
-pub const COLD_TABLES: &str = "cold_tables";
-
-/// The [`Plan::limits`] key for the size of the write buffers at which cold tables are flushed. It
-/// also makes their blocks, files and cache small.
-pub const FLUSH_BYTES: &str = "flush_bytes";
-/// The [`Plan::limits`] key for the size at which a large transaction spills its writes to cold tables.
-/// Their intents are then flushed as early as other writes.
-pub const COLD_SPILL_BYTES: &str = "cold_spill_bytes";
-
-/// The [`Plan::limits`] key that makes two clients in three read from followers.
-pub const FOLLOWER_READS: &str = "follower_reads";
-
-/// The [`Plan::limits`] key for the factor by which all CPUs are slower than the machine on which
-/// work costs were measured.
-pub const TIMES_SLOWER: &str = "times_slower";
-
-/// The [`Plan::limits`] key for the memory use, in bytes, at which a statement starts to spill.
-pub const SPILL_BYTES: &str = "spill_bytes";
-
-/// The [`Plan::limits`] keys for the number of buckets, and for the rows per log entry, per page of
-/// a remote scan and per time slice.
-pub const BUCKETS: &str = "buckets";
-pub const ENTRY_ROWS: &str = "entry_rows";
-pub const PAGE_ROWS: &str = "page_rows";
-pub const SLICE_ROWS: &str = "slice_rows";
-
-/// The [`Plan::limits`] keys for the instances' [`ServerTimeouts`].
-pub const LEADER_WAIT_MS: &str = "leader_wait_ms";
-pub const IN_DOUBT_MS: &str = "in_doubt_ms";
-
-/// The [`Plan::limits`] key for how long clients wait for a response while faults are active.
-pub const CLIENT_TIMEOUT_MS: &str = "client_timeout_ms";
-
-/// The [`Plan::limits`] key for a short, dense run. Its buckets are balanced before the clients
-/// start, its stores and disks are verified often, and its clients stop when the faults heal.
-pub const DENSE: &str = "dense";
-
-/// The [`Plan::limits`] keys for backups, for the number of model subscribers, for schema changes
-/// beside them, and for a subscription of one database to another.
-pub const FEED_BACKUP: &str = "feed_backup";
-pub const FEED_READERS: &str = "feed_readers";
-pub const FEED_SCHEMA_CHANGES: &str = "feed_schema_changes";
-pub const FEED_SUBSCRIPTION: &str = "feed_subscription";
-/// The key that adds a client that guesses passwords, if the other clients use them.
-pub const INTRUDER: &str = "intruder";
-/// The [`Plan::limits`] key for the number of a workload in which the clocks of replica sets drift apart.
-pub const FEED_FOCUS: &str = "feed_focus";
-
-/// The [`Plan::limits`] key for a run in which one site fails, and the clients that stay on an
-/// instance measure the outage.
-pub const SITE_OUTAGE: &str = "site_outage";
-
-/// The [`Plan::limits`] key for a run in which the cluster is upgraded to the trial format.
-pub const UPGRADE: &str = "upgrade";
+    /// Returns the recipe that allows only `features` and their needs.
+    pub fn only(features: &[Feature]) -> Recipe {
+        let needed: Features = features.iter().flat_map(|feature| feature.with_needs()).collect();
+        let without = Feature::ALL.iter().copied().filter(|feature| !needed.contains(feature));
+        Recipe { without: without.collect(), ..Recipe::with(features) }
+    }
+}
 
 /// The timeouts of the instances in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,24 +104,25 @@ pub struct ServerTimeouts {
 
 impl ServerTimeouts {
     /// Returns the timeouts that `limits` sets, or else the production defaults.
-    pub fn of(limits: &BTreeMap<String, u64>) -> ServerTimeouts {
+    pub fn of(limits: &LimitOverrides) -> ServerTimeouts {
         let default = Times::default();
-        let ms = |name: &str, default: Duration| {
-            limits.get(name).copied().unwrap_or(default.as_millis() as u64)
+        let ms = |name: Limit, default: Duration| {
+            limits.get(&name).copied().unwrap_or(default.as_millis() as u64)
         };
         ServerTimeouts {
-            leader_wait_ms: ms(LEADER_WAIT_MS, default.leader_wait_timeout),
-            in_doubt_ms: ms(IN_DOUBT_MS, default.in_doubt_timeout),
+            leader_wait_ms: ms(Limit::LeaderWaitMs, default.leader_wait_timeout),
+            in_doubt_ms: ms(Limit::InDoubtMs, default.in_doubt_timeout),
         }
     }
 }
 
 /// All the inputs that determine a run.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub format: u32,
     pub seed: u64,
-    pub scenario: String,
+    pub recipe: Recipe,
+    pub features: Features,
     /// The system under test: `basalt` or one of the toy systems.
     pub subject: String,
     /// The duration of the fault phase, which starts once the cluster is set up.
@@ -138,40 +130,33 @@ pub struct Plan {
     /// The time that clients have to finish after the faults are healed.
     pub heal_ms: u64,
     pub topology: Topology,
-    /// Overrides for the instances' size limits and timeouts, by name. Omitted ones keep their
-    /// production defaults. The map also holds workload options.
-    pub limits: BTreeMap<String, u64>,
+    pub limits: LimitOverrides,
+    /// The [fixed tables](ENGINE_CHOICES) that start as cold tables.
+    pub cold_tables: Vec<String>,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
-    /// Whether `buggify!` sites are enabled, which makes the code take valid but rare paths.
-    pub buggify: bool,
-    /// Whether clients connect over TCP and authenticate with a password, instead of using the
-    /// admin socket.
-    #[serde(default)]
-    pub passwords: bool,
-    /// Whether the first instance keeps itself as its only configured peer until its disk is wiped,
-    /// as in the README. Otherwise it is given the full peer list once the cluster is set up.
-    #[serde(default)]
-    pub founder_has_no_peers: bool,
     /// If not empty, only a subset of the instances (the *core*) is healed after the fault phase:
     /// the shortest prefix of this list that holds a quorum of every group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub core: Vec<u16>,
     /// The names of the planted bugs.
     pub canaries: Vec<String>,
-    /// Whether the faults may exceed what the cluster can tolerate. The cluster may then become
-    /// unavailable, but must not return wrong results unless a disk or clock fault is undetectable.
-    pub beyond_budget: bool,
-    /// The generated SQL programs, if the scenario has any.
+    /// The generated SQL programs, if the run has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sql: Option<SqlPlan>,
-    /// The plugin to install, with its clients and invariants, if the scenario has one.
+    /// The plugin to install, with its clients and invariants, if the run has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plugin: Option<SimulationSpec>,
+    /// The tables and writers that the consumers of the change feed observe, if the run has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feed: Option<SimulationSpec>,
+    /// The generated transactions on shared tables, if the run has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<SharedPlan>,
 }
 
 /// The instances of a cluster, their data centers and the latencies between them.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Topology {
     /// The data center of each instance.
     pub nodes: Vec<u8>,
@@ -339,12 +324,12 @@ impl Plan {
 
     /// Returns the resource limit that this plan sets low on purpose, if any.
     pub fn tight_limit(&self) -> Option<TightLimit> {
-        let name = TIGHT_LIMITS.into_iter().find(|name| self.limits.contains_key(*name))?;
-        let bytes = self.limits[name];
+        let name = TIGHT_LIMITS.into_iter().find(|name| self.limits.contains_key(name))?;
+        let bytes = self.limits[&name];
         Some(match name {
-            "memory_bytes" => TightLimit::Rows,
-            "uncommitted_bytes" => TightLimit::Unreplicated,
-            "message_bytes" => TightLimit::Message { bytes },
+            Limit::MemoryBytes => TightLimit::Rows,
+            Limit::UncommittedBytes => TightLimit::Unreplicated,
+            Limit::MessageBytes => TightLimit::Message { bytes },
             _ => TightLimit::Statement,
         })
     }
@@ -356,12 +341,16 @@ impl Plan {
             (SetupOption::SequenceAndForeignKey, self.has_op(|op| op.uses_sequence_or_fk())),
             (SetupOption::Events, self.has_op(|op| op.uses_notifications())),
             (SetupOption::Statistics, self.has_op(|op| matches!(op, Op::Statistics { .. }))),
-            (SetupOption::Keyless, self.limits.contains_key(KEYLESS)),
-            (SetupOption::ShardedItems, self.limits.contains_key(SPREADS_ITEMS)),
-            (SetupOption::GlobalTables, self.limits.contains_key(GLOBAL_TABLES)),
+            (SetupOption::Keyless, self.has(Feature::Keyless)),
+            (SetupOption::ShardedItems, self.has(Feature::GlobalIndex)),
+            (SetupOption::GlobalTables, self.has(Feature::GlobalTables)),
             (SetupOption::ColdTables, self.topology.tiers.contains(&NodeTier::Cold)),
-            (SetupOption::MovingBuckets, self.limits.contains_key(MOVES_BUCKETS)),
-            (SetupOption::ImpatientMoves, self.limits.contains_key(IMPATIENT_MOVES)),
+            (
+                SetupOption::MovingBuckets,
+                self.has(Feature::Paced)
+                    && (self.has(Feature::Moves) || self.has(Feature::Membership)),
+            ),
+            (SetupOption::ImpatientMoves, self.has(Feature::ImpatientMoves)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
         let cold = ENGINE_CHOICES.map(|table| (SetupOption::Vinyl(table), self.is_cold(table)));
@@ -370,26 +359,43 @@ impl Plan {
 
     /// Returns whether `table`, one of [`ENGINE_CHOICES`], starts as a cold table.
     pub fn is_cold(&self, table: &str) -> bool {
-        let position = ENGINE_CHOICES.iter().position(|choice| *choice == table);
-        self.limits.get(COLD_TABLES).zip(position).is_some_and(|(set, at)| set >> at & 1 == 1)
+        self.cold_tables.iter().any(|cold| cold == table)
     }
 
     /// Returns the session options for this plan's clients.
     pub fn session_options(&self) -> SessionOptions {
         SessionOptions {
-            has_password: self.passwords,
+            has_password: self.has(Feature::Passwords),
             tight_limit: self.tight_limit(),
-            timeout_ms: self.limits.get(TIMEOUT_MS).copied(),
-            response_timeout_ms: self.limits.get(CLIENT_TIMEOUT_MS).copied(),
+            timeout_ms: self.limits.get(&Limit::TimeoutMs).copied(),
+            response_timeout_ms: self.limits.get(&Limit::ClientTimeoutMs).copied(),
             may_be_canceled: self.has_op(|op| matches!(op, Op::Cancel { .. })),
-            reads: self.limits.contains_key(FOLLOWER_READS).then(ReadOptions::default),
+            reads: self.has(Feature::FollowerReads).then(ReadOptions::default),
             database: None,
         }
     }
 
-    /// Returns whether this is a [short, dense run](DENSE).
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Returns whether a workload other than the fixed operations runs.
+    pub fn has_sessions(&self) -> bool {
+        self.features.iter().any(|feature| feature.dimension() == Dimension::Sessions)
+    }
+
+    /// Returns whether this is a short, dense run. Its buckets are balanced before the clients
+    /// start, its stores and disks are verified often, and its clients stop when the faults heal.
     pub fn is_dense(&self) -> bool {
-        self.limits.contains_key(DENSE)
+        !self.has(Feature::Paced)
+    }
+
+    /// Returns the election timeout of the instances.
+    pub fn election_ms(&self) -> u64 {
+        let default = GroupTiming::default();
+        let limit = |limit, default| self.limits.get(&limit).copied().unwrap_or(default);
+        limit(Limit::TickMs, default.tick.as_millis() as u64)
+            * limit(Limit::ElectionTicks, default.election_ticks as u64)
     }
 
     /// Returns whether any client has an operation that satisfies the predicate.

@@ -1,22 +1,29 @@
 //! Runs a single plan and returns its verdict.
 
 use std::cell::{Cell, RefCell};
+use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use basalt_core::runtime::Rng;
 use basalt_core::runtime::probe::{self, Canary};
+use basalt_sqlgen::program::Namespace;
 
 use crate::basalt::{Basalt, SubjectProtocol};
-use crate::check::{Check, ErrorCauses, Failure, Waiver, Waivers, check_history, site_outage};
+use crate::check::{
+    Check, ErrorCauses, Failure, SuccessRates, Waiver, Waivers, check_history, conflict_evidence,
+    site_outage,
+};
 use crate::faults::FaultCounts;
+use crate::feature::Feature;
+use crate::generator::{Capabilities, arbitrary_plan};
 use crate::node::Node;
-use crate::oracle;
+use crate::oracle::{self, Reference, serial};
 use crate::plan::Plan;
-use crate::scenario::Capabilities;
 use crate::toy::{NoopNode, Quorum};
 use crate::workload::program::ProgramHistory;
+use crate::workload::shared::{Effect, Execution};
 use crate::workload::{History, NoWire, PgWire, WorkloadMix};
-use crate::world::{Recorder, SimOutput, World};
+use crate::world::{Recorder, SimOutput, Span, World};
 
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
@@ -41,6 +48,11 @@ pub struct Verdict {
     pub history: History,
     /// The histories of the generated SQL programs. One that failed ends with the wrong reply.
     pub programs: Vec<ProgramHistory>,
+    /// The transactions on shared tables, in the order in which they ended.
+    pub shared: Vec<Execution>,
+    pub success_rates: SuccessRates,
+    /// The periods of faults and leaders, if the run had a recorder.
+    pub spans: Vec<Span>,
     /// The event log: timestamped lines that describe faults, phases and failures.
     pub event_log: Vec<String>,
     /// The hit count of each coverage mark that was reached and each waiver that was used.
@@ -85,6 +97,16 @@ pub fn run(plan: &Plan) -> Verdict {
     run_recorded(plan, None)
 }
 
+/// Runs the plan that a fuzzer's `input` selects. If a check fails, panics with the plan as JSON.
+pub fn fuzz(input: &[u8]) {
+    let Ok(plan) = arbitrary_plan(&mut arbitrary::Unstructured::new(input), SUBJECTS[0]) else {
+        return;
+    };
+    if let Some(failure) = run(&plan).failure {
+        panic!("{}\ncheck {} failed: {}", plan.to_json(), failure.check.name(), failure.message);
+    }
+}
+
 /// Runs `plan` and returns its verdict, passing every event and effect to `recorder` if one is
 /// given. Panics if the plan names an unknown system under test.
 pub fn run_recorded<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verdict {
@@ -113,7 +135,7 @@ fn run_node<'a, N: Node>(
     sought: &[Check],
 ) -> Verdict {
     let planted = plan.canaries.iter().filter_map(|name| Canary::by_name(name)).collect();
-    let buggify = plan.buggify.then(|| Rng::from_u64(plan.seed).fork("buggify"));
+    let buggify = plan.has(Feature::Buggify).then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
     capture_panics();
     // The replay command is needed only if a panic aborts the process.
@@ -134,8 +156,10 @@ fn run_node<'a, N: Node>(
     }
     // Only Basalt's errors need causes, because the toy systems may reject any request.
     let is_basalt = plan.subject == <PgWire as SubjectProtocol>::SUBJECT;
-    let causes =
-        is_basalt.then(|| ErrorCauses::new(plan, std::mem::take(&mut finished.disturbances)));
+    let success_rates = SuccessRates::measure(plan, &finished.history, &finished.requests);
+    let causes = is_basalt.then(|| {
+        ErrorCauses::new(plan, take(&mut finished.disturbances), take(&mut finished.requests))
+    });
     if finished.failure.is_none() {
         finished.failure = check_history(&finished.history, &waivers, causes.as_ref());
     }
@@ -144,6 +168,15 @@ fn run_node<'a, N: Node>(
     let mut marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
     check_programs(plan, &mut finished, &mut marks);
+    finished.failure =
+        finished.failure.or_else(|| check_shared(plan, &finished.shared, &mut marks));
+    let rejects = [Feature::TightLimit, Feature::Interruptions, Feature::Buggify]
+        .iter()
+        .any(|feature| plan.has(*feature));
+    if is_basalt && finished.failure.is_none() && plan.faults.is_empty() && !rejects {
+        finished.failure =
+            success_rates.shortfalls().next().map(|message| Failure::new(Check::Errors, message));
+    }
     Verdict {
         failure: finished.failure,
         trace_hash: finished.trace_hash,
@@ -152,11 +185,19 @@ fn run_node<'a, N: Node>(
         sim_events: finished.sim_events,
         simulated_ns: finished.simulated_ns,
         acknowledged: finished.history.ok_count()
+            + finished
+                .shared
+                .iter()
+                .filter(|execution| execution.effect == Effect::Committed)
+                .count() as u64
             + finished.programs.iter().map(ProgramHistory::committed_count).sum::<u64>(),
         outage_ns,
         coverage: finished.coverage,
         history: finished.history,
         programs: finished.programs,
+        shared: finished.shared,
+        success_rates,
+        spans: finished.spans,
         event_log: finished.event_log,
         marks,
     }
@@ -171,7 +212,10 @@ fn check_programs(plan: &Plan, finished: &mut SimOutput, counts: &mut oracle::Co
         return;
     }
     // Anything that can restart a statement or move a sequence can leave a gap in it.
-    let is_calm = plan.faults.is_empty() && !plan.buggify && finished.programs.len() == 1;
+    let is_calm = plan.faults.is_empty()
+        && !plan.has(Feature::Buggify)
+        && finished.programs.len() == 1
+        && plan.features.iter().filter(|feature| feature.is_workload()).count() == 1;
     let gapless_from_ns =
         if is_calm { finished.last_migration_ns + 1_000_000_000 } else { u64::MAX };
     for history in &mut finished.programs {
@@ -185,6 +229,27 @@ fn check_programs(plan: &Plan, finished: &mut SimOutput, counts: &mut oracle::Co
         finished.failure = Some(failure);
         return;
     }
+}
+
+/// Checks the transactions on shared tables. Must run while no bug is planted.
+fn check_shared(
+    plan: &Plan,
+    history: &[Execution],
+    counts: &mut oracle::Counts,
+) -> Option<Failure> {
+    let shared = plan.shared.as_ref()?;
+    let search = || serial::check(shared, history, &mut Reference::start(&Namespace::numbered(0))?);
+    match catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search) {
+        Ok(Ok(serial::Conclusion::Serializable)) => {}
+        Ok(Ok(serial::Conclusion::Undecided)) => {
+            *counts.entry(Waiver::TooManyUnknownOutcomes.mark()).or_default() += 1
+        }
+        Ok(Err(message)) => return Some(Failure::new(Check::Replay, message)),
+        Err(panic) => {
+            return Some(Failure::new(Check::Crash, format!("on a reference instance: {panic}")));
+        }
+    }
+    conflict_evidence::check(history).err().map(|message| Failure::new(Check::Errors, message))
 }
 
 /// Calls a closure and returns the panic message as an error if it panics. `repeat` is the command

@@ -12,9 +12,27 @@ use basalt_sqlgen::program;
 
 use crate::check::Check;
 use crate::faults::FaultBudget;
+use crate::feature::Feature;
 use crate::plan::{ClientPlan, Plan};
 use crate::run::{Verdict, run};
 use crate::workload::program::{Markers, SqlPlan};
+
+/// The features that the simulator reads during a run, and that a run can do without.
+const RUNTIME_FEATURES: &[Feature] = {
+    use Feature::*;
+    &[
+        Buggify,
+        LoneFounder,
+        Passwords,
+        Upgrade,
+        FollowerReads,
+        Backup,
+        Keyless,
+        GlobalIndex,
+        GlobalTables,
+        ImpatientMoves,
+    ]
+};
 
 /// The result of shrinking: the smallest failing plan, its verdict and the number of runs used.
 #[derive(Debug)]
@@ -63,11 +81,13 @@ pub fn shrink(
     let mut shrinker = Shrinker { check, best, verdict, runs: 0, bounds, progress };
     loop {
         let before = shrinker.best.clone();
+        shrinker.drop_workloads();
         shrinker.shorten_fault_phase();
         shrinker.drop_faults();
         shrinker.drop_operations();
         shrinker.drop_instances();
         shrinker.shrink_programs();
+        shrinker.shrink_shared();
         shrinker.shorten_faults();
         shrinker.reset_options();
         if shrinker.best == before || bounds.are_reached(shrinker.runs) {
@@ -83,7 +103,7 @@ impl Shrinker<'_> {
         if candidate == self.best || self.bounds.are_reached(self.runs) {
             return false;
         }
-        if !candidate.beyond_budget
+        if !candidate.has(Feature::BeyondBudget)
             && !FaultBudget::is_survivable(&candidate.topology, &candidate.faults)
         {
             return false;
@@ -112,6 +132,24 @@ impl Shrinker<'_> {
         }
     }
 
+    fn drop_workloads(&mut self) {
+        self.attempt(Plan { sql: None, ..self.best.clone() });
+        self.attempt(Plan { shared: None, ..self.best.clone() });
+        self.attempt(Plan { plugin: None, ..self.best.clone() });
+        self.attempt(Plan { feed: None, ..self.best.clone() });
+    }
+
+    fn shrink_shared(&mut self) {
+        let Some(shared) = self.best.shared.clone() else { return };
+        for (k, client) in shared.clients.into_iter().enumerate() {
+            self.minimize(client.transactions, |plan, transactions| {
+                if let Some(shared) = &mut plan.shared {
+                    shared.clients[k].transactions = transactions;
+                }
+            });
+        }
+    }
+
     fn drop_faults(&mut self) {
         let faults = self.best.faults.clone();
         self.minimize(faults, |plan, faults| plan.faults = faults);
@@ -133,7 +171,7 @@ impl Shrinker<'_> {
     fn shrink_programs(&mut self) {
         let Some(sql) = self.best.sql.clone() else { return };
         self.attempt_sql(|sql| sql.checks_outage = false);
-        self.attempt_sql(|sql| (sql.markers, sql.uses_extended_protocol) = (Markers::None, false));
+        self.attempt_sql(|sql| sql.markers = Markers::None);
         self.minimize(sql.programs, |plan, programs| {
             plan.sql.iter_mut().for_each(|sql| sql.programs.clone_from(&programs));
         });
@@ -172,6 +210,9 @@ impl Shrinker<'_> {
             }
             candidate.faults.retain(|fault| !fault.nodes.is_empty());
             candidate.core.retain(|node| *node < count);
+            for client in &mut candidate.clients {
+                client.stays_on.take_if(|node| *node >= count);
+            }
             if self.attempt(candidate) {
                 return;
             }
@@ -191,14 +232,15 @@ impl Shrinker<'_> {
     }
 
     fn reset_options(&mut self) {
-        let mut candidate = self.best.clone();
-        candidate.buggify = false;
-        self.attempt(candidate);
+        // The other features have already taken effect when the plan was generated.
+        for feature in RUNTIME_FEATURES {
+            let mut candidate = self.best.clone();
+            candidate.features.remove(feature);
+            self.attempt(candidate);
+        }
+        self.attempt(Plan { cold_tables: Vec::new(), ..self.best.clone() });
         let mut candidate = self.best.clone();
         candidate.core.clear();
-        self.attempt(candidate);
-        let mut candidate = self.best.clone();
-        candidate.founder_has_no_peers = false;
         self.attempt(candidate);
         for k in 0..self.best.clients.len() {
             let mut candidate = self.best.clone();

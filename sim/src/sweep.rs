@@ -5,9 +5,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::check::{Check, Failure, Waiver};
+use crate::check::{Check, Failure, SuccessRates, Waiver};
 use crate::determinism::{ChildCommand, compare};
 use crate::faults::{FaultCounts, FaultKind};
+use crate::feature::{Feature, Features, PairCoverage, names};
 use crate::plan::Plan;
 use crate::run::{MARKS, Verdict, run};
 
@@ -15,7 +16,7 @@ use crate::run::{MARKS, Verdict, run};
 #[derive(Clone, Debug)]
 pub struct RunResult {
     pub seed: u64,
-    pub scenario: String,
+    pub features: Features,
     pub trace_hash: u64,
     pub failure: Option<Failure>,
     pub acknowledged: u64,
@@ -40,6 +41,8 @@ pub struct SweepSummary {
     /// effect.
     pub planned: FaultCounts,
     pub coverage: FaultCounts,
+    pub pairs: PairCoverage,
+    pub success_rates: SuccessRates,
 }
 
 impl SweepSummary {
@@ -55,7 +58,7 @@ impl SweepSummary {
     }
 
     /// Returns a line for each coverage gap: marks that were reached fewer than `hits_min` times,
-    /// faults that never took effect, and waivers that too many runs used.
+    /// faults that never took effect, overused waivers, and workloads that complete too little.
     pub fn coverage_gaps(&self, hits_min: u64) -> Vec<String> {
         let rare = MARKS.iter().filter_map(|mark| match self.marks.get(mark) {
             None => Some(format!("never reached: {mark}")),
@@ -70,7 +73,7 @@ impl SweepSummary {
             is_overused
                 .then(|| format!("used in over {percent_max}% of the seeds: {}", waiver.mark()))
         });
-        rare.chain(idle).chain(overused).collect()
+        rare.chain(idle).chain(overused).chain(self.success_rates.shortfalls()).collect()
     }
 
     /// Returns a line for each waiver, with the number of times that it was used and the number of
@@ -81,6 +84,19 @@ impl SweepSummary {
             format!("{:<56} {uses:>7} times, in {} seeds", waiver.mark(), self.runs_using(waiver))
         };
         Waiver::ALL.into_iter().map(line).collect()
+    }
+
+    /// Returns a line for each feature that never met some of the features that it could have met.
+    pub fn pair_gaps(&self) -> Vec<String> {
+        let missing = self.pairs.missing();
+        let line = |pairs: &[(Feature, Feature)]| {
+            format!(
+                "never combined: {} with {}",
+                pairs[0].0.name(),
+                names(pairs.iter().map(|(_, other)| other))
+            )
+        };
+        missing.chunk_by(|a, b| a.0 == b.0).map(line).collect()
     }
 
     fn runs_using(&self, waiver: Waiver) -> u64 {
@@ -148,14 +164,14 @@ impl SweepSummary {
     }
 }
 
-/// Runs the plan for each (seed, scenario) pair on `jobs` threads, and calls `on_result` as each
+/// Runs the plan for each of `seeds` on `jobs` threads, and calls `on_result` as each
 /// run ends.
 ///
 /// If `child_command` is given, every failing seed and every tenth seed is rerun in another process
 /// to check determinism.
 pub fn sweep(
-    plans: &[(u64, String)],
-    make: &(dyn Fn(u64, &str) -> Plan + Sync),
+    seeds: std::ops::Range<u64>,
+    make: &(dyn Fn(u64) -> Plan + Sync),
     jobs: usize,
     child_command: Option<ChildCommand<'_>>,
     on_result: &(dyn Fn(&Plan, &Verdict) + Sync),
@@ -169,8 +185,8 @@ pub fn sweep(
             let work = || {
                 loop {
                     let k = next.fetch_add(1, Ordering::Relaxed);
-                    let Some((seed, scenario)) = plans.get(k) else { return };
-                    let plan = make(*seed, scenario);
+                    let Some(seed) = seeds.clone().nth(k) else { return };
+                    let plan = make(seed);
                     let (verdict, repeated) = run_and_compare(&plan, child_command);
                     on_result(&plan, &verdict);
                     add(&mut lock(&summary), &plan, &verdict, repeated);
@@ -211,6 +227,8 @@ fn add(summary: &mut SweepSummary, plan: &Plan, verdict: &Verdict, repeated: boo
     plan.faults.iter().for_each(|fault| summary.planned.record(fault.kind));
     summary.coverage.add(&verdict.coverage);
     summary.simulated_ns += u128::from(verdict.simulated_ns);
+    summary.pairs.record(&plan.features);
+    summary.success_rates.add(&verdict.success_rates);
     summary.events += verdict.events;
     summary.outages_ns.extend(verdict.outage_ns);
     summary.acknowledged += verdict.acknowledged;
@@ -224,7 +242,7 @@ fn add(summary: &mut SweepSummary, plan: &Plan, verdict: &Verdict, repeated: boo
 fn run_result(plan: &Plan, verdict: Verdict) -> RunResult {
     RunResult {
         seed: plan.seed,
-        scenario: plan.scenario.clone(),
+        features: plan.features.clone(),
         trace_hash: verdict.trace_hash,
         failure: verdict.failure,
         acknowledged: verdict.acknowledged,
@@ -239,7 +257,7 @@ mod tests {
     fn rare_marks_and_overused_waivers_are_gaps() {
         let run = RunResult {
             seed: 0,
-            scenario: String::new(),
+            features: Features::new(),
             trace_hash: 0,
             failure: None,
             acknowledged: 0,

@@ -124,7 +124,7 @@ fn workload(name: &str) -> Result<Workload, String> {
 fn fault(name: &str) -> Result<FaultKind, String> {
     if name == "clock" {
         return Err("clock faults are not supported, because they would affect the whole \
-                    machine; `basalt-sim run --scenario clock` simulates clocks that jump, \
+                    machine; `basalt-sim run --with clocks` simulates clocks that jump, \
                     drift and stop"
             .into());
     }

@@ -4,23 +4,27 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// A deterministic random number generator, defined by a seed and a stream number.
-pub struct SeededRng(ChaCha8Rng);
+pub struct SeededRng { random: ChaCha8Rng,
+/// The choices that are made before any random one.
+choices: std::vec::IntoIter<u16> }
 
 impl SeededRng {
     pub fn new(seed: u64, stream: u64) -> SeededRng {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         random.set_stream(stream);
-        SeededRng(random)
-    }
+        SeededRng { random, choices: Default::default() } }
+
+/// Returns a generator that starts with `choices`, so that a fuzzer can vary them one by one.
+pub fn guided(choices: Vec<u16>) -> SeededRng { SeededRng { choices: choices.into_iter(), ..SeededRng::new(0, 0) } }
 
     /// Returns an independent generator whose seed is drawn from this one.
     pub fn fork(&mut self) -> SeededRng {
-        SeededRng::new(self.0.next_u64(), 0)
+        SeededRng::new(self.random.next_u64(), 0)
     }
 
     /// Returns a number in `0..end`. Panics if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
-        self.0.next_u32() as usize % end
+        self.choices.next().map_or_else(|| self.random.next_u32() as usize, usize::from) % end
     }
 
     /// Returns a number in `first..=last`.

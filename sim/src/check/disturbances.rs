@@ -9,7 +9,7 @@
 //! The log lets one check find the cause of each error, and another one require service from the
 //! instances that the faults spare.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::{FaultArea, FaultKind};
 use crate::plan::Fault;
@@ -56,6 +56,8 @@ pub struct Disturbances {
     pub migrations: Vec<Period>,
     /// The first time at which a fault may have corrupted a file of a cold table, if any.
     pub cold_damage_ns: Option<u64>,
+    /// The first time at which a disk has been full, and at which one has failed, by SQLSTATE.
+    pub disk_errors: BTreeMap<&'static str, u64>,
     /// The faults that may still have an effect, each with the leader that it targeted.
     recent_faults: Vec<(Fault, Option<u16>)>,
     /// The instances that have stopped, paused or lost a lease, and may still show the effects.
@@ -71,6 +73,16 @@ impl Disturbances {
     pub fn fault_is_active(&mut self, now_ns: u64, fault: &Fault, leader: Option<u16>) {
         if !fault.kind.may_cause_errors() {
             return;
+        }
+        let state = match fault.kind {
+            FaultKind::DiskFull => Some("53100"),
+            FaultKind::DiskReadError | FaultKind::DiskWriteError | FaultKind::DiskSyncError => {
+                Some("58030")
+            }
+            _ => None,
+        };
+        if let Some(state) = state {
+            self.disk_errors.entry(state).or_insert(now_ns);
         }
         self.instance_is_disturbed(now_ns, None);
         if !self.recent_faults.iter().any(|(known, of)| known == fault && *of == leader) {

@@ -6,27 +6,34 @@
 //!
 //! | cause | explains |
 //! |---|---|
-//! | a fault or a change of leader | any error and any unknown outcome |
+//! | a fault or a change of leader | any other error and any unknown outcome |
+//! | a full or failing disk | 53100 or 58030, which nothing else explains |
 //! | earlier damage to the files of a cold table | XX001, which nothing else explains |
 //! | an earlier fault | the disconnection of a listener |
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a forced `DROP DATABASE` | the termination of a session in that database |
 //! | a concurrent write to the same table | 40001 and 40P01, if the operation can conflict |
-//! | a concurrent write that may have been flushed | 40001 and 40P01, in a transaction block |
+//! | a concurrent write that may have been flushed | a 40001 that says so |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
 //! | a low resource limit or a cancellation | their own errors |
+//!
+//! A conflict explains the failure of a `COMMIT` only if the error names the row. Faults of wall
+//! clocks explain nothing. The requests of all workloads are judged by the same rules.
 //!
 //! Errors that depend on the rows or the schema are accepted, because other checks verify them.
 
 use std::collections::BTreeSet;
 
 use basalt_core::base::SqlError;
-use basalt_core::runtime::probe;
 
+use super::conflict_evidence::named_row;
 use super::disturbances::{Disturbances, Period};
 use super::waivers::Waiver;
-use crate::plan::{COLD_SPILL_BYTES, IMPATIENT_MOVES, Plan, ServerTimeouts};
+use crate::feature::Feature;
+use crate::plan::{Limit, Plan, ServerTimeouts};
+use crate::workload::program::RequestRecord;
+use crate::workload::program::wire::AT_COMMIT;
 use crate::workload::{
     DatabaseAction, Ending, History, Op, Operation, Outcome, Step, TIMED_OUT, TightLimit,
 };
@@ -58,9 +65,11 @@ pub struct ErrorCauses {
     has_several_sets: bool,
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     has_impatient_moves: bool,
-    /// Whether a flush may have evicted writes that a transaction needed to validate its reads. Either
-    /// the plan flushes the intents of a few rows, or an instance has reported such a validation.
-    flushes_past_readers: bool,
+    has_cold_tables: bool,
+    /// Whether the errors of the shared workload may withhold their rows.
+    has_policies: bool,
+    /// The requests of the workloads that have no operations.
+    requests: Vec<RequestRecord>,
 }
 
 /// A table, or tables linked by a foreign key, on which operations can conflict.
@@ -81,20 +90,42 @@ enum Table {
     Other,
 }
 
+/// The circumstances of one failure.
+struct Context {
+    during: Period,
+    /// The period in which a fault may have caused the failure.
+    exposure: Period,
+    /// Whether a concurrent write may make the transaction fail.
+    can_conflict: bool,
+    /// Whether the server cannot retry the transaction, or only a bounded number of times.
+    can_abort: bool,
+    may_see_keys: bool,
+    overlaps_write: bool,
+    overlaps_schema_change: bool,
+    /// Whether a resource limit of the plan explains the error.
+    is_at_limit: bool,
+    is_interrupted: bool,
+}
+
 impl ErrorCauses {
-    pub fn new(plan: &Plan, disturbances: Disturbances) -> ErrorCauses {
+    pub fn new(
+        plan: &Plan,
+        disturbances: Disturbances,
+        requests: Vec<RequestRecord>,
+    ) -> ErrorCauses {
         let options = plan.session_options();
         ErrorCauses {
             disturbances,
             timeouts: (!plan.faults.is_empty()).then(|| ServerTimeouts::of(&plan.limits)),
             tight_limit: options.tight_limit,
             is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
-            buggify: plan.buggify,
+            buggify: plan.has(Feature::Buggify),
             has_several_sets: plan.topology.has_several_sets(),
-            has_impatient_moves: plan.limits.contains_key(IMPATIENT_MOVES),
-            flushes_past_readers: plan.limits.contains_key(COLD_SPILL_BYTES)
-                || probe::marks_reached()
-                    .contains_key("cold: reads are invalid because a flush has passed them"),
+            has_impatient_moves: plan.has(Feature::ImpatientMoves),
+            has_cold_tables: plan.limits.contains_key(&Limit::FlushBytes)
+                || plan.has(Feature::Maintenance),
+            has_policies: plan.has(Feature::Policies),
+            requests,
         }
     }
 
@@ -112,8 +143,9 @@ impl ErrorCauses {
             if op.may_fail_with(code) && !CONFLICTS.contains(&code) {
                 continue;
             }
-            let failed = FailedOperation { operation, error, code, all: &operations };
-            let Some(cause) = self.cause_of(&failed, &faults) else {
+            let failed = FailedOperation { operation, code, all: &operations };
+            let Some(cause) = self.cause_of(error, &self.operation_context(&failed), &faults)
+            else {
                 let (client, at_ms) =
                     (operation.invocation.client, period(operation).until_ns / 1_000_000);
                 return Err(format!(
@@ -121,6 +153,17 @@ impl ErrorCauses {
                 ));
             };
             cause.record();
+        }
+        for request in &self.requests {
+            let RequestRecord { client, text, error: Some(error), .. } = request else { continue };
+            let at_ms = request.until_ns / 1_000_000;
+            let cause =
+                self.cause_of(error, &self.request_context(request, error, &operations), &faults);
+            cause
+                .ok_or_else(|| {
+                    format!("c{client} {text} failed at {at_ms} ms without a cause: {error}")
+                })?
+                .record();
         }
         Ok(())
     }
@@ -147,51 +190,127 @@ impl ErrorCauses {
     /// that the fault may have delayed have ended, because they can hold up others.
     fn fault_periods(&self, operations: &[Operation<'_>]) -> Vec<Period> {
         let extend = |fault: &Period| {
-            let delayed = operations.iter().map(period).filter(|other| other.overlaps(*fault));
+            let delayed = operations
+                .iter()
+                .map(period)
+                .chain(self.requests.iter().map(request_period))
+                .filter(|other| other.overlaps(*fault));
             let until_ns = delayed.fold(fault.until_ns, |until, other| until.max(other.until_ns));
             Period { until_ns, ..*fault }.with_grace()
         };
         self.disturbances.faults.iter().map(extend).collect()
     }
 
-    /// Returns the most specific cause of a failure, or `None` if it has none.
-    fn cause_of(&self, failed: &FailedOperation<'_>, faults: &[Period]) -> Option<Waiver> {
-        let FailedOperation { operation, error, code, .. } = *failed;
-        let (op, during) = (operation.invocation.op, period(operation));
+    fn operation_context(&self, failed: &FailedOperation<'_>) -> Context {
+        let op = failed.operation.invocation.op;
+        Context {
+            during: period(failed.operation),
+            exposure: failed.exposure(),
+            can_conflict: self.can_conflict(op),
+            can_abort: op.is_multi_statement()
+                || matches!(op, Op::Message { .. })
+                || self.has_several_sets,
+            may_see_keys: true,
+            overlaps_write: failed.overlaps_write(),
+            overlaps_schema_change: failed.overlaps_schema_change(),
+            is_at_limit: self.tight_limit.is_some_and(|tight| tight.explains(op, failed.code)),
+            is_interrupted: self.is_interrupted || failed.overlaps_forced_drop(),
+        }
+    }
+
+    fn request_context(
+        &self,
+        request: &RequestRecord,
+        error: &str,
+        operations: &[Operation<'_>],
+    ) -> Context {
+        let during = request_period(request);
+        let is_own = |other: &RequestRecord| {
+            other.client == request.client && other.from_ns >= request.from_ns
+        };
+        let is_active = |other: &&RequestRecord| {
+            !is_own(other)
+                && match other.is_abandoned {
+                    true => other.from_ns <= during.until_ns,
+                    false => {
+                        other.client != request.client
+                            && request_period(other).with_grace().overlaps(during)
+                    }
+                }
+        };
+        let others = || self.requests.iter().filter(is_active);
+        // Workloads share nothing but the catalog.
+        let changes_catalog = self.requests.iter().any(|own| {
+            (own.client, own.from_ns) == (request.client, request.from_ns) && is_ddl(own)
+        });
+        let is_related = |other: &RequestRecord| other.workload == request.workload;
+        let has_sqlstate = error.starts_with(|first: char| first.is_ascii_digit());
+        Context {
+            during,
+            exposure: if has_sqlstate {
+                during
+            } else {
+                Period { from_ns: request.last_answered_ns.min(request.from_ns), ..during }
+            },
+            can_conflict: true,
+            can_abort: true,
+            may_see_keys: request.workload != Feature::Programs && !self.has_policies,
+            overlaps_write: others().any(is_related),
+            overlaps_schema_change: others()
+                .any(|other| (changes_catalog || is_related(other)) && is_ddl(other))
+                || changes_catalog
+                    && operations.iter().any(|other| {
+                        other.invocation.op.is_ddl() && period(other).with_grace().overlaps(during)
+                    }),
+            is_at_limit: false,
+            is_interrupted: false,
+        }
+    }
+
+    /// Returns the most specific cause of `error`, or `None` if it has none.
+    fn cause_of(&self, error: &str, context: &Context, faults: &[Period]) -> Option<Waiver> {
+        let (code, during) = (error.split(' ').next().unwrap_or_default(), context.during);
         let is_conflict = CONFLICTS.contains(&code);
         let migrations = || self.disturbances.migrations.iter().map(|period| period.with_grace());
         let is_misrouted = error.contains(&SqlError::bucket_not_owned().message);
-        // Read validation aborts a transaction, and retries of a distributed statement are bounded.
-        let can_abort =
-            op.is_multi_statement() || matches!(op, Op::Message { .. }) || self.has_several_sets;
+        let lacks_evidence =
+            error.contains(AT_COMMIT) && context.may_see_keys && named_row(error).is_none();
+        let is_flushed = self.has_cold_tables
+            && (error.contains("flushed") || error.contains("snapshot too old"));
+        let is_disturbed = faults.iter().any(|fault| fault.overlaps(context.exposure));
         if code == "XX001" {
             let is_damaged =
                 self.disturbances.cold_damage_ns.is_some_and(|at| at <= during.until_ns);
             (is_damaged && error.contains(COLD_READ_ERROR)).then_some(Waiver::Fault)
-        } else if self.tight_limit.is_some_and(|tight| tight.explains(op, code)) {
+        } else if matches!(code, "53100" | "58030") {
+            let has_failed =
+                self.disturbances.disk_errors.get(code).is_some_and(|at| *at <= during.until_ns);
+            (has_failed && is_disturbed).then_some(Waiver::Fault)
+        } else if context.is_at_limit {
             Some(Waiver::ResourceLimit)
-        } else if is_conflict && !is_misrouted && self.can_conflict(op) && failed.overlaps_write() {
+        } else if is_conflict
+            && !is_misrouted
+            && !lacks_evidence
+            && context.can_conflict
+            && context.overlaps_write
+        {
             Some(Waiver::Conflict)
-        } else if (is_conflict || code == "55P03") && failed.overlaps_schema_change() {
+        } else if (is_conflict || code == "55P03") && context.overlaps_schema_change {
             Some(Waiver::SchemaChange)
         } else if is_conflict
             && self.has_impatient_moves
             && migrations().any(|m| m.overlaps(during))
         {
             Some(Waiver::Migration)
-        } else if faults.iter().any(|fault| fault.overlaps(failed.exposure())) {
+        } else if is_disturbed {
             Some(Waiver::Fault)
-        } else if (self.is_interrupted || failed.overlaps_forced_drop())
-            && INTERRUPTIONS.contains(&code)
-        {
+        } else if context.is_interrupted && INTERRUPTIONS.contains(&code) {
             Some(Waiver::Interruption)
         } else if is_conflict
-            && can_abort
-            && (self.buggify || self.tight_limit == Some(TightLimit::Rows))
-            || is_conflict
-                && self.flushes_past_readers
-                && op.is_multi_statement()
-                && failed.overlaps_write()
+            && context.can_abort
+            && (self.buggify
+                || self.tight_limit == Some(TightLimit::Rows)
+                || is_flushed && context.overlaps_write)
         {
             Some(Waiver::SnapshotTooOld)
         } else {
@@ -225,8 +344,7 @@ impl ErrorCauses {
 #[derive(Clone, Copy)]
 struct FailedOperation<'a> {
     operation: &'a Operation<'a>,
-    error: &'a str,
-    /// The first word of `error`, which is a SQLSTATE if the server reported the error.
+    /// The first word of the error, which is a SQLSTATE if the server reported the error.
     code: &'a str,
     /// All operations of the run, in invocation order.
     all: &'a [Operation<'a>],
@@ -319,6 +437,17 @@ fn table_of(op: Op) -> Table {
     }
 }
 
+fn request_period(request: &RequestRecord) -> Period {
+    Period { from_ns: request.from_ns, until_ns: request.until_ns }
+}
+
+fn is_ddl(request: &RequestRecord) -> bool {
+    let verbs = ["create", "alter", "drop", "truncate", "grant", "revoke", "comment", "refresh"];
+    let mut first_words =
+        request.text.split(';').filter_map(|statement| statement.split_whitespace().next());
+    first_words.any(|word| verbs.iter().any(|verb| word.eq_ignore_ascii_case(verb)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -409,6 +538,15 @@ mod tests {
         assert!(!accepts(&causes, &[unknown(20, "08007 unknown")]));
         assert!(accepts(&causes, &[done(5, WRITE), unknown(20, "connection closed")]));
         assert!(!accepts(&causes, &[done(19, WRITE), unknown(20, "connection closed")]));
+    }
+
+    #[test]
+    fn only_a_failing_disk_explains_disk_errors() {
+        let mut causes = after_fault_at(10);
+        causes.disturbances.disk_errors.insert("53100", 10 * SECOND_NS);
+        assert!(accepts(&causes, &[failed(11, WRITE, "53100")]));
+        assert!(!accepts(&causes, &[failed(11, WRITE, "58030")]));
+        assert!(!accepts(&causes, &[failed(20, WRITE, "53100")]));
     }
 
     #[test]

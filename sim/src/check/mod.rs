@@ -8,6 +8,7 @@ mod accounts;
 mod acknowledged_writes;
 mod bucket_ownership;
 mod bulk_statements;
+pub mod conflict_evidence;
 mod cross_check;
 mod databases;
 mod ddl;
@@ -27,6 +28,7 @@ mod replicas;
 mod sequences_fk;
 pub mod site_outage;
 mod staleness;
+mod success_rates;
 mod transactions;
 mod turn_duration;
 mod waivers;
@@ -40,6 +42,7 @@ use crate::node::{GroupView, Inspectable};
 use crate::workload::History;
 pub use disturbances::{Disturbances, Period, SERVING_NS_MAX, is_unavailability};
 pub use error_causes::ErrorCauses;
+pub use success_rates::SuccessRates;
 pub use waivers::{Waiver, Waivers};
 
 /// The identity of a check. [`Check::ALL`] describes each one.
@@ -54,7 +57,9 @@ pub enum Check {
     Ownership,
     Replicas,
     Sql,
+    Replay,
     Acks,
+    Errors,
     Feed,
     Upgrade,
     Liveness,
@@ -79,7 +84,9 @@ impl Check {
         (Check::Ownership, "no bucket is owned by two replica sets at once"),
         (Check::Replicas, "replicas match at equal applied index, also after recovery"),
         (Check::Sql, "every result is well formed and matches a simple model"),
-        (Check::Acks, "acknowledged writes persist, failed ones never appear, errors have causes"),
+        (Check::Replay, "transactions on shared tables have a serial order with the same replies"),
+        (Check::Acks, "acknowledged writes persist, and failed ones never appear"),
+        (Check::Errors, "errors have causes, and enough transactions complete"),
         (Check::Feed, "subscribers get exactly the committed transactions, whole and in order"),
         (Check::Upgrade, "the old release can run until every member has had the new one"),
         (Check::Liveness, "all clients finish once the cluster or a quorum has healed"),
@@ -105,7 +112,9 @@ impl Check {
             Check::Ownership => "ownership",
             Check::Replicas => "replicas",
             Check::Sql => "sql",
+            Check::Replay => "replay",
             Check::Acks => "acks",
+            Check::Errors => "errors",
             Check::Feed => "feed",
             Check::Liveness => "liveness",
             Check::ResponseTime => "answers",
@@ -361,10 +370,11 @@ pub fn check_history(
     let failure = checkers.iter().copied().filter(|(check, _)| !waivers.covers(*check)).find_map(
         |(check, checker)| checker(history).err().map(|error| Failure::new(check, error)),
     );
-    let Some(causes) = causes.filter(|_| failure.is_none() && !waivers.covers(Check::Acks)) else {
+    let Some(causes) = causes.filter(|_| failure.is_none() && !waivers.covers(Check::Errors))
+    else {
         return failure;
     };
-    let failure = causes.check(history).err().map(|error| Failure::new(Check::Acks, error));
+    let failure = causes.check(history).err().map(|error| Failure::new(Check::Errors, error));
     failure.or_else(|| {
         let lookups = causes.undisturbed_catalog_lookups(history);
         ddl::check_catalog(&lookups).err().map(|error| Failure::new(Check::Sql, error))

@@ -1,7 +1,8 @@
 //! Measures how long the failure of a whole site interrupts the clients of the other sites.
 
 use super::{Check, Failure};
-use crate::plan::{Plan, SITE_OUTAGE};
+use crate::feature::Feature;
+use crate::plan::Plan;
 use crate::workload::{History, Outcome};
 
 /// The longest outage that the loss of a site may cause.
@@ -10,7 +11,7 @@ const OUTAGE_NS_MAX: u64 = 1_000_000_000;
 /// Returns the longest time from a probe's request to its next success, in nanoseconds, or `None`
 /// if `plan` has no probes. Only the fault phase counts, which began at `chaos_start_ns`.
 pub fn measure(plan: &Plan, history: &History, chaos_start_ns: u64) -> Option<u64> {
-    plan.limits.get(SITE_OUTAGE)?;
+    plan.features.get(&Feature::SiteLoss)?;
     let end_ns = chaos_start_ns + plan.chaos_ms * 1_000_000;
     let longest_wait = |client: u16| {
         let (mut waiting_since, mut longest) = (None, 0);

@@ -18,6 +18,7 @@ use basalt_core::runtime::probe;
 
 use super::Check;
 use crate::faults::FaultKind;
+use crate::feature::Feature;
 use crate::plan::Plan;
 
 /// A reason for which the simulator accepts an error or checks less than usual.
@@ -76,14 +77,19 @@ impl Waiver {
         }
     }
 
-    /// Returns the largest percentage of the runs in a sweep of all scenarios that may use this
-    /// waiver. Only the waivers that leave results unchecked, or need no event as their cause, are
-    /// bounded.
+    /// Returns the largest percentage of the runs in an unconstrained sweep that may use this
+    /// waiver.
     pub fn runs_percent_max(self) -> u64 {
         match self {
             Waiver::Timeout | Waiver::TooManyUnknownOutcomes => 10,
             Waiver::UndetectableFault | Waiver::Unavailable => 5,
-            _ => 100,
+            Waiver::Conflict | Waiver::Fault => 80,
+            Waiver::SchemaChange => 25,
+            Waiver::Migration
+            | Waiver::Interruption
+            | Waiver::ResourceLimit
+            | Waiver::SnapshotTooOld
+            | Waiver::AccountsCheckedSeparately => 10,
         }
     }
 
@@ -112,6 +118,7 @@ const AMNESIA: &[Check] = &[
     Check::Invariants,
     Check::Sql,
     Check::Acks,
+    Check::Errors,
     Check::Liveness,
 ];
 const STALE_READS: &[Check] = &[
@@ -121,6 +128,7 @@ const STALE_READS: &[Check] = &[
     Check::Staleness,
     Check::Sql,
     Check::Acks,
+    Check::Errors,
 ];
 
 impl Waivers {
@@ -143,7 +151,8 @@ impl Waivers {
             Check::Invariants,
         ];
         // A recovery from a copy of a disk draws from the `buggify!` sites of the run.
-        let passive = passive.into_iter().chain((!plan.buggify).then_some(Check::Replicas));
+        let passive =
+            passive.into_iter().chain((!plan.has(Feature::Buggify)).then_some(Check::Replicas));
         // Recoveries are compared only up to the commit index that the Raft check has seen.
         let is_needed = |check: &Check| {
             sought.contains(check) || (*check == Check::Raft && sought.contains(&Check::Replicas))
@@ -174,8 +183,7 @@ fn may_break(kind: FaultKind) -> &'static [Check] {
 mod tests {
     use super::*;
     use crate::faults::Damage;
-    use crate::run::subject;
-    use crate::scenario::{Scenario, plan};
+    use crate::tests::plan_of;
 
     #[test]
     fn only_undetectable_faults_waive_checks_and_never_crashes() {
@@ -189,8 +197,7 @@ mod tests {
 
     #[test]
     fn waivers_follow_the_faults_in_the_plan() {
-        let scenario = Scenario::by_name("beyond-budget").expect("a scenario");
-        let mut plan = plan(scenario, 1, subject("basalt").expect("the database"));
+        let mut plan = plan_of(&[Feature::BeyondBudget], 1);
         for (kind, checks) in [
             (FaultKind::MonoJump, STALE_READS),
             (FaultKind::ProcessOldImage, AMNESIA),

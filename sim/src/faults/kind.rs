@@ -170,8 +170,9 @@ impl FaultKind {
     /// fault that waits for a protocol step cannot, because it has no effect until it triggers.
     pub fn may_cause_errors(self) -> bool {
         use FaultKind::*;
-        let is_harmless =
-            matches!(self, NetDuplicate | ClientSplit | DiskShortIo | ClockDrift | MoveBuckets);
+        let is_harmless = matches!(self, NetDuplicate | ClientSplit | DiskShortIo | MoveBuckets)
+// No guarantee depends on wall clocks.
+|| self.area() == FaultArea::Clock && self != MonoJump;
         let waits = matches!(self, PauseAtStep | KillAtStep | CutAtStep);
         !is_harmless && !waits && self.area() != FaultArea::Protocol
     }

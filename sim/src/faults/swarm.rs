@@ -12,7 +12,7 @@ use super::budget::{FaultBudget, shuffle};
 use super::kind::{Damage, FaultArea, FaultKind};
 use crate::plan::{Fault, Topology};
 
-/// A scenario's parameters for fault generation.
+/// The parameters for fault generation.
 #[derive(Clone, Copy, Debug)]
 pub struct SwarmConfig<'a> {
     pub allowed: &'a [FaultKind],
@@ -32,7 +32,7 @@ const PLANNED_ELSEWHERE: &[FaultKind] = &[
     FaultKind::QuorumLoss,
 ];
 
-/// Returns the survivable fault kinds in `areas`, except those that scenarios schedule separately.
+/// Returns the survivable fault kinds in `areas`, except those that are scheduled separately.
 pub fn survivable(areas: &[FaultArea]) -> Vec<FaultKind> {
     let fits = |kind: &FaultKind| {
         areas.contains(&kind.area())
@@ -63,8 +63,6 @@ pub fn generate(
         add_occurrence(kind, at_ms, topology, budget, rng, &mut faults);
         if kind == FaultKind::ProcessStop {
             maybe_rolling_restart(&mut faults, first, topology, rng);
-        }
-        if kind == FaultKind::ProcessStop && swarm.allowed.contains(&FaultKind::NetDelay) {
             let late = delay_incoming(&faults[first..], topology, rng);
             faults.extend(late);
         }

@@ -1,9 +1,9 @@
-//! The faults of the scenario `hot-arbiter`: two data centers, and an arbiter in a third.
+//! The faults of the family `site-loss`: two data centers, and an arbiter in a third.
 
 use basalt_core::runtime::Rng;
 
 use crate::faults::FaultKind;
-use crate::plan::{ClientPlan, Fault, Plan, SITE_OUTAGE, SLICE_ROWS};
+use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::generate_probe;
 
 /// The number of clients that measure an outage, and their average pause between requests.
@@ -52,10 +52,6 @@ fn site_outage(plan: &mut Plan, rng: &mut Rng) -> Fault {
             ..probe
         });
     }
-    // These would slow statements down regardless of the fault.
-    plan.buggify = false;
-    plan.limits.remove(SLICE_ROWS);
-    plan.limits.insert(SITE_OUTAGE.to_owned(), 1);
     site_fault(plan, kind, site, rng.range(200, 1_000)..plan.chaos_ms + 1_000)
 }
 
@@ -79,7 +75,7 @@ fn crash_while_degraded(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     let (first, stalled_at) = (rng.below(2) as u8, rng.range(1_000, 1_500));
     let lost = site_fault(plan, FaultKind::ProcessKill, first, 200..2_500);
     vec![
-        Fault { for_ms: lost.for_ms.filter(|_| rng.below(3) == 0), ..lost },
+        Fault { for_ms: lost.for_ms.filter(|_| rng.below(3) == 0 || plan.has_sessions()), ..lost },
         site_fault(plan, FaultKind::DiskStall, 1 - first, stalled_at..stalled_at + 800),
         site_fault(plan, FaultKind::DiskLoseUnsynced, 1 - first, stalled_at + 100..2_500),
     ]

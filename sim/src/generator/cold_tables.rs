@@ -1,4 +1,4 @@
-//! Cold tables, which two plans in five use.
+//! Cold tables.
 //!
 //! They need no operations of their own: the plan draws the engine of each table, and all checks apply
 //! unchanged. The write buffers, blocks, files and cache are so small that a few rows cause flushes,
@@ -6,13 +6,11 @@
 
 use basalt_core::runtime::Rng;
 
-use super::{ROW_MEMORY, max_rows};
-use crate::plan::{COLD_SPILL_BYTES, COLD_TABLES, FLUSH_BYTES, Plan, SLICE_ROWS};
+use super::limits::{ROW_MEMORY, max_rows};
+use crate::feature::Feature;
+use crate::plan::{Limit, Plan};
 use crate::workload::{ENGINE_CHOICES, Op, SchemaChange};
 
-/// The remainders of the seeds with cold tables, modulo [`PERIOD`].
-const COLD_SEEDS: [u64; 2] = [3, 4];
-const PERIOD: u64 = 5;
 /// The number of rows up to which a table may be flushed after every write.
 const SMALL_TABLE_ROWS: u64 = 700;
 /// The maximum number of flushes that loading the other rows of the largest table causes.
@@ -24,25 +22,28 @@ const BUCKETS_MAX: u64 = 3_000;
 /// this many seeks, because each slice costs a pause and statements would otherwise time out.
 const SEEKS_PER_SLICE_ROW: u64 = 8;
 
-/// Chooses the engines of the tables of `plan`, if its seed selects that.
-pub(super) fn add_to(plan: &mut Plan) {
-    let rng = &mut Rng::from_u64(plan.seed).fork(&format!("plan/{}/cold", plan.scenario));
-    let rows = max_rows(&plan.clients).saturating_sub(SMALL_TABLE_ROWS);
-    let flush_bytes = (128 << rng.below(6)).max(rows * ROW_MEMORY / FLUSHES_MAX);
-    if plan.sql.is_some() {
-        // Generated programs choose their own engines.
-        plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
-        return add_spills(plan, flush_bytes);
-    }
-    // A tight limit is derived from the size of the rows in memory.
-    if !COLD_SEEDS.contains(&(plan.seed % PERIOD)) || plan.tight_limit().is_some() {
+/// Chooses the engines of the tables of `plan`, if it has cold tables.
+pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
+    // Generated programs always choose their own engines.
+    if !plan.has(Feature::ColdTables) && !plan.has(Feature::Programs) {
         return;
     }
-    let tables = (rng.next_u64() | rng.next_u64()) % (1 << ENGINE_CHOICES.len());
-    plan.limits.insert(COLD_TABLES.to_owned(), tables);
-    plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
-    add_spills(plan, flush_bytes);
-    if let Some(slice_rows) = plan.limits.get_mut(SLICE_ROWS) {
+    let rows = max_rows(&plan.clients).saturating_sub(SMALL_TABLE_ROWS);
+    let mut flush_bytes = (128 << rng.below(6)).max(rows * ROW_MEMORY / FLUSHES_MAX);
+    if plan.has(Feature::WriteSpills) {
+        if plan.is_dense() {
+            flush_bytes = flush_bytes.min(DENSE_FLUSH_BYTES_MAX);
+        }
+        plan.limits.insert(Limit::ColdSpillBytes, flush_bytes << rng.below(2));
+    }
+    plan.limits.insert(Limit::FlushBytes, flush_bytes);
+    if !plan.has(Feature::ColdTables) {
+        return;
+    }
+    // `scratch` becomes cold through a default of the role, which the sessions would inherit.
+    let is_cold = |table: &&str| rng.below(4) != 0 && !(*table == "scratch" && plan.has_sessions());
+    plan.cold_tables = ENGINE_CHOICES.into_iter().filter(is_cold).map(str::to_owned).collect();
+    if let Some(slice_rows) = plan.limits.get_mut(&Limit::SliceRows) {
         *slice_rows += rows.min(BUCKETS_MAX) / SEEKS_PER_SLICE_ROW;
     }
     for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
@@ -53,34 +54,4 @@ pub(super) fn add_to(plan: &mut Plan) {
             other => other,
         };
     }
-}
-
-/// Makes the large transactions of every second plan spill about as often as tables are flushed.
-/// The transactions of a dense plan are short, so its tables must be flushed often.
-fn add_spills(plan: &mut Plan, mut flush_bytes: u64) {
-    let rng = &mut Rng::from_u64(plan.seed).fork(&format!("plan/{}/spill", plan.scenario));
-    if rng.below(2) == 0 {
-        if plan.scenario.starts_with("hot-") {
-            flush_bytes = flush_bytes.min(DENSE_FLUSH_BYTES_MAX);
-            plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
-        }
-        plan.limits.insert(COLD_SPILL_BYTES.to_owned(), flush_bytes << rng.below(2));
-    }
-}
-
-/// Returns `plan` as it was before any of its fixed tables was made cold.
-pub fn without_cold_tables(mut plan: Plan) -> Plan {
-    if plan.limits.remove(COLD_TABLES).is_some() {
-        plan.limits.remove(FLUSH_BYTES);
-        plan.limits.remove(COLD_SPILL_BYTES);
-    }
-    for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
-        let Op::Schema { change } = op else { continue };
-        *change = match *change {
-            SchemaChange::ListsToMemory => SchemaChange::AlterLists,
-            SchemaChange::ListsToDisk => SchemaChange::AlterListsBack,
-            other => other,
-        };
-    }
-    plan
 }

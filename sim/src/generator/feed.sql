@@ -3,7 +3,7 @@ CREATE TABLE transfer (id bigint PRIMARY KEY, version bigint NOT NULL, value big
 CREATE TABLE counter (id bigint PRIMARY KEY, version bigint NOT NULL, value bigint NOT NULL) $ENGINE;
 CREATE TABLE observation (id bigint PRIMARY KEY, version bigint NOT NULL, value bigint NOT NULL);
 CREATE TABLE batch (id bigint PRIMARY KEY, version bigint NOT NULL, value bigint NOT NULL) $ENGINE;
-CREATE TABLE scratch (id bigint PRIMARY KEY, version bigint NOT NULL, value bigint NOT NULL) $ENGINE;
+CREATE TABLE sheet (id bigint PRIMARY KEY, version bigint NOT NULL, value bigint NOT NULL) $ENGINE;
 CREATE TABLE seat (id bigint PRIMARY KEY, version bigint NOT NULL, value bigint NOT NULL UNIQUE)
     DISTRIBUTED GLOBALLY;
 ALTER TABLE counter REPLICA IDENTITY FULL;
@@ -11,5 +11,5 @@ INSERT INTO account SELECT id, 0, 100 FROM generate_series(1, 12) id;
 INSERT INTO counter SELECT id, 0, 0 FROM generate_series(1, 4) id;
 INSERT INTO batch SELECT id, 0, 0 FROM generate_series(1, 24) id;
 INSERT INTO seat VALUES (1, 0, 1), (2, 0, 2);
-CREATE PUBLICATION everything FOR ALL TABLES;
-CREATE PUBLICATION mirrored FOR TABLE account, transfer, counter, observation, batch, scratch, seat
+CREATE PUBLICATION everything FOR TABLES IN SCHEMA feed;
+CREATE PUBLICATION mirrored FOR TABLE account, transfer, counter, observation, batch, sheet, seat

@@ -1,4 +1,4 @@
-//! Reads on followers, which half of the plans with replicated data use in every scenario.
+//! Reads on followers.
 //!
 //! Strict reads on followers need no operations of their own: the ordinary clients set
 //! `read_preference`, and all checks apply unchanged. One additional client reads the registers with
@@ -6,25 +6,17 @@
 
 use basalt_core::runtime::Rng;
 
-use crate::plan::{ClientPlan, FOLLOWER_READS, Plan};
+use crate::feature::Feature;
+use crate::plan::{ClientPlan, Plan};
 use crate::workload::Op;
 
 /// The number of stale reads in a plan.
 const STALE_READS: u64 = 100;
 
-/// Makes the clients of `plan` read from followers, if it has any and its seed selects it.
-pub(super) fn add_to(plan: &mut Plan) {
-    let rng = &mut Rng::from_u64(plan.seed).fork(&format!("plan/{}/followers", plan.scenario));
-    if plan.topology.replica_set_size() == 1 || rng.below(2) == 0 {
-        return;
-    }
-    plan.limits.insert(FOLLOWER_READS.to_owned(), 1);
-    if let Some(sql) = &mut plan.sql {
-        sql.reads_from_followers = true;
-    }
-    if let Some(client) = stale_reader(plan, rng) {
-        plan.limits.entry("connections".to_owned()).and_modify(|max| *max += 1);
-        plan.clients.push(client);
+/// Adds the client with stale reads if `plan` reads from followers.
+pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
+    if plan.has(Feature::FollowerReads) {
+        plan.clients.extend(stale_reader(plan, rng));
     }
 }
 

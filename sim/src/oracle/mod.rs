@@ -13,7 +13,9 @@
 //! instance has in a statement that commits is invisible here; the differential tester runs the same
 //! programs on PostgreSQL to find those.
 
+pub mod postgres;
 mod reference;
+pub mod serial;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +24,7 @@ use std::collections::BTreeMap;
 use basalt_sqlgen::program::{Comparison, Difference, Group, Purpose, Reply};
 
 use crate::workload::program::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
-use reference::Reference;
+pub use reference::Reference;
 
 /// How long a request of an interrupted probe may stay in flight and still change a sequence.
 const STRAGGLER_NS: u64 = 30_000_000_000;

@@ -14,6 +14,7 @@ use crate::basalt::Basalt;
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
 use crate::node::{Inspectable, Node, NodeConfig};
+use crate::plan::Limit;
 use crate::workload::PgWire;
 use crate::workload::program::wire;
 
@@ -59,7 +60,7 @@ impl Reference {
             may_bootstrap: true,
             is_upgraded: false,
             // The default segment would take longer to allocate than the program takes to run.
-            limits: BTreeMap::from([("wal_segment_bytes".to_owned(), 1 << 20)]),
+            limits: BTreeMap::from([(Limit::WalSegmentBytes, 1 << 20)]),
             canaries: Vec::new(),
             archive: Default::default(),
             plugin: None,
@@ -191,5 +192,11 @@ impl Reference {
             | Effect::Plugin { .. } => {}
         }
         Ok(())
+    }
+}
+
+impl super::serial::Database for Reference {
+    fn query(&mut self, text: &str) -> Result<Reply, String> {
+        self.run(&self.namespace.request(text))
     }
 }

@@ -1,4 +1,4 @@
-//! The plugin of the scenarios `plugin` and `plugin-tiers`.
+//! The plugin of the workload `plugin`.
 //!
 //! It speaks the plugin protocol directly, because a library that is linked into the simulator could
 //! not have separate statics for each instance. Its handlers test the server's promises:
@@ -22,6 +22,8 @@ use basalt_core::plugin::abi::protocol::{
 use basalt_core::plugin::abi::simulation::{ClientSpec, HttpStub, SimulationSpec};
 
 use super::violation::report_violation;
+use crate::feature::Feature;
+use crate::plan::Plan;
 
 const OLD: &str = "0.1.0";
 const NEW: &str = "0.2.0";
@@ -39,8 +41,8 @@ const TRANSFER: u32 = 1;
 const HTTP_TRANSFER: u32 = 2;
 const RPC_TRANSFER: u32 = 3;
 
-/// Returns the test of this plugin for `seed`. Every sixth seed has no faults.
-pub fn spec(seed: u64) -> SimulationSpec {
+/// Returns the test of this plugin for `plan`. Every sixth seed has no faults.
+pub fn spec(plan: &Plan) -> SimulationSpec {
     let transfer = |method: Option<&str>, text: &str| ClientSpec {
         method: method.map(str::to_owned),
         tcp: None,
@@ -57,12 +59,13 @@ pub fn spec(seed: u64) -> SimulationSpec {
         "SELECT count(*) <> 1 FROM information_schema.columns \
          WHERE table_schema = 'bank' AND (column_name = 'note' OR table_name = 'audit')",
     ];
-    SimulationSpec {
+    let mut spec = SimulationSpec {
         plugin: "bank".to_owned(),
         version: NEW.to_owned(),
         upgrade_from: Some(OLD.to_owned()),
         reconfigurations: vec![("teller.label".to_owned(), "2".to_owned())],
-        has_faults: seed % 6 != 5,
+        has_faults: !plan.has(Feature::Calm),
+        has_tiers: !plan.topology.tiers.is_empty(),
         clients: vec![
             count.clone(),
             count,
@@ -77,14 +80,9 @@ pub fn spec(seed: u64) -> SimulationSpec {
             body: String::new(),
         }],
         ..SimulationSpec::default()
-    }
-}
-
-/// Returns the test of this plugin for `seed` in a cluster with tiers. It has no HTTP client,
-/// because that route needs the service in the tier of the rows.
-pub fn spec_with_tiers(seed: u64) -> SimulationSpec {
-    let mut spec = SimulationSpec { has_tiers: true, ..spec(seed) };
-    spec.clients.retain(|client| client.method.is_none());
+    };
+    // The HTTP route needs the service in the tier of the rows.
+    spec.clients.retain(|client| client.method.is_none() || !spec.has_tiers);
     spec
 }
 

@@ -7,26 +7,23 @@
 
 use std::rc::Rc;
 
-use basalt_core::base::SqlState;
 use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, encode};
 use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec, TcpClientSpec};
 use basalt_core::runtime::Rng;
 use basalt_core::types::{quote_identifier, quote_literal};
 use basalt_sqlgen::program::{Reply, Request};
 
-use crate::workload::program::{
-    Interruption, Markers, Problem, ProgramClient, Retries, SECOND_NS, Session, SqlPlan,
-};
+use crate::feature::Feature;
+use crate::plan::Plan;
+use crate::workload::program::{Interruption, Problem, ProgramClient, SECOND_NS, Session};
 
 const WORKERS: u64 = 4;
 /// The interval at which invariants are evaluated.
 const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
 /// The time within which an eventual condition must hold.
 const EVENTUALLY_NS: u64 = 60 * SECOND_NS;
-/// The classes of the errors that a plugin may return to any request.
+/// The classes of the errors that a user's plugin may return to any request.
 const OWN_ERROR_CLASSES: [&str; 3] = ["22", "23", "P0"];
-/// The errors with which a statement reports a full or failing disk.
-const DISK_ERRORS: [SqlState; 2] = [SqlState::DiskFull, SqlState::IoError];
 
 /// The method of an HTTP request that stands for a TCP connection to the port in its target.
 pub const TCP_METHOD: &str = "(tcp)";
@@ -44,40 +41,32 @@ struct Tester {
 }
 
 /// Returns the client that installs and enables the plugin, and runs the setup scripts.
-pub fn installer(spec: &SimulationSpec, rng: Rng) -> ProgramClient {
-    client(&Rc::new(spec.clone()), rng, Tester::install)
+pub fn installer(plan: &Plan, spec: &SimulationSpec, rng: Rng) -> ProgramClient {
+    client(plan, &Rc::new(spec.clone()), rng, Tester::install)
 }
 
-/// Returns the clients of the fault phase, which lasts `chaos_ms`.
-pub fn workload(spec: &SimulationSpec, chaos_ms: u64, rng: &Rng) -> Vec<ProgramClient> {
+/// Returns the clients of the fault phase.
+pub fn workload(plan: &Plan, spec: &SimulationSpec, rng: &Rng) -> Vec<ProgramClient> {
     let spec = &Rc::new(spec.clone());
     let worker = |number| {
-        client(spec, rng.fork(&format!("worker/{number}")), move |tester| tester.work(number))
+        client(plan, spec, rng.fork(&format!("worker/{number}")), move |tester| tester.work(number))
     };
     let mut clients: Vec<_> = (1..=WORKERS).map(worker).collect();
-    clients.push(client(spec, rng.fork("checker"), Tester::check));
-    clients.push(client(spec, rng.fork("operator"), |tester| tester.operate(chaos_ms * 1_000_000)));
+    clients.push(client(plan, spec, rng.fork("checker"), Tester::check));
+    clients.push(client(plan, spec, rng.fork("operator"), |tester| {
+        tester.operate(plan.chaos_ms * 1_000_000)
+    }));
     clients
 }
 
 fn client<F: Future<Output = Outcome> + 'static>(
+    plan: &Plan,
     spec: &Rc<SimulationSpec>,
-    mut rng: Rng,
+    rng: Rng,
     work: impl FnOnce(Tester) -> F,
 ) -> ProgramClient {
-    let options = SqlPlan {
-        without: Vec::new(),
-        markers: Markers::None,
-        checks_outage: false,
-        reads_from_followers: false,
-        uses_extended_protocol: rng.below(2) == 0,
-        think_us: 10_000,
-        reply_timeout_ms: if spec.has_faults { 2_500 } else { 60_000 },
-        hang_up_percent: 0,
-        programs: Vec::new(),
-    };
-    ProgramClient::with_task(&options, 0, rng, |mut session| {
-        session.setup.text = "reset search_path".to_owned();
+    let workload = if spec.plugin.is_empty() { Feature::Feed } else { Feature::Plugin };
+    ProgramClient::with_task(plan, workload, rng, |session| {
         work(Tester { session, spec: spec.clone() })
     })
 }
@@ -96,23 +85,9 @@ impl Tester {
         Request { text: text.to_owned(), purpose, ..self.session.setup.clone() }
     }
 
-    /// Returns whether `reply` reports a full or failing disk in a run with faults.
-    fn is_disk_fault(&self, reply: &Reply) -> bool {
-        self.spec.has_faults && DISK_ERRORS.iter().any(|of| Some(of.code()) == reply.sqlstate())
-    }
-
     /// Runs `sql` until it has a definite reply, which must not be an error.
     async fn run(&mut self, sql: &str) -> Result<Reply, Problem> {
-        let mut retries = Retries::default();
-        let reply = loop {
-            match self.session.insist(self.request(sql)).await?.reply {
-                Ok(reply) if self.is_disk_fault(&reply) => {
-                    self.session.back_off(&mut retries, &format!("{sql} with: {reply}")).await?;
-                }
-                reply => break reply,
-            }
-        };
-        match reply {
+        match self.session.insist(self.request(sql)).await?.reply {
             Ok(reply) if reply.error.is_none() => Ok(reply),
             reply => Err(Problem::Violation(format!(
                 "{sql} failed with: {}",
@@ -231,23 +206,25 @@ impl Tester {
             }
             None => {
                 self.session.connect().await?;
-                let request = match text.contains(';') {
-                    true => self.request(text),
-                    false => Request { text: text.to_owned(), ..self.session.setup.clone() },
-                };
+                let request = self.session.request(text);
                 match self.session.send(&request).await? {
                     Ok(reply) => {
                         let Some(code) = reply.sqlstate() else { return Ok(true) };
                         let is_expected =
-                            self.spec.expected_errors.iter().any(|known| known == code)
-                                || self.is_disk_fault(&reply);
+                            self.spec.expected_errors.iter().any(|known| known == code);
                         (
                             is_expected
-                                || OWN_ERROR_CLASSES.iter().any(|class| code.starts_with(class)),
+                                || self.spec.share_dir.is_some()
+                                    && OWN_ERROR_CLASSES
+                                        .iter()
+                                        .any(|class| code.starts_with(class)),
                             reply.to_string(),
                         )
                     }
-                    Err(Interruption { reason, .. }) => (self.spec.has_faults, reason),
+                    // The check of errors demands a cause for it when the run ends.
+                    Err(Interruption { reason, .. }) => {
+                        (self.spec.has_faults || self.spec.share_dir.is_none(), reason)
+                    }
                 }
             }
         };

@@ -6,7 +6,7 @@
 //! | [`ambient`] | the clock and randomness that a library's own code sees |
 //! | [`clients`] | the clients that install, call, upgrade and check a plugin |
 //! | [`sockets`] | the TCP ports of a simulated process |
-//! | [`bank`] | the built-in plugin of the `plugin` scenario |
+//! | [`bank`] | the built-in plugin of the `plugin` workload |
 
 pub mod ambient;
 pub mod bank;

@@ -16,8 +16,9 @@ use bytes::Bytes;
 
 use super::*;
 use crate::basalt::{Basalt, config};
+use crate::feature::Feature;
 use crate::node::{GroupView, Inspectable, Node, NodeConfig};
-use crate::scenario::{Scenario, plan};
+use crate::tests::plan_of;
 use crate::workload::PgWire;
 use crate::world::World;
 
@@ -114,11 +115,8 @@ impl Inspectable for RecordingNode {
 
 /// Runs a seed and returns the recording of every process, including those ended by kills and power
 /// failures.
-fn record_processes(scenario: &str, seed: u64) -> Vec<(String, Vec<u8>)> {
-    let scenario = Scenario::by_name(scenario).unwrap();
-    let mut plan = plan(scenario, seed, crate::run::subject("basalt").unwrap());
-    // Disable `buggify!`, because its random choices come from the simulator and are not recorded.
-    plan.buggify = false;
+fn record_processes(family: Feature, seed: u64) -> Vec<(String, Vec<u8>)> {
+    let plan = plan_of(&[Feature::Mixed, Feature::Replicated, family], seed);
     RECORDINGS.take();
     let finished = World::<RecordingNode>::new(&plan, None).run(&|| "a panic".to_owned());
     assert_eq!(finished.failure, None);
@@ -131,7 +129,7 @@ fn play(bytes: &[u8]) -> Result<ReplayReport, String> {
 
 /// Returns the recording with the most client input from a fixed seed.
 fn busiest_recording() -> Vec<u8> {
-    let recorded = record_processes("net", 1).into_iter().map(|(_, bytes)| bytes);
+    let recorded = record_processes(Feature::Network, 1).into_iter().map(|(_, bytes)| bytes);
     recorded.max_by_key(|bytes| statements(bytes)).unwrap()
 }
 
@@ -187,12 +185,12 @@ fn turn_with(bytes: &[u8], after: u64, predicate: &dyn Fn(&Event<Msg>) -> bool) 
 #[test]
 fn every_simulated_process_replays_exactly() {
     let (mut processes, mut restarts, mut turns) = (0, 0, 0);
-    for scenario in ["everything", "disk"] {
+    for family in [Feature::Processes, Feature::Disks] {
         for seed in 0..4 {
-            let recorded = record_processes(scenario, seed);
+            let recorded = record_processes(family, seed);
             for (k, (name, bytes)) in recorded.iter().enumerate() {
                 let replayed = play(bytes).unwrap();
-                let place = format!("{scenario} seed {seed} {name}");
+                let place = format!("{family:?} seed {seed} {name}");
                 assert_eq!(replayed.outcome, ReplayOutcome::Same, "{place}");
                 assert!(!replayed.ends_mid_turn && replayed.bytes_left == 0, "{place}");
                 processes += 1;

@@ -26,7 +26,7 @@ pub enum WorkloadMix {
 }
 
 /// Generates `count` clients with about `ops` operations each, drawn from `mix` and paced to last
-/// `chaos_ms`. Some seeds add a DDL client or a client that cancels statements.
+/// `chaos_ms`. Some seeds add a DDL client.
 pub fn generate_clients(
     mix: WorkloadMix,
     count: u16,
@@ -59,55 +59,15 @@ pub fn generate_clients(
     if features.ddl {
         clients.push(draw(&Weights::ddl(), count, DDL_OPS, rng));
     }
-    if features.cancels {
-        let cancels = Weights { generators: vec![(1, cancel)], keys: 1 };
-        clients.push(draw(&cancels, count + 1, CANCEL_OPS, rng));
-    }
     clients
 }
 
-/// Generates `count` clients that each run `ops` operations from `mix` on a few contended rows,
-/// without think time.
-pub fn generate_hot(mix: WorkloadMix, count: u16, ops: u64, rng: &mut Rng) -> Vec<ClientPlan> {
-    let registers: [(u64, OpGenerator); 2] = [(3, write), (3, read)];
-    let others: [(u64, OpGenerator); 6] =
-        [(2, pair_write), (2, pair_read), (1, transfer), (1, bank_read), (1, insert), (1, message)];
-    let mut generators = registers.to_vec();
-    if mix == WorkloadMix::Sql {
-        generators.extend(others);
-    }
-    let weights = Weights { generators, keys: rng.range(1, 3) };
-    let ops = if mix == WorkloadMix::Nothing { 0 } else { ops };
-    let mut ops_of = |client| (0..ops).map(|k| weights.op(client, k, rng)).collect();
-    let plan = |ops| ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None };
-    (0..count).map(|client| plan(ops_of(client))).collect()
-}
-
-/// Generates clients that transfer money, write pairs of rows, and read both to test atomicity,
-/// during a fault phase of `chaos_ms`. Generates ordinary clients instead if `mix` excludes SQL.
-pub fn generate_bank(
-    mix: WorkloadMix,
-    chaos_ms: u64,
-    topology: &Topology,
-    rng: &mut Rng,
-) -> Vec<ClientPlan> {
-    let (count, ops) = (rng.range(3, 6) as u16, rng.range(40, 120));
-    if mix != WorkloadMix::Sql {
-        return generate_clients(mix, count, ops, chaos_ms, topology, rng);
-    }
-    let generators: Vec<(u64, OpGenerator)> =
-        vec![(6, transfer), (3, bank_read), (2, snapshot), (3, pair_write), (3, pair_read)];
-    let weights = Weights { generators, keys: PAIRS };
-    // Vary the think time, so that some seeds have few conflicts and others many.
-    let think_us = (chaos_ms * 1_000 / ops) >> rng.below(3);
-    let mut draw = |client| ClientPlan {
-        dc: rng.below(u64::from(topology.dcs())) as u8,
-        think_us,
-        ops: (0..ops).map(|k| weights.op(client, k, rng)).collect(),
-        followers: 0,
-        stays_on: None,
-    };
-    (0..count).map(&mut draw).collect()
+/// Generates a client that cancels statements and terminates sessions for `chaos_ms`.
+pub fn generate_canceler(chaos_ms: u64, rng: &mut Rng) -> ClientPlan {
+    let ops = (0..CANCEL_OPS)
+        .map(|_| Op::Cancel { part: rng.below(3) as u8, ends: rng.below(4) == 0 })
+        .collect();
+    ClientPlan { dc: 0, think_us: chaos_ms * 1_000 / CANCEL_OPS, ops, followers: 0, stays_on: None }
 }
 
 /// Appends to one client's `ops` a read of each private row that they update, so that the last
@@ -132,8 +92,6 @@ struct Features {
     batches: bool,
     /// Whether one client changes the schema.
     ddl: bool,
-    /// Whether one client cancels statements and terminates sessions.
-    cancels: bool,
 }
 
 impl Features {
@@ -141,8 +99,7 @@ impl Features {
         let mut one_in = |n: u64| mix == WorkloadMix::Sql && rng.below(n) == 0;
         let (items, long_texts) = (one_in(2), one_in(4));
         let (batches, ddl) = (one_in(4), one_in(4));
-        let cancels = one_in(8);
-        Features { items: items || ddl, long_texts, batches, ddl, cancels }
+        Features { items: items || ddl, long_texts, batches, ddl }
     }
 
     /// Returns the generators of the enabled expensive operations, each with its maximum count per
@@ -537,10 +494,6 @@ fn orphans(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
 
 fn snapshot(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
     Op::Snapshot
-}
-
-fn cancel(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    Op::Cancel { part: rng.below(3) as u8, ends: rng.below(4) == 0 }
 }
 
 fn schema(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {

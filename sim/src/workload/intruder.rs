@@ -10,6 +10,8 @@ use basalt_core::security::http::{GRANTED, access_request};
 
 use super::PASSWORD;
 use super::program::{Problem, ProgramClient, SECOND_NS, Session};
+use crate::feature::Feature;
+use crate::plan::Plan;
 
 const GUESS: &str = "Guessed1";
 /// The default of `auth_login_attempt_max`, doubled because a counter can expire between guesses.
@@ -17,8 +19,8 @@ const GUESSES_MAX: u32 = 20;
 /// The longest wait for the cluster to become healthy. Some plans leave it damaged.
 const RECOVERY_NS_MAX: u64 = 10 * SECOND_NS;
 
-pub fn client(rng: Rng) -> ProgramClient {
-    super::feed::client(rng, run)
+pub fn client(plan: &Plan, rng: Rng) -> ProgramClient {
+    ProgramClient::with_task(plan, Feature::Passwords, rng, run)
 }
 
 async fn run(mut session: Session) -> Result<(), Problem> {

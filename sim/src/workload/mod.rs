@@ -6,6 +6,7 @@
 //! - [`Transaction`]: a multi-statement list-append operation.
 //! - [`Client`]: connects, sends requests, times out, retries and fails over.
 //! - [`program`]: clients that run generated SQL instead of operations.
+//! - [`shared`]: clients that run generated transactions on the same tables.
 //! - [`feed`]: the consumers of logical replication.
 //! - [`intruder`]: a client that guesses passwords.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
@@ -29,6 +30,7 @@ pub mod program;
 mod protocol;
 mod read_committed;
 mod settings;
+pub mod shared;
 mod snapshot_read;
 mod statistics;
 mod transaction;
@@ -37,12 +39,10 @@ pub use batched_statements::{MESSAGE_IDS, Message};
 pub use block_ddl::{BlockDdl, COUNTER_SHIFT, Position, TableChange};
 pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role, TIMED_OUT};
 pub use databases::{DATABASES, DUPLICATE_DATABASE, DatabaseAction, UNDEFINED_DATABASE};
-pub use generate::contended::{
-    Contention, add_schema_changers, generate_contended, generate_probe,
-};
+pub use generate::contended::{add_schema_changers, generate_contended, generate_probe};
 pub use generate::{
-    WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bank,
-    generate_bulk, generate_clients, generate_fill, generate_hot, generate_sequence_fk_clients,
+    WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bulk,
+    generate_canceler, generate_clients, generate_fill, generate_sequence_fk_clients,
 };
 pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
 pub use op::{

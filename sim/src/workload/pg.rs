@@ -42,6 +42,7 @@ use super::op::{
     ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, GROUPS, Item,
     ItemChange, ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
 };
+use super::program::wire::annotate;
 use super::protocol::{
     ClientProtocol, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
 };
@@ -76,6 +77,8 @@ pub struct PgWire {
     /// The requests that are awaiting a reply, each with its encoded size in bytes.
     in_flight: VecDeque<(Request, u64)>,
     prepared: StatementCache,
+    /// The statement that was sent last.
+    last_sql: &'static str,
     /// The client ID and the multi-statement operation in progress, which is never pipelined.
     multi_statement: Option<(u16, Box<dyn MultiStatementOp>)>,
     options: SessionOptions,
@@ -189,6 +192,7 @@ impl ClientProtocol for PgWire {
             client: PgClient::new(login),
             in_flight: VecDeque::new(),
             prepared: StatementCache::default(),
+            last_sql: "",
             multi_statement: None,
             options,
             handshake_warned: None,
@@ -259,6 +263,7 @@ impl ClientProtocol for PgWire {
         match request {
             Request::Setup(step) => client::query(&mut buffer, &SETUP[step].1),
             Request::Op(Op::Message { first, message }) => {
+                self.last_sql = "";
                 message.encode(first, client.is_multiple_of(4), &mut buffer);
             }
             Request::Op(op) if op.is_multi_statement() => {
@@ -327,7 +332,10 @@ impl ClientProtocol for PgWire {
                     let reason = format!("{} {}", error.code(), error.message());
                     ServerEvent::Closed { reason, undone }
                 }
-                ClientEvent::Reply(reply) => self.on_reply(&reply)?,
+                ClientEvent::Reply(mut reply) => {
+                    annotate(&mut reply, self.last_sql);
+                    self.on_reply(&reply)?
+                }
             });
         }
         Ok(events)
@@ -339,6 +347,7 @@ impl PgWire {
     /// statement. The choice depends on the client ID, so that a run exercises all three.
     fn encode_statement(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
         let Statement { sql, parameters, is_read } = statement;
+        self.last_sql = sql;
         let has_literal = parameters
             .iter()
             .any(|value| matches!(value, Value::Literal(_) | Value::Identifier(_)));

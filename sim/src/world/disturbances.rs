@@ -9,8 +9,9 @@ use super::World;
 use super::host::Host;
 use super::phases::Phase;
 use crate::check::{Check, SERVING_NS_MAX, is_unavailability};
+use crate::feature::Feature;
 use crate::node::Node;
-use crate::plan::SLICE_ROWS;
+use crate::plan::Limit;
 use crate::workload::{Op, Outcome};
 
 /// The coverage mark for a request that a spared replica set served during a fault.
@@ -132,9 +133,9 @@ impl<N: Node> World<'_, N> {
     fn must_serve(&self, host: u16, op: Op, since_ns: u64) -> bool {
         // These options slow statements down or reject them, regardless of faults.
         let is_impeded = || {
-            self.plan.buggify
-                || self.plan.beyond_budget
-                || self.plan.limits.contains_key(SLICE_ROWS)
+            self.plan.has(Feature::Buggify)
+                || self.plan.has(Feature::BeyondBudget)
+                || self.plan.limits.contains_key(&Limit::SliceRows)
                 || self.plan.tight_limit().is_some()
         };
         if !self.disturbances.is_outage_since(since_ns)

@@ -226,21 +226,21 @@ fn is_majority(voters: &[InstanceId], has: impl Fn(&InstanceId) -> bool) -> bool
 mod tests {
     use super::*;
     use crate::check::Check;
+    use crate::feature::Feature;
     use crate::plan::Plan;
-    use crate::run::{Verdict, run, subject};
-    use crate::scenario::{Scenario, plan};
+    use crate::run::{Verdict, run};
+    use crate::tests::plan_of;
 
     /// Runs five Basalt instances in one data center with the given faults and healing order.
     fn run_five_instances(faults: Vec<Fault>, core: &[u16]) -> Verdict {
-        let net = Scenario::by_name("net").expect("a scenario");
-        let mut plan = plan(net, 2, subject("basalt").expect("the database"));
+        let mut plan = plan_of(&[Feature::Mixed], 2);
         plan.topology.nodes = vec![0; 5];
         plan.topology.latency_us = vec![vec![100]];
         plan.topology.replication_factor = 5;
         plan.clients.truncate(3);
         plan.clients.iter_mut().for_each(|client| client.dc = 0);
         plan.chaos_ms = 3_000;
-        run(&Plan { faults, core: core.to_vec(), buggify: false, ..plan })
+        run(&Plan { faults, core: core.to_vec(), ..plan })
     }
 
     fn fault(kind: FaultKind, nodes: &[u16], peers: &[u16]) -> Fault {

@@ -13,7 +13,7 @@ use crate::disk::DiskFaults;
 use crate::faults::cross_shard::WHOLE_SET;
 use crate::faults::{Damage, FaultArea, FaultKind};
 use crate::node::{GroupView, Node};
-use crate::plan::Fault;
+use crate::plan::{Fault, Limit};
 
 /// Returns whether the fault triggers at a step of a distributed commit or a bucket migration.
 pub(super) fn is_crash_point_fault(kind: FaultKind) -> bool {
@@ -196,7 +196,7 @@ impl<N: Node> World<'_, N> {
         }
         // Bit rot targets a known file, whereas other corruption can affect any file.
         let may_hit_any_file = fault.kind.corrupts_data() && fault.kind != FaultKind::DiskBitRot;
-        if may_hit_any_file && self.plan.limits.contains_key(crate::plan::COLD_TABLES) {
+        if may_hit_any_file && self.plan.limits.contains_key(&Limit::FlushBytes) {
             self.disturbances.cold_damage_ns.get_or_insert(now_ns);
         }
         let was_running = machine.is_running();

@@ -25,13 +25,16 @@ mod power_loss;
 mod processes;
 mod program_clients;
 mod shadow;
+mod spans;
 mod step_faults;
 mod turns;
 mod upgrades;
 mod upstreams;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_core::base::{GroupId, LogIndex, OpId};
@@ -43,16 +46,19 @@ use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
 use crate::faults::{FaultCounts, FaultKind};
+use crate::feature::Feature;
 use crate::network::{LinkEvent, Network};
 use crate::node::{Node, NodeConfig};
-use crate::plan::{Fault, Plan, TIMES_SLOWER};
+use crate::plan::{Fault, Limit, Plan};
 use crate::queue::Queue;
-use crate::workload::program::{ProgramClient, ProgramHistory};
+use crate::workload::program::{ProgramClient, ProgramHistory, RequestRecord};
+use crate::workload::shared::Execution;
 use crate::workload::{Client, History};
 use connections::Connection;
 pub use disturbances::SERVED_DURING_FAULT;
 use host::Host;
 use phases::{Phase, Recovery};
+pub use spans::Span;
 use step_faults::{ArmedStep, WatchedCall};
 
 /// An event in the simulator's queue.
@@ -187,6 +193,8 @@ pub struct World<'a, N: Node> {
     pinned_clients: BTreeMap<u16, u16>,
     /// The clients that run generated SQL programs, by client ID.
     program_clients: BTreeMap<u16, ProgramClient>,
+    shared: Rc<RefCell<Vec<Execution>>>,
+    spans: Vec<Span>,
     upstreams: upstreams::Upstreams,
     /// The TCP ports of plugins, by host and incarnation.
     plugin_sockets: BTreeMap<(u16, u32), crate::plugin::sockets::Sockets>,
@@ -244,6 +252,9 @@ pub struct SimOutput {
     pub coverage: FaultCounts,
     pub history: History,
     pub programs: Vec<ProgramHistory>,
+    pub shared: Vec<Execution>,
+    pub requests: Vec<RequestRecord>,
+    pub spans: Vec<Span>,
     pub event_log: Vec<String>,
 }
 
@@ -260,7 +271,7 @@ impl<'a, N: Node> World<'a, N> {
                 let mut disk = Disk::new(disk_rng, Latency::default());
                 disk.keep_previous = plan.faults.iter().any(|f| f.kind == FaultKind::DiskStaleRead);
                 let late = u32::from(plan.joins_late(config.node));
-                let base_cpu_factor = plan.limits.get(TIMES_SLOWER).copied().unwrap_or(1);
+                let base_cpu_factor = plan.limits.get(&Limit::TimesSlower).copied().unwrap_or(1);
                 Host { held_down: late, base_cpu_factor, ..Host::new(config, clock, disk) }
             })
             .collect();
@@ -284,6 +295,8 @@ impl<'a, N: Node> World<'a, N> {
             client_connection: Vec::new(),
             pinned_clients: BTreeMap::new(),
             program_clients: BTreeMap::new(),
+            shared: Rc::default(),
+            spans: Vec::new(),
             upstreams: BTreeMap::new(),
             plugin_sockets: BTreeMap::new(),
             connections: Vec::new(),
@@ -351,6 +364,9 @@ impl<'a, N: Node> World<'a, N> {
             while let Some((host, incarnation)) = self.turn_now.take() {
                 self.sim_events += 1;
                 self.turn(host, incarnation);
+            }
+            if self.recorder.is_some() {
+                self.update_spans();
             }
         }
     }
@@ -454,9 +470,16 @@ impl<'a, N: Node> World<'a, N> {
             programs: self
                 .program_clients
                 .values()
-                .filter(|_| self.plan.sql.is_some())
+                .filter(|client| client.workload == Feature::Programs)
                 .map(ProgramClient::history)
                 .collect(),
+            shared: self.shared.take(),
+            requests: self
+                .program_clients
+                .iter()
+                .flat_map(|(id, client)| client.take_requests(*id))
+                .collect(),
+            spans: self.spans,
             event_log: self.event_log,
         }
     }

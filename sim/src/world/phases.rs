@@ -17,12 +17,12 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::GroupId;
-use basalt_core::consensus::group::GroupTiming;
 
 use super::host::Host;
 use super::{SAMPLE_NS, SimEvent, World};
 use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
+use crate::feature::Feature;
 use crate::node::{
     CORRUPT_BLOCKS, FILES, GOVERNOR_STEPS, GroupView, MIGRATIONS, Node, ORPHANS, PREPARED,
     RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
@@ -47,7 +47,7 @@ pub(super) struct Recovery {
     healed_ns: u64,
     /// The time at which all instances that must be live after healing were first seen fully
     /// recovered.
-    recovered_ns: Option<u64>,
+    pub(super) recovered_ns: Option<u64>,
     /// Whether the clients' remaining operations were cut short, so that clients on slow links
     /// finish in time.
     is_workload_shortened: bool,
@@ -62,7 +62,7 @@ impl Phase {
     }
 }
 
-const SETUP_NS: u64 = 60_000_000_000;
+const SETUP_NS: u64 = 120_000_000_000;
 const RECOVERY_MS: u64 = 12_000;
 const RECOVERY_ELECTIONS: u64 = 20;
 /// How long an expelled replica set must stay available for queries about its commit decisions:
@@ -102,15 +102,11 @@ const GROUPS_SHARED: u64 = 2;
 ///
 /// [`network::CUT_TIMEOUT_NS`]: crate::network::CUT_TIMEOUT_NS
 fn recovery_ns(plan: &Plan) -> u64 {
-    let default = GroupTiming::default();
-    let limit = |name: &str, default: u64| plan.limits.get(name).copied().unwrap_or(default);
-    let tick_ms = limit("tick_ms", default.tick.as_millis() as u64);
-    let election_ms = tick_ms * limit("election_ticks", default.election_ticks as u64);
     let expels = plan.faults.iter().filter(|fault| fault.kind == FaultKind::Expel);
     let ends_set =
         expels.map(|fault| fault.nodes.len()).sum::<usize>() >= plan.topology.replica_set_size();
     let ending_ms = if ends_set { DRAIN_MS + DECISION_RETENTION_MS } else { 0 };
-    (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + ending_ms) * 1_000_000
+    (RECOVERY_MS + RECOVERY_ELECTIONS * plan.election_ms() + ending_ms) * 1_000_000
 }
 
 /// The number of round trips for which a distributed statement holds its row locks.
@@ -145,7 +141,7 @@ impl<N: Node> World<'_, N> {
         let healed = self.phase.is_after_chaos();
         let late = self.now_ns > self.recovery.healed_ns + STOP_GRACE_NS;
         let is_core = !self.lost_nodes().contains(&host);
-        if healed && late && is_core && !self.plan.beyond_budget {
+        if healed && late && is_core && !self.plan.has(Feature::BeyondBudget) {
             let name = &self.hosts[usize::from(host)].config.name;
             self.fail_liveness(&format!("{name} stopped after healing: {reason}"));
         }
@@ -177,7 +173,7 @@ impl<N: Node> World<'_, N> {
         self.check_recovery();
         match self.phase {
             Phase::Setup if all_done && self.is_formed() && self.is_balanced() => {
-                let is_installing = self.start_plugin_installer();
+                let is_installing = self.start_installer();
                 if !is_installing {
                     self.begin_chaos();
                 }
@@ -269,8 +265,8 @@ impl<N: Node> World<'_, N> {
         };
         let any_lost = !self.lost_nodes().is_empty();
         let is_recovered = |host: &Host<N>| match &host.process {
-            None => self.plan.beyond_budget,
-            Some(process) if self.plan.beyond_budget => process.node.is_ready(),
+            None => self.plan.has(Feature::BeyondBudget),
+            Some(process) if self.plan.has(Feature::BeyondBudget) => process.node.is_ready(),
             Some(process) => {
                 process.node.is_healthy() && (any_lost || process.node.is_formed(size))
             }
@@ -279,7 +275,7 @@ impl<N: Node> World<'_, N> {
         let are_complete = || self.has_complete_replica_sets(self.core(), size);
         self.all_expelled_stopped()
             && self.core().all(is_recovered)
-            && (any_lost || self.plan.beyond_budget || expels() || are_complete())
+            && (any_lost || self.plan.has(Feature::BeyondBudget) || expels() || are_complete())
             && self.core().flat_map(|host| &host.views).all(is_led)
     }
 
@@ -308,7 +304,7 @@ impl<N: Node> World<'_, N> {
     /// time bound applies. Returns `None` before recovery, if an instance is lost, or in a
     /// beyond-budget run.
     pub(super) fn healthy_since(&self) -> Option<u64> {
-        let is_all = self.lost_nodes().is_empty() && !self.plan.beyond_budget;
+        let is_all = self.lost_nodes().is_empty() && !self.plan.has(Feature::BeyondBudget);
         self.recovery.recovered_ns.filter(|_| is_all)
     }
 
@@ -335,7 +331,7 @@ impl<N: Node> World<'_, N> {
     /// Describes a healed replica whose commit or applied index differs from its Raft group's, or
     /// returns `None` if all have converged.
     fn straggler(&self) -> Option<String> {
-        if self.plan.beyond_budget {
+        if self.plan.has(Feature::BeyondBudget) {
             return None;
         }
         let views = || self.core().flat_map(|host| host.views.iter().map(move |view| (host, view)));
@@ -355,7 +351,7 @@ impl<N: Node> World<'_, N> {
         if self.plan.faults.is_empty() {
             self.monitor.expect_no_faults();
         }
-        if !self.plan.founder_has_no_peers {
+        if !self.plan.has(Feature::LoneFounder) {
             // From now on, the bootstrap instance also restarts with the full peer list.
             for host in &mut self.hosts {
                 host.config.may_bootstrap = host.config.peers.len() == 1;
@@ -376,9 +372,6 @@ impl<N: Node> World<'_, N> {
         }
         last.into_iter().for_each(|client| self.add_worker(client));
         self.start_program_clients();
-        self.start_plugin_clients();
-        self.start_feed_clients();
-        self.start_intruder();
         let ends_ns = self.now_ns + self.plan.chaos_ms * 1_000_000;
         let healed_ns = ends_ns + self.plan.heal_ms * 1_000_000;
         let half_ns = (ends_ns + healed_ns) / 2;
@@ -441,7 +434,8 @@ impl<N: Node> World<'_, N> {
             // The rest of the run could only confirm the failure.
             return self.fail(failure.check, failure.message);
         }
-        let is_required = !N::Protocol::final_reads(&[]).is_empty() && !self.plan.beyond_budget;
+        let is_required =
+            !N::Protocol::final_reads(&[]).is_empty() && !self.plan.has(Feature::BeyondBudget);
         let core: Vec<u16> = self.core().map(|host| host.config.node).collect();
         for (k, node) in core.into_iter().filter(|_| is_required).enumerate() {
             self.add_final_writer(node, k == 0);
@@ -499,7 +493,8 @@ impl<N: Node> World<'_, N> {
         let lost = self.lost_nodes();
         let lost_peers = self.hosts.iter().filter(|host| lost.contains(&host.config.node));
         let lost_peers = lost_peers.filter(|host| host.is_running()).count() as u64;
-        let is_rebalancing_blocked = self.plan.beyond_budget && self.has_stranded_handover();
+        let is_rebalancing_blocked =
+            self.plan.has(Feature::BeyondBudget) && self.has_stranded_handover();
         // Skip unhealed instances, which may wait for their peers indefinitely.
         for host in self.hosts.iter().filter(|host| self.heals(host.config.node)) {
             let Some(process) = &host.process else { continue };
@@ -604,7 +599,7 @@ impl<N: Node> World<'_, N> {
     /// Reports a liveness failure with a description of the cluster's state. A beyond-budget run
     /// ends without a failure instead.
     fn fail_liveness(&mut self, problem: &str) {
-        if self.plan.beyond_budget {
+        if self.plan.has(Feature::BeyondBudget) {
             self.log(format!("unavailable, which a beyond-budget run allows: {problem}"));
             Waiver::Unavailable.record();
             self.phase = Phase::Over;

@@ -20,25 +20,6 @@ const HTTP_LATENCY_NS: u64 = 3_000_000;
 const SOCKET_LATENCY_NS: u64 = 200_000;
 
 impl<N: Node> World<'_, N> {
-    /// Starts the client that installs the plan's plugin. Returns `false` if there is no plugin, or
-    /// the client has already run.
-    pub(super) fn start_plugin_installer(&mut self) -> bool {
-        let Some(spec) = self.plan.plugin.as_ref().filter(|_| self.program_clients.is_empty())
-        else {
-            return false;
-        };
-        self.add_program_client(clients::installer(spec, self.root.fork("plugin/installer")));
-        true
-    }
-
-    pub(super) fn start_plugin_clients(&mut self) {
-        let Some(spec) = &self.plan.plugin else { return };
-        for client in clients::workload(spec, self.plan.chaos_ms, &self.root.fork("plugin/clients"))
-        {
-            self.add_program_client(client);
-        }
-    }
-
     /// Fails the run if plugin code has panicked or has reported a violation.
     pub(super) fn check_plugin(&mut self) {
         if let Some(message) = take_violation() {

@@ -281,9 +281,10 @@ pub(super) fn power_loss_for(fault: &Fault) -> PowerLoss {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::feature::Feature;
     use crate::plan::Plan;
-    use crate::run::{Verdict, run, subject};
-    use crate::scenario::{Scenario, plan};
+    use crate::run::{Verdict, run};
+    use crate::tests::toy_plan;
 
     #[test]
     fn names_trigger_matches_only_directory_operations() {
@@ -327,8 +328,7 @@ mod tests {
 
     /// Returns a plan with three toy instances and a single fault, which starts after one second.
     fn single_fault_plan(kind: FaultKind, for_ms: Option<u64>, amount: u64) -> Plan {
-        let disk = Scenario::by_name("disk").expect("a scenario");
-        let mut plan = plan(disk, 2, subject("toy-quorum").expect("the toy"));
+        let mut plan = toy_plan(&[Feature::Disks], 2);
         plan.topology.nodes = vec![0; 3];
         plan.topology.latency_us = vec![vec![100]];
         plan.topology.replication_factor = 3;

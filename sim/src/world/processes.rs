@@ -177,15 +177,14 @@ mod tests {
     use basalt_core::runtime::DiskError;
 
     use super::*;
+    use crate::feature::Feature;
     use crate::plan::Fault;
-    use crate::run::subject;
-    use crate::scenario::{Scenario, plan};
+    use crate::tests::toy_plan;
     use crate::toy::Quorum;
 
     #[test]
     fn instance_may_stop_only_for_a_planned_fault() {
-        let net = Scenario::by_name("net").expect("a scenario");
-        let plan = plan(net, 2, subject("toy-quorum").expect("the toy"));
+        let plan = toy_plan(&[Feature::Network], 2);
         let explains = |kind, nodes: &[u16], reason: &StopReason| {
             let (for_ms, nodes, peers) = (Some(1), nodes.to_vec(), Vec::new());
             let faults = vec![Fault { kind, at_ms: 0, for_ms, nodes, peers, amount: 1 }];

@@ -6,29 +6,48 @@
 use super::World;
 use crate::check::Check;
 use crate::faults::FaultKind;
+use crate::feature::Feature;
 use crate::node::Node;
-use crate::plan::INTRUDER;
+use crate::plugin::clients;
 use crate::workload::program::{ClusterView, Input, Problem, ProgramClient};
-use crate::workload::{Role, intruder};
+use crate::workload::{Role, intruder, shared};
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
 const FAILOVER_NS: u64 = 3_000_000_000;
 
 impl<N: Node> World<'_, N> {
-    /// Starts a client for each of the plan's programs.
-    pub(super) fn start_program_clients(&mut self) {
-        let Some(sql) = &self.plan.sql else { return };
-        for number in 0..sql.programs.len() {
-            let rng = self.root.fork(&format!("program/{number}"));
-            self.add_program_client(ProgramClient::new(sql, number, rng));
-        }
+    /// Starts the next client that creates the schema of a workload. Returns `false` if all have run.
+    pub(super) fn start_installer(&mut self) -> bool {
+        let (plan, rng) = (self.plan, || self.root.fork("installer"));
+        let scripts =
+            plan.plugin.iter().chain(&plan.feed).map(|spec| clients::installer(plan, spec, rng()));
+        let next = scripts.chain(shared::installer(plan, rng())).nth(self.program_clients.len());
+        next.map(|client| self.add_program_client(client)).is_some()
     }
 
-    /// Starts the client that guesses passwords, if the plan has one.
-    pub(super) fn start_intruder(&mut self) {
-        if self.plan.passwords && self.plan.limits.contains_key(INTRUDER) {
-            self.add_program_client(intruder::client(self.root.fork("intruder")));
+    /// Starts the sessions of all workloads.
+    pub(super) fn start_program_clients(&mut self) {
+        let (plan, root) = (self.plan, &self.root);
+        let mut all = shared::clients(plan, &self.shared, &root.fork("shared"));
+        if let Some(sql) = &plan.sql {
+            all.extend((0..sql.programs.len()).map(|number| {
+                ProgramClient::new(plan, sql, number, root.fork(&format!("program/{number}")))
+            }));
         }
+        for spec in plan.plugin.iter().chain(&plan.feed) {
+            all.extend(clients::workload(
+                plan,
+                spec,
+                &root.fork(&format!("script/{}", spec.plugin)),
+            ));
+        }
+        all.extend(
+            plan.has(Feature::Passwords).then(|| intruder::client(plan, root.fork("intruder"))),
+        );
+        for client in all {
+            self.add_program_client(client);
+        }
+        self.start_feed_clients();
     }
 
     pub(super) fn add_program_client(&mut self, client: ProgramClient) {
@@ -68,12 +87,16 @@ impl<N: Node> World<'_, N> {
         let is_outage = self.is_outage();
         let mut reachable = self.reachable();
         reachable.retain(|node| !is_outage || self.hosts[usize::from(*node)].is_running());
+        // An instance that has been expelled is no longer needed for a healthy cluster.
+        let is_complete = self.plan.has_sessions() && self.plan.has(Feature::Membership);
+        let healthy_ns =
+            if is_complete { self.recovery.recovered_ns } else { self.healthy_since() };
         ClusterView {
             now_ns: self.now_ns,
             reachable,
             is_after_faults: self.phase.is_after_chaos(),
             // A message that the network has yet to replay could still commit a transaction.
-            healthy_since_ns: self.healthy_since().map(|ns| ns.max(self.network.last_replay_ns)),
+            healthy_since_ns: healthy_ns.map(|ns| ns.max(self.network.last_replay_ns)),
             is_outage,
         }
     }

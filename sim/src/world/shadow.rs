@@ -16,6 +16,7 @@ use super::phases::Phase;
 use crate::check::Check;
 use crate::disk::{Disk, PowerLoss};
 use crate::node::{Node, NodeConfig};
+use crate::plan::Limit;
 
 /// The number of periodic state checks between two shadow recoveries, each of which boots a copy of
 /// one machine's disk to test crash recovery.
@@ -58,7 +59,7 @@ impl<N: Node> World<'_, N> {
         let is_compared = is_next
             && !self.waivers.covers(Check::Replicas)
             && self.plan.topology.replica_set_size() > 1
-            && self.plan.limits.contains_key("log_before_snapshot_bytes");
+            && self.plan.limits.contains_key(&Limit::LogBeforeSnapshotBytes);
         if is_compared && let Some(process) = &self.hosts[usize::from(host)].process {
             self.monitor.sample(host, &process.node);
             self.take_failure();

@@ -15,8 +15,9 @@ use super::processes::RESTART_DELAY_NS;
 use super::{SimEvent, World};
 use crate::check::Check;
 use crate::faults::FaultKind;
+use crate::feature::Feature;
 use crate::node::Node;
-use crate::plan::{Fault, Plan, UPGRADE};
+use crate::plan::{Fault, Plan};
 
 /// The progress of the upgrade in a run.
 pub(super) struct Upgrade {
@@ -33,7 +34,7 @@ impl Upgrade {
     /// Returns the initial state, or `None` if `plan` has no upgrade.
     pub(super) fn of(plan: &Plan, root: &Rng) -> Option<Upgrade> {
         probe::take_newest_encoded();
-        plan.limits.get(UPGRADE)?;
+        plan.features.get(&Feature::Upgrade)?;
         let mut rng = root.fork("upgrade");
         let finalize_after_ns = rng.below(plan.chaos_ms / 2 + 1) * 1_000_000;
         Some(Upgrade {

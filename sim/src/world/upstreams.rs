@@ -8,8 +8,8 @@ use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
 use basalt_core::plugin::abi::protocol::Reply;
 
 use super::World;
+use crate::feature::Feature;
 use crate::node::Node;
-use crate::plan::FEED_SUBSCRIPTION;
 use crate::workload::program::Input;
 use crate::workload::{ClientAction, Role};
 
@@ -56,7 +56,10 @@ impl Upstream {
 impl<N: Node> World<'_, N> {
     /// Starts the consumers of logical replication, if the plan has any.
     pub(super) fn start_feed_clients(&mut self) {
-        let has_subscription = self.plan.limits.contains_key(FEED_SUBSCRIPTION);
+        if self.plan.feed.is_none() {
+            return;
+        }
+        let has_subscription = self.plan.has(Feature::Subscription);
         for _ in 0..if has_subscription { CONNECTIONS_MAX } else { 0 } {
             let id = self.clients.len() as u16;
             self.add_client(0, Role::Worker, Vec::new(), 0);

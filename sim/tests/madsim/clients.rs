@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use basalt_core::runtime::Rng;
 use basalt_net::platform::{Reader, Writer};
+use basalt_sim::plan::{ClientPlan, Topology};
 use basalt_sim::workload::{
-    Client, ClientAction, ClientContext, ClientProtocol, History, Op, PAIRS, PgWire, REGISTERS,
-    Request, Role, SessionOptions,
+    Client, ClientAction, ClientContext, ClientProtocol, History, PgWire, Request, Role,
+    SessionOptions, WorkloadMix, generate_clients, generate_transactions,
 };
 use madsim::time::timeout;
 
@@ -22,7 +23,7 @@ use crate::cluster::NODES;
 use crate::platform::{Machine, elapsed_ns};
 use crate::socket::{self, SimReader, SimWriter};
 
-const ALL: [u16; NODES] = [0, 1, 2];
+const ALL: [u16; NODES] = [0, 1, 2, 3, 4, 5];
 
 /// The state shared by all clients of a run.
 pub struct ClientPool {
@@ -84,7 +85,10 @@ impl ClientPool {
 
 /// Returns the requests that create the tables.
 pub fn setup() -> Vec<Request> {
-    PgWire::setup_steps(&[]).into_iter().map(Request::Setup).collect()
+    PgWire::setup_steps(&[basalt_sim::workload::SetupOption::Statistics])
+        .into_iter()
+        .map(Request::Setup)
+        .collect()
 }
 
 /// Returns the final reads, which cover all data.
@@ -92,21 +96,15 @@ pub fn audit() -> Vec<Request> {
     PgWire::final_reads(&[]).into_iter().map(Request::Op).collect()
 }
 
-/// Generates `count` operations for one worker: inserts, and reads and writes of registers and
-/// pairs.
-pub fn generate_work(client: u64, count: u64, rng: &mut Rng) -> Vec<Request> {
-    let draw = |k: u64| {
-        let unique = (client as i64 + 1) * 1_000_000 + k as i64;
-        match rng.below(10) {
-            0..=2 => Op::Insert { id: unique },
-            3..=4 => Op::Write { key: rng.below(REGISTERS), value: unique },
-            5..=6 => Op::Read { key: rng.below(REGISTERS) },
-            7 => Op::PairWrite { pair: rng.below(PAIRS), value: unique },
-            8 => Op::PairRead { pair: rng.below(PAIRS) },
-            _ => Op::ReadInserted,
-        }
-    };
-    (0..count).map(draw).map(Request::Op).collect()
+/// Generates clients with the simulator's mix of statements, and others with list-append
+/// transactions, for a fault phase of `chaos_ms`.
+pub fn generate_work(chaos_ms: u64, rng: &mut Rng) -> Vec<ClientPlan> {
+    let topology = &Topology { latency_us: vec![vec![0]], ..Topology::default() };
+    [
+        generate_clients(WorkloadMix::Sql, 4, 100, chaos_ms, topology, rng),
+        generate_transactions(false, chaos_ms, topology, rng),
+    ]
+    .concat()
 }
 
 type Dial = Pin<Box<dyn Future<Output = io::Result<(SimReader, SimWriter)>>>>;

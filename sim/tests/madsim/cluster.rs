@@ -1,4 +1,4 @@
-//! A cluster of three madsim nodes with one instance each, and the controls to kill, restart and
+//! A cluster of six madsim nodes with one instance each, and the controls to kill, restart and
 //! partition them.
 
 use std::path::PathBuf;
@@ -19,7 +19,9 @@ use madsim::time::sleep;
 
 use crate::platform::{Machine, SimPlatform, cluster_secrets};
 
-pub const NODES: usize = 3;
+/// The number of data centers. Each replica set has one member in each.
+pub const DCS: usize = 3;
+pub const NODES: usize = 2 * DCS;
 /// A small segment size, so that segment rotation and log compaction happen within a run.
 const WAL_SEGMENT_BYTES: u64 = 256 << 10;
 const LOG_BEFORE_SNAPSHOT_BYTES: u64 = 64 << 10;
@@ -45,7 +47,7 @@ impl Cluster {
                 .create_node()
                 .name(machine.name.clone())
                 .ip(machine.ip.parse().expect("a valid IP address"))
-                .init(move || run(process.clone()))
+                .init(move || run(process.clone(), (number - 1) % DCS))
                 .build();
             cluster.nodes.push(node.id());
             cluster.machines.push(machine);
@@ -113,7 +115,7 @@ pub fn generate_power_loss(rng: &mut Rng) -> PowerLoss {
 }
 
 /// Runs one process: an instance inside the production reactor.
-async fn run(machine: Arc<Machine>) {
+async fn run(machine: Arc<Machine>, dc: usize) {
     let config = Config {
         listen: machine.peer_address(),
         advertise: None,
@@ -128,7 +130,7 @@ async fn run(machine: Arc<Machine>) {
         memory: None,
         secrets: cluster_secrets(),
     };
-    let instance = instance_config(&machine);
+    let instance = instance_config(&machine, dc);
     let platform = SimPlatform::new(machine.clone());
     let outcome = reactor::run(platform, config, Neighbors::none(), |bound, seed| {
         assert_eq!(bound.advertise.0.as_ref(), instance.address, "the address bound");
@@ -137,7 +139,7 @@ async fn run(machine: Arc<Machine>) {
     machine.set_ended(outcome.await);
 }
 
-fn instance_config(machine: &Machine) -> basalt_core::Config {
+fn instance_config(machine: &Machine, dc: usize) -> basalt_core::Config {
     basalt_core::Config {
         address: machine.peer_address(),
         pg_address: machine.pg_address(),
@@ -149,11 +151,12 @@ fn instance_config(machine: &Machine) -> basalt_core::Config {
         tier: "default".to_owned(),
         tiers: Default::default(),
         formats: Default::default(),
-        replication_factor: NODES as u8,
-        failure_domain: [("HOST".to_owned(), machine.name.to_uppercase())].into(),
+        replication_factor: DCS as u8,
+        failure_domain: [("DC".to_owned(), format!("DC{dc}"))].into(),
         limits: Limits {
             wal_segment: WAL_SEGMENT_BYTES,
             log_before_snapshot: LOG_BEFORE_SNAPSHOT_BYTES,
+            buckets: 30,
             ..Limits::default()
         },
         times: Times::default(),

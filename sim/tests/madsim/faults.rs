@@ -9,7 +9,7 @@ use basalt_sim::disk::PowerLoss;
 use madsim::net::NetSim;
 use madsim::time::sleep;
 
-use crate::cluster::{Cluster, NODES, generate_power_loss};
+use crate::cluster::{Cluster, DCS, NODES, generate_power_loss};
 
 /// The duration of the fault phase.
 pub const CHAOS: Duration = Duration::from_secs(12);
@@ -33,7 +33,7 @@ pub enum MadsimFaultKind {
         outgoing: bool,
         incoming: bool,
     },
-    /// Blocks the link between two instances. The third instance still reaches both.
+    /// Blocks the link between two instances. The others still reach both.
     Cut {
         between: (usize, usize),
         one_way: bool,
@@ -66,17 +66,24 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Generates the faults of a seed, ordered by start time. At least one of them kills a process.
+/// Generates the faults of a seed, ordered by start time. One data center always loses power.
 pub fn generate(rng: &mut Rng) -> Vec<Fault> {
     let chaos_ms = CHAOS.as_millis() as u64;
     let mut faults: Vec<Fault> = (0..rng.range(FAULTS_MIN, FAULTS_MAX))
-        .map(|k| {
-            let kind = if k == 0 { random_crash(rng) } else { random_kind(rng) };
+        .map(|_| {
+            let kind = random_kind(rng);
             let at = Duration::from_millis(rng.below(chaos_ms * 3 / 4));
             let lasts = Duration::from_millis(rng.range(200, chaos_ms / 4));
             Fault { at, lasts, kind }
         })
         .collect();
+    let outage = faults.remove(0);
+    for node in (random_node(rng) % DCS..NODES).step_by(DCS) {
+        faults.push(Fault {
+            kind: MadsimFaultKind::PowerLoss { node, loss: generate_power_loss(rng) },
+            ..outage
+        });
+    }
     faults.sort_by_key(|fault| fault.at);
     faults
 }

@@ -1,12 +1,12 @@
-//! Runs three instances with the production `basalt-net` host on madsim's executor and network.
+//! Runs two replica sets with the production `basalt-net` host on madsim's executor and network.
 //!
 //! `basalt-sim` runs only the state machine. This test also runs the tasks, framing, reconnection
 //! logic and listeners around it, under an independent executor that schedules tasks at random.
 //! Only sockets, clocks and disks are simulated.
 //!
-//! Each seed forms a cluster and creates tables through the admin console. Clients then insert rows
-//! and access registers on any instance over the PostgreSQL protocol, while processes crash,
-//! machines lose power and the network is partitioned. After healing, the clients finish and all
+//! Each seed forms a cluster and creates tables through the admin console. Clients then run the
+//! simulator's statements and distributed transactions on any instance, while processes crash, a
+//! data center loses power and the network is partitioned. After healing, the clients finish and all
 //! data is read twice. The history is verified with the simulator's checks, which include those of
 //! `basalt-jepsen`. The seed is then run again, and must produce the same history to the
 //! nanosecond.

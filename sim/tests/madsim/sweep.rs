@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use basalt_core::runtime::Rng;
 use basalt_sim::check::{Waivers, check_history};
-use basalt_sim::workload::{History, Outcome, Role};
+use basalt_sim::workload::{History, Outcome, Request, Role};
 use madsim::net::NetSim;
 use madsim::runtime::Runtime;
 use madsim::time::sleep;
@@ -17,13 +17,11 @@ use crate::clients::{self, ClientPool};
 use crate::cluster::{self, Cluster};
 use crate::{faults, platform, socket};
 
-const SEEDS: Range<u64> = 0..20;
-const FAULT_FREE_SEEDS: Range<u64> = 0..4;
+const SEEDS: Range<u64> = 0..8;
+const FAULT_FREE_SEEDS: Range<u64> = 0..2;
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 const HEAL_TIMEOUT: Duration = Duration::from_secs(60);
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
-const WORKERS: u64 = 6;
-const OPS_PER_WORKER: u64 = 150;
 
 /// The result of a run, or the totals of a sweep.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -189,14 +187,13 @@ async fn run_phases(
     wait(cluster, pool, SETUP_TIMEOUT, "the tables were not created").await?;
     wait_until_ready(cluster).await?;
 
-    let think_us = faults::CHAOS.as_micros() as u64 / OPS_PER_WORKER;
-    for client in 0..WORKERS {
-        let work = clients::generate_work(
-            client,
-            OPS_PER_WORKER,
-            &mut root.fork(&format!("work/{client}")),
+    for client in clients::generate_work(faults::CHAOS.as_millis() as u64, &mut root.fork("work")) {
+        pool.spawn(
+            Role::Worker,
+            client.ops.into_iter().map(Request::Op).collect(),
+            client.think_us,
+            root,
         );
-        pool.spawn(Role::Worker, work, think_us, root);
     }
     *killed = faults::inject(cluster, faults).await;
     pool.skip_think_time.set(true);

@@ -58,6 +58,7 @@ impl Operator {
         let create = FIXED_TABLES.map(|name| {
             format!("CREATE TABLE IF NOT EXISTS {name} (id bigint PRIMARY KEY, version bigint, value bigint)")
         });
+        self.execute("CREATE SCHEMA IF NOT EXISTS feed").await?;
         self.execute(&create.join("; ")).await?;
         let mut retries = Retries::default();
         while self.execute("SELECT subname FROM pg_subscription").await?.is_empty() {

@@ -1,4 +1,4 @@
-//! The consumers of logical replication in the `feed` scenario.
+//! The consumers of logical replication in the `feed` workload.
 //!
 //! - `subscriber`: a client that streams a slot, crashes at any point, and compares what it has
 //!   received with snapshots.
@@ -12,9 +12,10 @@ mod subscriber;
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{Purpose, Reply, Request};
 
-use super::program::{Markers, Problem, ProgramClient, Session, SqlPlan};
+use super::program::{Problem, ProgramClient, Session};
 use crate::faults::FaultKind;
-use crate::plan::{FEED_READERS, FEED_SUBSCRIPTION, Plan};
+use crate::feature::Feature;
+use crate::plan::Plan;
 use replica::Tables;
 
 /// The SQLSTATE for reading a slot that has been invalidated.
@@ -25,38 +26,24 @@ pub fn clients(plan: &Plan, rng: &Rng) -> Vec<ProgramClient> {
     // A replica set discards its changes when its disk is full.
     let may_lose_slots = plan.faults.iter().any(|fault| fault.kind == FaultKind::DiskFull);
     let subscriber = |number: u64| {
-        client(rng.fork(&format!("subscriber/{number}")), move |session| {
-            subscriber::run(session, number, may_lose_slots)
-        })
+        ProgramClient::with_task(
+            plan,
+            Feature::Feed,
+            rng.fork(&format!("subscriber/{number}")),
+            move |session| subscriber::run(session, number, may_lose_slots),
+        )
     };
-    let count = plan.limits.get(FEED_READERS).copied().unwrap_or(0);
+    let count = rng.fork("readers").range(1, 2);
     let mut clients: Vec<_> = (0..count).map(subscriber).collect();
-    if plan.limits.contains_key(FEED_SUBSCRIPTION) {
-        clients.push(client(rng.fork("mirror"), |session| mirror::run(session, may_lose_slots)));
+    if plan.has(Feature::Subscription) {
+        clients.push(ProgramClient::with_task(
+            plan,
+            Feature::Feed,
+            rng.fork("mirror"),
+            |session| mirror::run(session, may_lose_slots),
+        ));
     }
     clients
-}
-
-/// Returns a client that runs `work` in the default database.
-pub fn client<F: Future<Output = Result<(), Problem>> + 'static>(
-    rng: Rng,
-    work: impl FnOnce(Session) -> F,
-) -> ProgramClient {
-    let options = SqlPlan {
-        without: Vec::new(),
-        markers: Markers::None,
-        checks_outage: false,
-        reads_from_followers: false,
-        uses_extended_protocol: false,
-        think_us: 10_000,
-        reply_timeout_ms: 2_500,
-        hang_up_percent: 0,
-        programs: Vec::new(),
-    };
-    ProgramClient::with_task(&options, 0, rng, |mut session| {
-        session.setup.text = "reset search_path".to_owned();
-        work(session)
-    })
 }
 
 /// Returns the request that runs `text` as a simple query.
@@ -66,7 +53,7 @@ pub fn request(session: &Session, text: &str) -> Request {
 
 /// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads.
 pub fn select_tables(names: &[impl AsRef<str>]) -> String {
-    let select = |name: &str| format!("SELECT '{name}', id, version, value FROM {name}");
+    let select = |name: &str| format!("SELECT '{name}', id, version, value FROM feed.{name}");
     names.iter().map(|name| select(name.as_ref())).collect::<Vec<_>>().join(" UNION ALL ")
 }
 

@@ -1,4 +1,4 @@
-//! A subscriber's copy of the tables of the `feed` scenario.
+//! A subscriber's copy of the tables of the `feed` workload.
 //!
 //! Applying a change fails if it does not continue from the row's last version, so a change that is
 //! lost, repeated or out of order is noticed at once. After each transaction, the invariants of the
@@ -13,7 +13,7 @@ pub type Tables = BTreeMap<(String, i64), [i64; 2]>;
 
 /// The tables that exist from the start. Further ones are named `extra_1` and so on.
 pub const FIXED_TABLES: [&str; 7] =
-    ["account", "transfer", "counter", "observation", "batch", "scratch", "seat"];
+    ["account", "transfer", "counter", "observation", "batch", "sheet", "seat"];
 /// The sum of all accounts.
 const TOTAL: i64 = 1_200;
 
@@ -24,7 +24,7 @@ pub struct Replica {
     pub tables: Tables,
 }
 
-/// Returns whether `name` is a table of the scenario, and not one that every simulation has.
+/// Returns whether `name` is a table of the workload, and not one that every simulation has.
 pub fn is_tracked(name: &str) -> bool {
     FIXED_TABLES.contains(&name) || name.starts_with("extra_")
 }
@@ -43,7 +43,7 @@ pub fn check_table(tables: &Tables, name: &str) -> Result<(), String> {
     let holds = match name {
         "account" => rows.iter().map(|[_, value]| value).sum::<i64>() == TOTAL,
         "batch" => rows.len() == 24 && are_equal,
-        "scratch" => matches!(rows.len(), 0 | 5) && are_equal,
+        "sheet" => matches!(rows.len(), 0 | 5) && are_equal,
         "seat" => rows.len() == 2 && rows[0][0] == rows[1][0],
         _ => true,
     };
@@ -111,7 +111,7 @@ impl Replica {
                 false
             }
             // A row of this table can be deleted and inserted by one transaction.
-            (Some(_), Some(_)) if table == "scratch" => true,
+            (Some(_), Some(_)) if table == "sheet" => true,
             (Some([version, _]), Some([_, next, _])) => next == version + 1,
             (Some(_), None) => true,
         };

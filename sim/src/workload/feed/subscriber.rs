@@ -108,7 +108,7 @@ impl Subscriber {
         match reply.sqlstate() {
             None => Ok(Some(reply)),
             // A slot that is being created is dropped when its instance is considered offline.
-            Some(state) if RETRYABLE.contains(&state) || state == "42704" => Ok(None),
+            Some(state) if ["55006", "42704"].contains(&state) => Ok(None),
             Some(_) => Err(Problem::Feed(format!("{sql} failed with: {reply}"))),
         }
     }

@@ -9,6 +9,7 @@ use super::{
     pair_write, read, read_inserted, schema, scratch_block, scratch_insert, scratch_listed,
     scratch_read, settings, snapshot, transfer, unique, write,
 };
+use crate::feature::Feature;
 use crate::plan::{ClientPlan, Topology};
 use crate::workload::block_ddl::{BlockDdl, TableChange};
 use crate::workload::databases::{generate_changes, generate_visits};
@@ -18,91 +19,34 @@ use crate::workload::transaction::{
     add_long_updates, add_slow_transactions, generate_contended_transactions,
 };
 
-/// The invariant that the clients of a contended workload put under stress.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Contention {
-    /// List-append transactions.
-    Lists,
-    /// Transfers and pair writes, read by queries and read-only transactions.
-    Bank,
-    /// Schema changes, and statements on the tables that they change.
-    Schema,
-    /// A unique column and a secondary index.
-    Items,
-    /// List-append transactions that pause long enough for a migration or an election.
-    SlowLists,
-    /// Statements and transactions that need several log entries.
-    Bulk,
-    /// Single rows: registers, and arithmetic that must not be applied twice.
-    Registers,
-    /// A foreign key and a sequence.
-    ForeignKeys,
-    /// Insert-only rows, implicit transactions and settings.
-    Inserts,
-    /// Blocks that rewrite or truncate tables or change their foreign key, while other blocks write
-    /// to those tables, mostly at READ COMMITTED.
-    Rewrites,
-    /// Transfers, read by transactions that share an exported snapshot.
-    Exports,
-    /// `LISTEN` and `NOTIFY`.
-    Notifications,
-    /// Databases that are created, copied and dropped. Only their own scenario uses this.
-    Databases,
-}
-
-impl Contention {
-    pub const ALL: [Contention; 12] = {
-        use Contention::*;
-        [
-            Lists,
-            Bank,
-            Schema,
-            Items,
-            SlowLists,
-            Bulk,
-            Registers,
-            ForeignKeys,
-            Inserts,
-            Rewrites,
-            Exports,
-            Notifications,
-        ]
-    };
-
-    /// Returns the workload of `seed`. Workloads take turns, so that a short sweep covers them all.
-    pub fn of_seed(seed: u64) -> Contention {
-        Contention::ALL[(seed % Contention::ALL.len() as u64) as usize]
-    }
-
-    /// Returns the weighted operations of the clients that do not run list-append transactions.
-    fn generators(self) -> Vec<(u64, OpGenerator)> {
-        match self {
-            Contention::Lists | Contention::SlowLists => Vec::new(),
-            Contention::Bank => {
-                vec![(6, transfer), (4, bank_read), (2, snapshot), (2, pair_write), (2, pair_read)]
-            }
-            Contention::Schema => vec![
-                (3, scratch_insert),
-                (3, scratch_read),
-                (1, scratch_block),
-                (1, scratch_listed),
-                (4, item_write),
-                (2, item_read_all),
-                (1, insert),
-                (1, read_inserted),
-            ],
-            Contention::Items => vec![(6, item_write), (2, item_read), (2, item_read_all)],
-            Contention::Bulk => vec![(6, small_bulk), (1, small_batch), (2, batch_read)],
-            Contention::Registers => vec![(3, write), (3, read), (2, own_update), (1, own_read)],
-            Contention::ForeignKeys => vec![(6, foreign_key_change), (3, orphans), (2, next_value)],
-            Contention::Inserts => {
-                vec![(8, insert), (3, message), (1, read_inserted), (1, settings)]
-            }
-            Contention::Rewrites => vec![(8, racing_block), (3, restock), (2, orphans)],
-            Contention::Exports => vec![(2, transfer), (1, |_, _, _, _| Op::ImportSnapshot)],
-            Contention::Notifications => vec![(1, notify)],
-            Contention::Databases => vec![(2, insert), (1, read_inserted)],
+/// Returns the weighted operations of the clients that do not run list-append transactions.
+fn generators(workload: Feature) -> Vec<(u64, OpGenerator)> {
+    match workload {
+        Feature::Bank => {
+            vec![(6, transfer), (4, bank_read), (2, snapshot), (2, pair_write), (2, pair_read)]
         }
+        Feature::SchemaChanges => vec![
+            (3, scratch_insert),
+            (3, scratch_read),
+            (1, scratch_block),
+            (1, scratch_listed),
+            (4, item_write),
+            (2, item_read_all),
+            (1, insert),
+            (1, read_inserted),
+        ],
+        Feature::Items => vec![(6, item_write), (2, item_read), (2, item_read_all)],
+        Feature::Bulk => vec![(6, small_bulk), (1, small_batch), (2, batch_read)],
+        Feature::Registers => vec![(3, write), (3, read), (2, own_update), (1, own_read)],
+        Feature::ForeignKeys => vec![(6, foreign_key_change), (3, orphans), (2, next_value)],
+        Feature::Inserts => {
+            vec![(8, insert), (3, message), (1, read_inserted), (1, settings)]
+        }
+        Feature::Rewrites => vec![(8, racing_block), (3, restock), (2, orphans)],
+        Feature::Exports => vec![(2, transfer), (1, |_, _, _, _| Op::ImportSnapshot)],
+        Feature::Notifications => vec![(1, notify)],
+        Feature::Databases => vec![(2, insert), (1, read_inserted)],
+        _ => Vec::new(),
     }
 }
 
@@ -156,42 +100,42 @@ const NOTIFY_THINK_US: u64 = 30_000;
 
 /// Generates the clients of a contended workload for a fault phase of `chaos_ms`.
 pub fn generate_contended(
-    contention: Contention,
+    workload: Feature,
     chaos_ms: u64,
     topology: &Topology,
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
     let count = rng.range(4, 6) as u16;
-    let mut weights = Weights { generators: contention.generators(), keys: rng.range(1, 2) };
+    let mut weights = Weights { generators: generators(workload), keys: rng.range(1, 2) };
     let focus = rng.choose(FOCUSES).expect("not empty");
-    if contention == Contention::Schema {
+    if workload == Feature::SchemaChanges {
         weights.generators.extend(focus.generators);
     }
-    let mut clients = match contention {
-        Contention::Lists | Contention::SlowLists => generate_contended_transactions(count, rng),
+    let mut clients = match workload {
+        Feature::Lists | Feature::SlowLists => generate_contended_transactions(count, rng),
         _ => (0..count).map(|client| client_with(&weights, client, rng)).collect(),
     };
-    match contention {
-        Contention::SlowLists => {
+    match workload {
+        Feature::SlowLists => {
             add_slow_transactions(&mut clients, rng);
             add_long_updates(&mut clients, chaos_ms);
         }
-        Contention::Schema => {
+        Feature::SchemaChanges => {
             clients.push(ddl_client(count, focus, rng));
             clients.extend(generate_contended_transactions(focus.list_clients, rng));
         }
-        Contention::Rewrites => {
+        Feature::Rewrites => {
             let cycle = *rng.choose(TableChange::CYCLES).expect("not empty");
             clients.push(rewriting_client(count, cycle, rng));
         }
-        Contention::Exports => {
+        Feature::Exports => {
             clients.push(client_of(|k| Op::ExportSnapshot { name: unique(count, k) }));
         }
-        Contention::Notifications => {
+        Feature::Notifications => {
             clients.iter_mut().for_each(|client| client.think_us = NOTIFY_THINK_US);
             clients[..2].fill(client_of(|_| Op::Listen));
         }
-        Contention::Databases => {
+        Feature::Databases => {
             clients.iter_mut().for_each(|client| client.think_us = DDL_THINK_US);
             clients[0].ops = generate_changes(2 * OPS, |k| unique(count, k), rng);
             clients[1].ops = generate_visits(8 * OPS, rng);
@@ -200,7 +144,7 @@ pub fn generate_contended(
             // The position determines a client's protocol.
             clients.rotate_right(rng.below(4) as usize);
         }
-        Contention::Registers | Contention::Inserts => {
+        Feature::Registers | Feature::Inserts => {
             clients.iter_mut().take(2).for_each(|client| client.followers = 1);
         }
         _ => {}

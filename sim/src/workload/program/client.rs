@@ -11,8 +11,12 @@ use basalt_sqlgen::program::audit::{self, Audience};
 use basalt_sqlgen::program::{Namespace, Program, Purpose, Request, Requests, Transaction};
 
 use super::history::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
-use super::session::{ClusterView, Input, Link, Problem, Retries, SECOND_NS, Session};
+use super::session::{
+    ClusterView, Input, Link, Problem, RequestRecord, Retries, SECOND_NS, Session,
+};
 use super::{Markers, SqlPlan, outage};
+use crate::feature::Feature;
+use crate::plan::Plan;
 use crate::workload::{ClientAction, RESPONSE_NS_MAX};
 
 /// How long the cluster must have been healthy before an unmarked transaction counts as finished.
@@ -24,37 +28,48 @@ const HANG_UP_DOUBLINGS: u64 = 12;
 
 type Task = Pin<Box<dyn Future<Output = Result<(), Problem>>>>;
 
-/// A simulated client that runs one generated program.
+/// A simulated client whose work is an `async` function of a [`Session`].
 pub struct ProgramClient {
+    pub workload: Feature,
     link: Rc<RefCell<Link>>,
     /// The client's work, or `None` once it has ended.
     task: Option<Task>,
 }
 
 impl ProgramClient {
-    /// Creates the client for the program at index `number` in `plan`. Any input starts it.
-    pub fn new(plan: &SqlPlan, number: usize, rng: Rng) -> ProgramClient {
-        let (program, checks_outage) =
-            (plan.programs[number].clone(), plan.checks_outage && number == 0);
-        let (markers, hang_up_percent) = (plan.markers, plan.hang_up_percent);
-        ProgramClient::with_task(plan, number, rng, |session| {
-            Runner { session, markers, hang_up_percent, last_marker: 0 }.run(program, checks_outage)
+    /// Creates the client for the program at index `number` in `sql`. Any input starts it.
+    pub fn new(plan: &Plan, sql: &SqlPlan, number: usize, rng: Rng) -> ProgramClient {
+        let SqlPlan { markers, hang_up_percent, .. } = *sql;
+        ProgramClient::with_task(plan, Feature::Programs, rng, |mut session| {
+            session.enter(Namespace::numbered(number as u64));
+            session.think_ns = sql.think_us * 1_000;
+            if !plan.faults.is_empty() {
+                session.reply_timeout_ns = sql.reply_timeout_ms * 1_000_000;
+            }
+            let runner = Runner { session, markers, hang_up_percent, last_marker: 0 };
+            runner.run(sql.programs[number].clone(), sql.checks_outage && number == 0)
         })
     }
 
     /// Creates a client that runs `work` with a session that has the options of `plan`.
     pub fn with_task<F: Future<Output = Result<(), Problem>> + 'static>(
-        plan: &SqlPlan,
-        number: usize,
+        plan: &Plan,
+        workload: Feature,
         rng: Rng,
         work: impl FnOnce(Session) -> F,
     ) -> ProgramClient {
-        let namespace = Namespace::numbered(number as u64);
+        let namespace = Namespace::numbered(0);
         let history = ProgramHistory { namespace, events: Vec::new() };
-        let link = Link { view: ClusterView::default(), input: None, actions: Vec::new(), history };
+        let link = Link {
+            view: ClusterView::default(),
+            input: None,
+            actions: Vec::new(),
+            history,
+            requests: Vec::new(),
+        };
         let link = Rc::new(RefCell::new(link));
-        let task = work(Session::new(link.clone(), plan, rng));
-        ProgramClient { link, task: Some(Box::pin(task)) }
+        let task = work(Session::new(link.clone(), plan, workload, rng));
+        ProgramClient { workload, link, task: Some(Box::pin(task)) }
     }
 
     pub fn is_done(&self) -> bool {
@@ -79,6 +94,16 @@ impl ProgramClient {
             result?;
         }
         Ok(std::mem::take(&mut self.link.borrow_mut().actions))
+    }
+
+    /// Takes the records of the requests of this client, whose ID is `client`.
+    pub fn take_requests(&self, client: u16) -> Vec<RequestRecord> {
+        self.link
+            .borrow_mut()
+            .requests
+            .drain(..)
+            .map(|request| RequestRecord { client, ..request })
+            .collect()
     }
 
     pub fn history(&self) -> ProgramHistory {

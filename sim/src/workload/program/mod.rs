@@ -21,23 +21,17 @@ use serde::{Deserialize, Serialize};
 pub use client::ProgramClient;
 pub use history::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
 pub use session::{
-    ClusterView, Input, Interruption, Problem, Retries, SECOND_NS, Session, StreamEvent,
+    ClusterView, Input, Interruption, Problem, RequestRecord, Retries, SECOND_NS, Session,
+    StreamEvent,
 };
 
 /// The generated programs of a plan, and the way in which their clients run them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SqlPlan {
-    /// The names of the statement kinds and groups that were switched off.
-    pub without: Vec<String>,
     pub markers: Markers,
     /// Whether the first client tests the service during the outage of a replica set, which must be
     /// the plan's only fault, before it runs its program.
     pub checks_outage: bool,
-    /// Whether single statements use the extended query protocol.
-    pub uses_extended_protocol: bool,
-    /// Whether the sessions set `read_preference` to `replica`.
-    #[serde(default)]
-    pub reads_from_followers: bool,
     /// The average pause before each request during the fault phase.
     pub think_us: u64,
     /// How long a client waits for a reply before it closes its connection, while faults are active.

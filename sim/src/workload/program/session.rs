@@ -10,12 +10,15 @@ use std::task::Poll;
 
 use basalt_core::pgwire::client::{Client as PgClient, ClientEvent, CopyEvent, Login};
 use basalt_core::runtime::Rng;
-use basalt_sqlgen::program::{Namespace, Reply, Request};
+use basalt_sqlgen::program::{Namespace, Purpose, Reply, Request};
 use bytes::{Bytes, BytesMut};
 
 use super::history::{Exchange, ProgramEvent, ProgramHistory};
-use super::{SqlPlan, wire};
-use crate::workload::ClientAction;
+use super::wire;
+use crate::feature::Feature;
+use crate::plan::Plan;
+use crate::workload::multi_statement::{AMBIGUOUS_SQLSTATES, TRANSIENT_SQLSTATES};
+use crate::workload::{ClientAction, TIMED_OUT};
 
 pub const SECOND_NS: u64 = 1_000_000_000;
 const CONNECT_TIMEOUT_NS: u64 = 2 * SECOND_NS;
@@ -27,11 +30,6 @@ const HEALTHY_REPLY_TIMEOUT_NS: u64 = 120 * SECOND_NS;
 const HEALTHY_RETRIES_NS: u64 = 30 * SECOND_NS;
 /// The interval at which a waiting client looks at the state of the cluster.
 const WATCH_NS: u64 = SECOND_NS / 4;
-
-/// The SQLSTATEs with which a fault or another client can fail a statement without effect.
-const TRANSIENT: [&str; 5] = ["40001", "40P01", "55P03", "57014", "57P03"];
-/// The SQLSTATEs after which it is unknown whether the statement took effect.
-const AMBIGUOUS: [&str; 4] = ["08006", "08007", "40003", "57P01"];
 
 /// An event that the simulator delivers to a client.
 #[derive(Debug)]
@@ -93,6 +91,26 @@ pub struct Link {
     pub input: Option<Input>,
     pub actions: Vec<ClientAction>,
     pub history: ProgramHistory,
+    pub requests: Vec<RequestRecord>,
+}
+
+/// A request of a session, as the checks of errors need it.
+#[derive(Clone, Debug)]
+pub struct RequestRecord {
+    pub workload: Feature,
+    /// The ID of the client, which is set when the run ends.
+    pub client: u16,
+    pub text: String,
+    /// The time at which the request's transaction began.
+    pub from_ns: u64,
+    pub until_ns: u64,
+    /// The time at which the last answered request was sent. A connection can break unnoticed.
+    pub last_answered_ns: u64,
+    /// The transient error, starting with its SQLSTATE, or the reason for the loss of the reply.
+    pub error: Option<String>,
+    /// Whether the server may still be executing the request.
+    pub is_abandoned: bool,
+    pub ends_transaction: bool,
 }
 
 /// The retries of one request or transaction.
@@ -118,34 +136,63 @@ pub struct Session {
     /// from a program does not change the instances.
     nodes: Rng,
     pub rng: Rng,
-    think_ns: u64,
-    reply_timeout_ns: u64,
+    workload: Feature,
+    /// The time at which the open transaction block began, if there is one.
+    block_start_ns: Option<u64>,
+    last_answered_ns: u64,
+    /// The average pause of [`Session::think`].
+    pub think_ns: u64,
+    /// How long the client waits for a reply until the cluster has healed.
+    pub reply_timeout_ns: u64,
     uses_extended_protocol: bool,
     /// The settings of the startup packet.
     pub settings: &'static [(&'static str, &'static str)],
 }
 
 impl Session {
-    pub fn new(link: Rc<RefCell<Link>>, plan: &SqlPlan, rng: Rng) -> Session {
+    pub fn new(link: Rc<RefCell<Link>>, plan: &Plan, workload: Feature, mut rng: Rng) -> Session {
         let namespace = link.borrow().history.namespace.clone();
         Session {
             link,
-            setup: namespace.session_setup(),
+            setup: namespace.request(match workload {
+                Feature::Feed => "set search_path = feed",
+                Feature::Shared => "set search_path = shared",
+                _ => "reset search_path",
+            }),
+            workload,
+            block_start_ns: None,
+            last_answered_ns: 0,
             awaited_http: 0,
             namespace,
             pinned_node: None,
             connection: None,
             nodes: rng.fork("nodes"),
+            think_ns: SECOND_NS / 100,
+            reply_timeout_ns: match (plan.faults.is_empty(), plan.is_dense()) {
+                (true, _) => HEALTHY_REPLY_TIMEOUT_NS,
+                (false, true) => SECOND_NS * 5 / 2,
+                (false, false) => 5 * SECOND_NS,
+            },
+            uses_extended_protocol: rng.below(2) == 0,
             rng,
-            think_ns: plan.think_us * 1_000,
-            reply_timeout_ns: plan.reply_timeout_ms * 1_000_000,
-            uses_extended_protocol: plan.uses_extended_protocol,
-            settings: if plan.reads_from_followers {
+            settings: if plan.has(Feature::FollowerReads) {
                 &[("read_preference", "replica")]
             } else {
                 &[]
             },
         }
+    }
+
+    /// Makes the session that of the program in `namespace`.
+    pub fn enter(&mut self, namespace: Namespace) {
+        self.link.borrow_mut().history.namespace = namespace.clone();
+        (self.setup, self.namespace) = (namespace.session_setup(), namespace);
+    }
+
+    /// Returns the request for `text`, which may have several statements.
+    pub fn request(&self, text: &str) -> Request {
+        let purpose = if text.contains(';') { Purpose::MultiStatement } else { Purpose::Other };
+        Request { text: text.to_owned(), purpose, ..self.namespace.request("") }
     }
 
     pub fn view(&self) -> ClusterView {
@@ -284,14 +331,16 @@ impl Session {
         let deadline_ns = self.set_timer(timeout_ns);
         let reason = loop {
             match self.connection.as_mut().and_then(PgClient::event) {
-                Some(ClientEvent::Closed(error)) => break error.to_string(),
+                Some(ClientEvent::Closed(error)) => {
+                    break format!("{} {}", error.code(), error.message());
+                }
                 Some(event) => return Ok(Ok(event)),
                 None => {}
             }
             match self.input(deadline_ns).await {
                 Some(Input::Bytes(bytes)) => self.receive(bytes)?,
                 Some(_) => break "the connection was closed".to_owned(),
-                None => break "the client timed out".to_owned(),
+                None => break TIMED_OUT.to_owned(),
             }
         };
         self.close();
@@ -353,6 +402,7 @@ impl Session {
         let is_ready = matches!(self.event(CONNECT_TIMEOUT_NS).await?, Ok(ClientEvent::Ready));
         // An instance that cannot confirm that its catalog is current says so in a notice.
         let is_current = self.connection.as_ref().is_some_and(|c| c.startup_notices().is_empty());
+        self.block_start_ns = None;
         let setup = self.setup.clone();
         Ok(is_ready && is_current && self.send(&setup).await?.is_ok_and(|r| r.error.is_none()))
     }
@@ -409,19 +459,61 @@ impl Session {
             let reason = "the connection was closed earlier".to_owned();
             return Ok(Err(Interruption { reason, is_ambiguous: false }));
         }
+        let sent_ns = self.now_ns();
+        let result = self.exchange(request, timeout_ns).await?;
+        let (from_ns, lost) = (self.block_start_ns.unwrap_or(sent_ns), result.as_ref().err());
+        self.block_start_ns =
+            result.as_ref().is_ok_and(|reply| reply.status != b'I').then_some(from_ns);
+        // A client that hangs up early is itself the cause of the lost reply.
+        let error = lost
+            .map(|lost| lost.reason.clone())
+            .filter(|reason| reason != TIMED_OUT || timeout_ns >= self.reply_timeout_ns);
+        let record = RequestRecord {
+            workload: self.workload,
+            client: 0,
+            text: request.text.clone(),
+            from_ns,
+            until_ns: self.now_ns(),
+            last_answered_ns: self.last_answered_ns,
+            error,
+            is_abandoned: lost.is_some_and(|lost| lost.is_ambiguous),
+            // A rollback outside a block only cleans up after an interruption.
+            ends_transaction: self.block_start_ns.is_none()
+                && *request != self.setup
+                && (from_ns < sent_ns || request.text != "rollback"),
+        };
+        self.link.borrow_mut().requests.push(record);
+        if result.is_ok() {
+            self.last_answered_ns = sent_ns;
+        }
+        Ok(result)
+    }
+
+    async fn exchange(
+        &mut self,
+        request: &Request,
+        timeout_ns: u64,
+    ) -> Result<Result<Reply, Interruption>, Problem> {
         self.act(ClientAction::Send(wire::encode(request, self.uses_extended_protocol).to_vec()));
         let reply = match self.event(timeout_ns).await? {
-            Ok(ClientEvent::Reply(reply)) => wire::decode(reply),
+            Ok(ClientEvent::Reply(mut reply)) => {
+                wire::annotate(&mut reply, &request.text);
+                wire::decode(reply)
+            }
             Ok(event) => return Err(Problem::Wrong(format!("unexpected {event:?}"))),
             Err(reason) => return Ok(Err(Interruption { reason, is_ambiguous: true })),
         };
-        let state = reply.sqlstate().unwrap_or_default();
-        let is_ambiguous = AMBIGUOUS.contains(&state);
+        let Some(error) = &reply.error else { return Ok(Ok(reply)) };
+        let state = error.sqlstate.as_str();
+        let is_ambiguous = AMBIGUOUS_SQLSTATES.contains(&state);
         if is_ambiguous {
             self.close();
         }
-        if is_ambiguous || TRANSIENT.contains(&state) {
-            return Ok(Err(Interruption { reason: reply.to_string(), is_ambiguous }));
+        if is_ambiguous || TRANSIENT_SQLSTATES.contains(&state) {
+            return Ok(Err(Interruption {
+                reason: format!("{state} {}", error.message),
+                is_ambiguous,
+            }));
         }
         Ok(Ok(reply))
     }

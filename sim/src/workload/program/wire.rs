@@ -58,3 +58,19 @@ fn decode_result(result: client::ResultSet) -> Option<ResultSet> {
         tag,
     })
 }
+
+/// The words that [`annotate`] adds to the serialization failure of a `COMMIT`.
+pub const AT_COMMIT: &str = " at commit";
+
+/// Appends the evidence for a serialization failure to its message, which is all that histories
+/// keep of an error. `sql` is the statement that `reply` answers.
+pub fn annotate(reply: &mut client::Reply, sql: &str) {
+    let Some(error) = reply.error.as_mut().filter(|error| error.code() == "40001") else { return };
+    let place = if sql.eq_ignore_ascii_case("commit") { AT_COMMIT } else { "" };
+    let message = format!(
+        "{}{place}. {}",
+        error.message(),
+        error.fields.get(&b'D').map_or("", String::as_str)
+    );
+    error.fields.insert(b'M', message);
+}

@@ -1,0 +1,46 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  simulation:
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v4
+      - run: echo "FIRST=$((GITHUB_RUN_NUMBER * 100000))" >> "$GITHUB_ENV"
+      - run: cargo run --locked --release -p basalt-sim -- sweep --thorough --seeds "$FIRST..$((FIRST + 30000))"
+      - if: ${{ !cancelled() }}
+        run: BASALT_MADSIM_SEED="$FIRST..$((FIRST + 300))" cargo madsim
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: sim-failures
+          path: target/sim-failures
+
+  fuzz:
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - run: |
+          rustup toolchain install nightly --profile minimal
+          cargo install --locked cargo-fuzz
+      - run: |
+          status=0
+          for target in $(cargo fuzz list); do
+            cargo +nightly fuzz run --sanitizer none "$target" -- \
+                -max_total_time=600 -max_len=1024 -timeout=300 -rss_limit_mb=4096 || status=1
+          done
+          exit $status
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-artifacts
+          path: fuzz/artifacts

@@ -1,0 +1,269 @@
+//! Features: the independent choices that make up a run, and the rules for combining them.
+//!
+//! A seed draws each feature separately, as in swarm testing (Groce et al., 2012). The only links
+//! between features are [`Feature::needs`] and [`Feature::excludes`], so a new feature meets all
+//! others unless a rule says why it cannot.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use Feature::*;
+
+/// The features of one run.
+pub type Features = BTreeSet<Feature>;
+
+/// The aspect of a run that a feature determines.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Dimension {
+    Mode,
+    /// Fixed statements with hand-written models. A run has at most one such workload, because each
+    /// model must know all writes to its tables.
+    Operations,
+    /// A workload with its own schema, which can run beside any other.
+    Sessions,
+    Faults,
+    Cluster,
+    Schema,
+    Observers,
+    Limits,
+}
+
+macro_rules! features {
+    ($($dimension:ident { $($variant:ident $name:literal $percent:literal [$($need:ident)*] $text:literal;)* })*) => {
+        /// A choice that is on or off for a whole run.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+        pub enum Feature { $($(#[doc = $text] #[serde(rename = $name)] $variant,)*)* }
+
+        impl Feature {
+            pub const ALL: &[Feature] = &[$($($variant,)*)*];
+
+            pub fn name(self) -> &'static str {
+                match self { $($($variant => $name,)*)* }
+            }
+
+            pub fn description(self) -> &'static str {
+                match self { $($($variant => $text,)*)* }
+            }
+
+            pub fn dimension(self) -> Dimension {
+                match self { $($($variant => Dimension::$dimension,)*)* }
+            }
+
+            /// Returns the probability with which a seed tries to add this feature.
+            pub fn percent(self) -> u64 {
+                match self { $($($variant => $percent,)*)* }
+            }
+
+            /// Returns the features without which this one has no effect.
+            pub fn needs(self) -> &'static [Feature] {
+                match self { $($($variant => &[$($need),*],)*)* }
+            }
+        }
+    };
+}
+
+features! {
+    Mode {
+        Paced "paced" 30 [] "a long run with think time, instead of a short and dense one";
+        Calm "calm" 14 [] "no faults, so that only a conflict can explain an error";
+    }
+    Operations {
+        Mixed "mixed" 75 [Paced] "all fixed statements together";
+        MillionRows "million-rows" 0 [Paced Calm] "a load of a million rows";
+        Lists "lists" 7 [] "list-append transactions";
+        SlowLists "slow-lists" 4 [] "transactions that outlast an election or a migration";
+        Bank "bank" 7 [] "transfers, read by queries and read-only transactions";
+        SchemaChanges "schema-changes" 5 [] "schema changes beside the users of their tables";
+        Items "items" 4 [] "a unique column and a secondary index";
+        Bulk "bulk" 4 [] "transactions that need several log entries";
+        Registers "registers" 4 [] "reads and writes of single rows";
+        ForeignKeys "foreign-keys" 3 [] "a foreign key and a sequence";
+        Inserts "inserts" 4 [] "insert-only rows, implicit transactions and settings";
+        Rewrites "rewrites" 5 [] "table rewrites beside writes at READ COMMITTED";
+        Exports "exports" 3 [] "transactions that share an exported snapshot";
+        Notifications "notifications" 3 [] "LISTEN and NOTIFY";
+        Databases "databases" 4 [] "databases that are created, copied and dropped";
+    }
+    Sessions {
+        Shared "shared" 28 [] "generated transactions and routines on shared tables";
+        Programs "programs" 10 [] "generated DDL, DML and privileges in private schemas";
+        Feed "feed" 10 [] "subscribers of logical replication that crash";
+        Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
+    }
+    Faults {
+        Network "network" 16 [] "lost, late and repeated messages, and partitions";
+        Connections "connections" 7 [] "client connections that break or stall";
+        Disks "disks" 16 [] "I/O errors, corruption, power loss and torn files";
+        Clocks "clocks" 9 [] "clocks that drift, jump and stop";
+        Processes "processes" 14 [] "crashes, pauses, restarts and new addresses";
+        Sites "sites" 6 [Replicated] "data centers that are cut off or lose power";
+        Membership "membership" 18 [Paced] "instances or replica sets that join and leave";
+        Failovers "failovers" 13 [Replicated] "leaders that are isolated or replaced";
+        Steps "steps" 18 [] "faults at the steps of commits, migrations and schema changes";
+        Delays "delays" 10 [] "single messages that are late by a few round trips";
+        Timeouts "timeouts" 5 [Sharded] "steps that outlast all timeouts";
+        Stalls "stalls" 5 [Sharded] "disks that stall at a step and then lose power";
+        Moves "moves" 20 [Sharded] "continuous bucket migration";
+        Outage "outage" 5 [] "a replica set or a minority that is down for most of the run";
+        CatalogOutage "catalog-outage" 25 [Paced Programs Sharded] "DDL while a replica set is down";
+        QuorumLoss "quorum-loss" 5 [EvenReplicas] "the loss of half of the disks, and a recovery";
+        SiteLoss "site-loss" 7 [Arbiter] "the loss of a site, with a bound on the outage";
+        Permanent "permanent" 22 [Paced Replicated] "a minority failure that never heals";
+        PartialHealing "partial-healing" 25 [Paced Replicated Network] "only a quorum heals";
+        BeyondBudget "beyond-budget" 15 [Paced Disks] "more faults than the cluster tolerates";
+    }
+    Cluster {
+        Sharded "sharded" 45 [] "several replica sets";
+        Replicated "replicated" 25 [] "several replicas in each replica set";
+        EvenReplicas "even-replicas" 4 [Replicated] "two or four replicas";
+        Arbiter "arbiter" 3 [Replicated] "two data centers and an arbiter";
+        Tiers "tiers" 10 [Sharded] "two storage tiers, and sometimes a compute tier";
+        PartialSet "partial-set" 8 [Paced Sharded Replicated] "an incomplete replica set";
+        Distant "distant" 33 [Paced] "up to 40 ms between data centers";
+        LoneFounder "lone-founder" 50 [] "the first instance is never given a peer list";
+    }
+    Schema {
+        ColdTables "cold-tables" 35 [] "tables on disk, with tiny buffers, files and cache";
+        GlobalTables "global-tables" 20 [Sharded] "tables with a copy in every replica set";
+        GlobalIndex "global-index" 65 [Sharded] "a unique index of the fixed tables that spans sets";
+        Keyless "keyless" 30 [] "a fixed table without a primary key";
+        LargeStatements "large-statements" 18 [Mixed] "statements over thousands of rows";
+        Triggers "triggers" 60 [Shared] "row, statement and deferred triggers";
+        Routines "routines" 60 [Shared] "functions, procedures and exception handlers";
+        Partitions "partitions" 45 [Shared] "range, list and hash partitions";
+        Policies "policies" 40 [Shared] "row-level security";
+        Search "search" 35 [Shared] "GIN indexes of every kind";
+        Constraints "constraints" 45 [Shared] "unique, deferred and exclusion constraints";
+        Maintenance "maintenance" 30 [Shared] "schema changes that must not change any result";
+        ReadCommitted "read-committed" 50 [Shared] "a client at READ COMMITTED";
+        StatementSnapshots "statement-snapshots" 70 [ReadCommitted] "user code in its queries";
+        ConflictLocks "conflict-locks" 60 [ReadCommitted] "ON CONFLICT that only locks";
+        OwnWrites "own-writes" 50 [Shared] "statements that must not see their own writes";
+        LazyCalls "lazy-calls" 50 [Routines] "functions that must not be called";
+        Redefinitions "redefinitions" 25 [Shared] "a view that is replaced while it is read";
+        DroppedColumns "dropped-columns" 40 [Shared] "tables that have dropped a column";
+    }
+    Observers {
+        FollowerReads "follower-reads" 45 [Replicated] "reads on followers";
+        Backup "backup" 45 [Feed] "backups to a failing store, restored in another topology";
+        Subscription "subscription" 33 [Feed] "a subscription of another database";
+        Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
+        Passwords "passwords" 12 [] "logins with a password, beside an intruder who guesses it";
+    }
+    Limits {
+        Buggify "buggify" 22 [] "legal but unlikely paths";
+        SmallSlices "small-slices" 25 [] "time slices of a few rows";
+        SmallEntries "small-entries" 45 [] "log entries of a few rows";
+        SmallFiles "small-files" 35 [] "frequent snapshots and new WAL segments";
+        QuerySpills "query-spills" 20 [] "sorts and joins that spill a few rows";
+        WriteSpills "write-spills" 50 [ColdTables] "transactions that spill a few rows";
+        ImpatientMoves "impatient-moves" 30 [Moves] "handovers that abort transactions";
+        SlowCpu "slow-cpu" 25 [Paced] "processors that are several times slower";
+        TightLimit "tight-limit" 20 [Mixed] "a memory or message limit that rejects requests";
+        FewConnections "few-connections" 50 [Mixed Replicated] "a low connection limit";
+        Interruptions "interruptions" 25 [Mixed] "cancellations or statement timeouts";
+    }
+}
+
+/// The features that expose a known bug of the server. A run has them only if it asks for them by
+/// name. Remove a feature from this list together with its bug.
+pub const KNOWN_BUGS: &[Feature] =
+    &[StatementSnapshots, ConflictLocks, OwnWrites, LazyCalls, Redefinitions, DroppedColumns];
+
+impl Feature {
+    pub fn by_name(name: &str) -> Option<Feature> {
+        Feature::ALL.iter().copied().find(|feature| feature.name() == name)
+    }
+
+    /// Returns whether a run can have this feature without asking for it.
+    pub fn is_drawn(self) -> bool {
+        self.percent() > 0 && !KNOWN_BUGS.contains(&self)
+    }
+
+    pub fn is_workload(self) -> bool {
+        matches!(self.dimension(), Dimension::Operations | Dimension::Sessions)
+    }
+
+    /// Returns this feature and all that it needs, directly or indirectly.
+    pub fn with_needs(self) -> Features {
+        self.needs().iter().flat_map(|need| need.with_needs()).chain([self]).collect()
+    }
+
+    /// Returns whether one run can have both features.
+    pub fn can_meet(self, other: Feature) -> bool {
+        let (ours, theirs) = (self.with_needs(), other.with_needs());
+        ours.iter().all(|a| theirs.iter().all(|b| a == b || !(a.excludes(*b) || b.excludes(*a))))
+    }
+
+    /// Returns whether a rule keeps `other` out of the runs with this feature. Each rule is stated
+    /// in one direction only.
+    pub fn excludes(self, other: Feature) -> bool {
+        let is_fault = other.dimension() == Dimension::Faults;
+        let is_operations = other.dimension() == Dimension::Operations;
+        match (self, other) {
+            (MillionRows, _) => !matches!(other, Paced | Calm | Replicated),
+            _ if is_operations && self.dimension() == Dimension::Operations => true,
+            (Calm, _) => is_fault,
+            // The checks of these families assume that nothing else fails.
+            (CatalogOutage | QuorumLoss | SiteLoss, _) if is_fault => true,
+            (CatalogOutage, _) if other.is_workload() => other != Programs,
+            (SiteLoss, Buggify | SmallSlices) => true,
+            // These are sized for the latencies and timeouts of a dense run.
+            (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,
+            (Paced, _) => is_operations && !matches!(other, Mixed | MillionRows),
+            // Sessions finish only in a healthy cluster, and their references reject nothing.
+            (
+                Permanent | PartialHealing | BeyondBudget | TightLimit | FewConnections
+                | Interruptions,
+                _,
+            ) if other.dimension() == Dimension::Sessions => true,
+            // Each of these spends the whole fault budget.
+            (Permanent, Membership | PartialHealing | BeyondBudget)
+            | (Membership, PartialHealing | BeyondBudget)
+            | (PartialHealing, BeyondBudget) => true,
+            // A step fault has no target until it triggers, so it cannot be left unhealed.
+            (PartialHealing, Steps | Delays) => true,
+            // These need different numbers of instances.
+            (Arbiter, EvenReplicas | Tiers | Failovers | Outage)
+            | (EvenReplicas, Failovers | Permanent | PartialSet)
+            | (PartialSet, Permanent | Membership)
+            | (CatalogOutage, Replicated) => true,
+            // A tight limit is derived from the size of the rows in memory.
+            (TightLimit, ColdTables | QuerySpills) => true,
+            // A spill would always fail on a disk that stays full.
+            (Permanent | PartialHealing, QuerySpills) => true,
+            // Time passes between slices, which makes growing tables too slow for dense timeouts.
+            (SmallSlices, Bulk | Inserts | Notifications) => true,
+            // The cluster that a backup is restored into has one tier and no plugin files.
+            (Backup, Tiers | Plugin) => true,
+            // The intruder would take one of the connections.
+            (Passwords, FewConnections) => true,
+            _ => false,
+        }
+    }
+}
+
+/// Returns the names of `features`, separated by commas.
+pub fn names<'a>(features: impl IntoIterator<Item = &'a Feature>) -> String {
+    features.into_iter().map(|feature| feature.name()).collect::<Vec<_>>().join(",")
+}
+
+/// The pairs of features that a sweep has combined.
+#[derive(Debug, Default)]
+pub struct PairCoverage(BTreeSet<(Feature, Feature)>);
+
+impl PairCoverage {
+    pub fn record(&mut self, features: &Features) {
+        for first in features {
+            self.0.extend(features.range(first..).skip(1).map(|second| (*first, *second)));
+        }
+    }
+
+    /// Returns the pairs that a seed can draw but that no recorded run has had.
+    pub fn missing(&self) -> Vec<(Feature, Feature)> {
+        let drawn = || Feature::ALL.iter().copied().filter(|feature| feature.is_drawn());
+        let pairs = drawn().flat_map(|a| drawn().map(move |b| (a, b)));
+        pairs.filter(|(a, b)| a < b && !self.0.contains(&(*a, *b)) && a.can_meet(*b)).collect()
+    }
+}

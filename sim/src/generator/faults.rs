@@ -1,0 +1,327 @@
+//! Generates the faults of each family. All families of a plan share one fault budget.
+
+use basalt_core::runtime::Rng;
+
+use super::limits::SMALL_FILES;
+use super::{Capabilities, arbiter};
+use crate::faults::budget::shuffle;
+use crate::faults::steps::{self, ProtocolStep, StepSchedule};
+use crate::faults::{
+    Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
+};
+use crate::feature::Feature::*;
+use crate::plan::{ClientPlan, Fault, Limit, Plan, ServerTimeouts, Topology};
+use crate::workload::generate_probe;
+
+/// The average interval between step faults.
+const STEP_GAP_MS: u64 = 350;
+/// The maximum interval between requests to migrate buckets.
+const MIGRATION_GAP_MS: u64 = 150;
+/// The duration of the fault phase with a slow link, whose cycle takes about a second.
+const SLOW_LINK_CHAOS_MS: u64 = 8_000;
+/// The number of clients that check whether the replica sets without a fault keep serving.
+const PROBES: u16 = 4;
+/// In one in this many runs, killed instances restart at new addresses.
+///
+/// This excludes runs in which an instance may lose its data or crash while joining. An empty
+/// instance at a new address does not replace its former identity, so the cluster would wait for
+/// that identity forever.
+const NEW_ADDRESS_EVERY: u64 = 5;
+/// The faults that have an effect only during WAL segment rotation or a snapshot write. Plans with
+/// these faults use small files, so that both happen often.
+const NEED_SMALL_FILES: &[FaultKind] = &[
+    FaultKind::DiskReorder,
+    FaultKind::FileLostRename,
+    FaultKind::FileLostEntry,
+    FaultKind::FileTruncatedTail,
+    FaultKind::FileZeroTail,
+];
+/// The factor by which the intervals between faults are longer in a paced run.
+const PACED_GAP_FACTOR: u64 = 6;
+
+pub(super) fn add_to(plan: &mut Plan, capabilities: Capabilities, root: &Rng) {
+    let budget =
+        &FaultBudget::generate(&plan.topology, plan.has(BeyondBudget), &mut root.fork("budget"));
+    for family in plan.features.clone() {
+        let (chaos_ms, rng) = (plan.chaos_ms, &mut root.fork(family.name()));
+        let mut random = |areas| random_faults(plan, areas, capabilities, budget, rng);
+        let faults = match family {
+            Network => random(&[FaultArea::Network]),
+            Connections => random(&[FaultArea::Client]),
+            Disks => random(&[FaultArea::Disk, FaultArea::Files]),
+            Clocks => random(&[FaultArea::Clock]),
+            Processes => random(&[FaultArea::Process]),
+            Sites => random(&[FaultArea::Topology]),
+            Membership if !plan.has(Sharded) => random(&[FaultArea::Members]),
+            Membership => {
+                // The remaining replica sets must be able to hold the rows of one that leaves.
+                let may_leave = !plan.limits.contains_key(&Limit::MemoryBytes);
+                cross_shard::joins_or_leaves(&plan.topology, may_leave, chaos_ms, rng)
+            }
+            Failovers => failover_faults(plan, rng),
+            Steps => step_faults(plan, rng),
+            Delays => steps::short_delays(&steps_of(plan), chaos_ms, rng),
+            Timeouts => timeout_faults(plan, rng),
+            Stalls => stall_faults(plan, rng),
+            Moves => cross_shard::migrations(gap_ms(plan, MIGRATION_GAP_MS), chaos_ms, rng),
+            Outage => vec![outage(plan, rng)],
+            CatalogOutage => {
+                let (kind, nodes, peers) =
+                    (FaultKind::ProcessKill, vec![rng.below(3) as u16], Vec::new());
+                vec![Fault { kind, at_ms: 3_000, for_ms: Some(chaos_ms), nodes, peers, amount: 1 }]
+            }
+            QuorumLoss => recovery_faults(plan, rng),
+            SiteLoss => arbiter::faults(plan, rng),
+            Permanent => Vec::from_iter(permanent_fault(&plan.topology, budget, chaos_ms, rng)),
+            _ => continue,
+        };
+        plan.faults.extend(faults);
+    }
+    adapt_to_faults(plan, capabilities, &mut root.fork("adaptations"));
+}
+
+/// Makes the choices that depend on the faults of all families together.
+fn adapt_to_faults(plan: &mut Plan, capabilities: Capabilities, rng: &mut Rng) {
+    if plan.has(PartialHealing) {
+        plan.core = (0..plan.topology.nodes.len() as u16).collect();
+        shuffle(&mut plan.core, rng);
+    }
+    if plan.faults.iter().any(|fault| NEED_SMALL_FILES.contains(&fault.kind)) {
+        plan.limits.extend(SMALL_FILES);
+    }
+    // `buggify!` spills tiny sorts, which would always fail on a disk that stays full.
+    let stays_full = |fault: &Fault| {
+        fault.kind == FaultKind::DiskFull && (fault.for_ms.is_none() || plan.has(PartialHealing))
+    };
+    if plan.faults.iter().any(stays_full) {
+        plan.features.remove(&Buggify);
+    }
+    let keeps_members = !plan.has(Membership)
+        && plan.faults.iter().all(|fault| fault.kind.damage() == Damage::None);
+    if capabilities.has_membership
+        && plan.has(Processes)
+        && keeps_members
+        && rng.below(NEW_ADDRESS_EVERY) == 0
+    {
+        for fault in plan.faults.iter_mut().filter(|fault| fault.kind == FaultKind::ProcessKill) {
+            fault.kind = FaultKind::ProcessMoved;
+        }
+    }
+}
+
+fn gap_ms(plan: &Plan, dense_gap_ms: u64) -> u64 {
+    if plan.is_dense() { dense_gap_ms } else { dense_gap_ms * PACED_GAP_FACTOR }
+}
+
+/// Generates faults of some of the kinds in `areas`, at random times.
+fn random_faults(
+    plan: &Plan,
+    areas: &[FaultArea],
+    capabilities: Capabilities,
+    budget: &FaultBudget,
+    rng: &mut Rng,
+) -> Vec<Fault> {
+    let mut allowed = swarm::survivable(areas);
+    if plan.has(BeyondBudget) && rng.below(4) == 0 {
+        allowed.extend(FaultKind::ALL.iter().filter(|kind| kind.damage() == Damage::BeyondBudget));
+    }
+    // A damaged instance leaves a dead voter behind, for which these plans have no budget left.
+    let is_budget_spent = plan.has(Permanent) || plan.has(Membership) && plan.has(Sharded);
+    allowed.retain(|kind| match kind {
+        FaultKind::ProcessStop => capabilities.has_membership,
+        _ => kind.damage() == Damage::None || capabilities.survives_damage && !is_budget_spent,
+    });
+    let config = swarm::SwarmConfig {
+        allowed: &allowed,
+        chaos_ms: plan.chaos_ms,
+        rate_per_second: rng.range(1, 2),
+    };
+    let mut faults = swarm::generate(config, &plan.topology, budget, rng);
+    // Restart after corruption, because an instance reads its disk mainly during recovery.
+    let corruptions =
+        faults.iter().filter(|fault| fault.kind == FaultKind::DiskBitRot && rng.below(3) != 0);
+    let restart = |fault: &Fault| Fault {
+        kind: FaultKind::ProcessKill,
+        at_ms: fault.at_ms + 1,
+        for_ms: Some(100),
+        ..fault.clone()
+    };
+    faults.extend(corruptions.map(restart).collect::<Vec<_>>());
+    faults
+}
+
+/// Returns the protocol steps that occur in `plan`.
+fn steps_of(plan: &Plan) -> Vec<ProtocolStep> {
+    let changes_schema =
+        plan.has_op(|op| op.is_ddl()) || plan.has(Programs) || plan.has(Maintenance);
+    let groups: [(bool, &[ProtocolStep]); 6] = [
+        (true, ProtocolStep::OF_FORWARDING),
+        (plan.has(Plugin), &[ProtocolStep::Statement; 6]),
+        (plan.has(Sharded), ProtocolStep::OF_TRANSACTIONS),
+        (plan.has(Moves), &ProtocolStep::OF_MIGRATIONS.repeat(2)),
+        (changes_schema, ProtocolStep::OF_SCHEMA_CHANGES),
+        (changes_schema, &[ProtocolStep::CommitSchema; 2]),
+    ];
+    groups.iter().filter(|(occurs, _)| *occurs).flat_map(|(_, steps)| *steps).copied().collect()
+}
+
+fn step_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    let (topology, chaos_ms, gap_ms) = (&plan.topology, plan.chaos_ms, gap_ms(plan, STEP_GAP_MS));
+    let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
+    let schedule = StepSchedule { steps: &steps_of(plan), chaos_ms, gap_ms, timeout_ms };
+    let mut faults = steps::generate(schedule, topology, rng);
+    if plan.has(Paced) && plan.has(Sharded) {
+        faults.extend(match rng.below(4) {
+            0 => cross_shard::partitions(topology, chaos_ms, rng),
+            _ => cross_shard::crash_points(topology, gap_ms, chaos_ms, rng),
+        });
+    }
+    faults
+}
+
+/// Generates one of several sequences that replace or delay leaders. One of them also moves the
+/// clients of `plan` behind a slow link.
+fn failover_faults(plan: &mut Plan, rng: &mut Rng) -> Vec<Fault> {
+    let (topology, chaos_ms, election_ms) = (&plan.topology, plan.chaos_ms, plan.election_ms());
+    match rng.below(8) {
+        0 => scripted::unnoticed_transfers(topology, election_ms, chaos_ms),
+        1 => scripted::stale_lease(topology, election_ms, chaos_ms, rng),
+        // The link must heal, because a snapshot transfer over it would take minutes.
+        2 if !plan.has(PartialHealing) => {
+            plan.chaos_ms = chaos_ms.max(SLOW_LINK_CHAOS_MS);
+            let sequence = leader_transfer::generate(topology, election_ms, plan.chaos_ms, rng);
+            let (slow, faults) = sequence.expect("the replica set has three members");
+            for client in &mut plan.clients {
+                client.stays_on = Some(slow);
+            }
+            faults
+        }
+        3 => scripted::unreliable_links(topology, chaos_ms, rng),
+        4 => {
+            plan.limits.extend(SMALL_FILES);
+            scripted::long_outage(topology, chaos_ms, rng)
+        }
+        _ => scripted::storm(chaos_ms, rng),
+    }
+}
+
+/// Generates long disk stalls at the steps that append to a log. They expose any action that relies
+/// on an uncommitted log entry.
+fn stall_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    use ProtocolStep::{Read, Resolve, Snapshot, Validate, Write};
+    let mut steps = steps_of(plan);
+    steps.retain(|step| !matches!(step, Read | Resolve | Snapshot | Validate | Write));
+    let timeout_ms = ServerTimeouts::of(&plan.limits).in_doubt_ms;
+    steps::long_stalls(
+        StepSchedule { steps: &steps, chaos_ms: plan.chaos_ms, gap_ms: STEP_GAP_MS, timeout_ms },
+        rng,
+    )
+}
+
+/// Generates long faults at two of the steps that rely on a timeout.
+fn timeout_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    use ProtocolStep::{CommitSchema, Decide, End, PinSnapshot, Prepare, Resolve};
+    let mut candidates = vec![Prepare, Decide, End, End, Resolve, PinSnapshot, PinSnapshot];
+    candidates.extend(plan.has_op(|op| op.is_ddl()).then_some(CommitSchema));
+    let steps = [(); 2].map(|()| *rng.choose(&candidates).expect("not empty"));
+    let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
+    let schedule =
+        StepSchedule { steps: &steps, chaos_ms: plan.chaos_ms, gap_ms: STEP_GAP_MS, timeout_ms };
+    steps::long_faults(schedule, &plan.topology, rng)
+}
+
+/// Generates the loss of one instance's disk, in half of the plans during bucket migrations. The
+/// fault's peer is the instance that the operator contacts.
+fn recovery_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    if plan.topology.replication_factor == 4 {
+        return loss_of_two_disks(rng);
+    }
+    let count = plan.topology.nodes.len() as u64;
+    let victim = rng.below(count);
+    let peers = vec![((victim + rng.range(1, count - 1)) % count) as u16];
+    let (at_ms, nodes) = (rng.range(100, 1_000), vec![victim as u16]);
+    let mut faults = Vec::new();
+    if plan.topology.has_several_sets() && rng.below(2) == 0 {
+        faults = cross_shard::migrations(MIGRATION_GAP_MS, at_ms, rng);
+    }
+    let kind = FaultKind::QuorumLoss;
+    faults.push(Fault { kind, at_ms, for_ms: Some(200), nodes, peers, amount: 1 });
+    faults
+}
+
+/// Generates the loss of two of four replicas, shortly after one survivor has fallen behind.
+fn loss_of_two_disks(rng: &mut Rng) -> Vec<Fault> {
+    // The first instance usually leads, and the survivors must not catch up from it afterward.
+    let (shift, at_ms) = (rng.below(3) as u16, rng.range(200, 1_000));
+    let [victim, current, lagging] = [0, 1, 2].map(|k| 1 + (k + shift) % 3);
+    let (nodes, peers) = (vec![0, victim], vec![current]);
+    let loss =
+        Fault { kind: FaultKind::QuorumLoss, at_ms, for_ms: Some(200), nodes, peers, amount: 1 };
+    let (nodes, peers) = (vec![lagging], vec![0, victim, current]);
+    vec![Fault { kind: FaultKind::NetHalves, at_ms: at_ms - 80, nodes, peers, ..loss }, loss]
+}
+
+/// Generates a fault that makes a replica set, or a minority of the only one, unavailable until the
+/// end of the fault phase. Spreads the clients of `plan` over the instances, and adds probes.
+fn outage(plan: &mut Plan, rng: &mut Rng) -> Fault {
+    let topology = &plan.topology;
+    let size = if topology.has_several_sets() { topology.replica_set_size() as u16 } else { 1 };
+    let count = topology.nodes.len() as u16;
+    // Instances that start one after another usually form a replica set.
+    let chosen = rng.below(u64::from(count / size)) as u16;
+    let (nodes, spared): (Vec<u16>, Vec<u16>) = (0..count).partition(|node| node / size == chosen);
+    let kinds = [
+        FaultKind::NetHalves,
+        FaultKind::NetHalves,
+        FaultKind::ProcessKill,
+        FaultKind::ProcessPause,
+    ];
+    let kind = *rng.choose(&kinds).expect("not empty");
+    let first = plan.clients.len() as u16;
+    plan.clients.extend((0..PROBES).map(|k| generate_probe(first + k, rng.below(8))));
+    // Two clients use an affected instance, which must not answer from its stale state.
+    let pin = |(k, client): (usize, &mut ClientPlan)| {
+        let candidates = if k < 2 || spared.is_empty() { &nodes } else { &spared };
+        client.stays_on = Some(candidates[k % candidates.len()]);
+    };
+    plan.clients.iter_mut().enumerate().for_each(pin);
+    let at_ms = if rng.below(2) == 0 { 0 } else { rng.below(500) };
+    let peers = if kind == FaultKind::NetHalves { spared } else { Vec::new() };
+    Fault { kind, at_ms, for_ms: Some(plan.chaos_ms), nodes, peers, amount: 1 }
+}
+
+/// Generates a fault that never heals. The victims die, lose their data
+/// center, get a full or slow disk, or are partitioned in one or both directions. Alternatively,
+/// all instances keep running under a partial partition.
+fn permanent_fault(
+    topology: &Topology,
+    budget: &FaultBudget,
+    chaos_ms: u64,
+    rng: &mut Rng,
+) -> Option<Fault> {
+    let mut all: Vec<u16> = (0..topology.nodes.len() as u16).collect();
+    let budgeted = budget.candidates(FaultKind::PermanentLoss, topology);
+    let mut victims = budgeted.clone();
+    victims.truncate(rng.range(1, (victims.len() as u64).max(1)) as usize);
+    let rest: Vec<u16> = all.iter().copied().filter(|node| !victims.contains(node)).collect();
+    shuffle(&mut all, rng);
+    let mut dcs = (0..topology.dcs()).map(|dc| topology.in_dc(dc).collect::<Vec<u16>>());
+    let outage_dc = dcs.find(|nodes| nodes.iter().all(|node| budgeted.contains(node)));
+    let (kind, nodes, peers) = match rng.below(10) {
+        0 => (FaultKind::PermanentLoss, victims, Vec::new()),
+        // The victims can receive but not send, or (next arm) send but not receive.
+        1 => (FaultKind::NetOneWay, victims, rest),
+        2 => (FaultKind::NetOneWay, rest, victims),
+        3 => (FaultKind::NetHalves, victims, rest),
+        // The victims can send to only one of the other instances.
+        4 => (FaultKind::NetOneWay, victims, rest[1..].to_vec()),
+        5 => (FaultKind::NetBridge, all, Vec::new()),
+        6 => (FaultKind::NetRing, all, Vec::new()),
+        7 => (FaultKind::DcPowerLoss, outage_dc.unwrap_or(victims), Vec::new()),
+        8 => (FaultKind::DiskFull, victims, Vec::new()),
+        _ => (FaultKind::DiskSlow, victims, Vec::new()),
+    };
+    let at_ms = rng.below(chaos_ms);
+    let amount = if kind == FaultKind::DiskSlow { rng.range(20, 200) } else { 1 };
+    Some(Fault { kind, at_ms, for_ms: None, nodes, peers, amount })
+}

@@ -1,0 +1,166 @@
+//! Draws the features of a seed.
+
+use basalt_core::runtime::Rng;
+
+use super::Capabilities;
+use crate::faults::budget::shuffle;
+use crate::feature::Feature::{self, *};
+use crate::feature::{Dimension, Features};
+use crate::plan::Recipe;
+use crate::workload::WorkloadMix;
+
+/// The numbers of workloads and of fault families at which no more are drawn. More workloads would
+/// make a run slow, and more faults would let few transactions commit.
+const WORKLOADS_MAX: usize = 2;
+const FAULT_FAMILIES_MAX: usize = 3;
+/// One in this many seeds starts from two features that are drawn uniformly, because two rare
+/// features would otherwise hardly ever meet.
+const UNIFORM_PAIR_EVERY: u64 = 3;
+/// The features that also apply to a subject without SQL.
+const WITHOUT_SQL: &[Feature] = &[
+    Paced,
+    Calm,
+    Mixed,
+    Network,
+    Connections,
+    Disks,
+    Clocks,
+    Processes,
+    Sites,
+    Permanent,
+    Replicated,
+    EvenReplicas,
+    Distant,
+];
+
+struct Selection {
+    chosen: Features,
+    forbidden: Features,
+}
+
+impl Selection {
+    fn allows(&self, feature: Feature) -> bool {
+        let fits = |new: &Feature| {
+            self.chosen.iter().all(|old| !new.excludes(*old) && !old.excludes(*new))
+        };
+        let needed = feature.with_needs();
+        needed.is_disjoint(&self.forbidden) && needed.difference(&self.chosen).all(fits)
+    }
+
+    /// Adds `feature` with its needs if the rules allow that, and returns whether they do.
+    fn add(&mut self, feature: Feature) -> bool {
+        let is_allowed = self.allows(feature);
+        if is_allowed {
+            self.chosen.extend(feature.with_needs());
+        }
+        is_allowed
+    }
+
+    /// Draws up to `max` of the features that `is_member` accepts, and forbids the others. With
+    /// `needs_one`, draws at least one if any is allowed.
+    fn draw(
+        &mut self,
+        is_member: impl Fn(Feature) -> bool,
+        needs_one: bool,
+        max: usize,
+        rng: &mut Rng,
+    ) {
+        let mut members: Vec<Feature> =
+            Feature::ALL.iter().copied().filter(|feature| is_member(*feature)).collect();
+        shuffle(&mut members, rng);
+        let count =
+            |chosen: &Features| members.iter().filter(|member| chosen.contains(member)).count();
+        loop {
+            for feature in &members {
+                if rng.below(100) < feature.percent() && count(&self.chosen) < max {
+                    self.add(*feature);
+                }
+            }
+            if !needs_one
+                || count(&self.chosen) > 0
+                || !members.iter().any(|member| self.allows(*member))
+            {
+                break;
+            }
+        }
+        self.forbidden.extend(members.iter().filter(|member| !self.chosen.contains(member)));
+    }
+}
+
+/// Draws features that satisfy `recipe`, or names a required feature that cannot be added.
+pub(super) fn draw(
+    recipe: &Recipe,
+    capabilities: Capabilities,
+    rng: &mut Rng,
+) -> Result<Features, String> {
+    let has_sql = capabilities.mix == WorkloadMix::Sql;
+    let is_forbidden = |feature: &Feature| {
+        recipe.without.contains(feature)
+            || !feature.is_drawn() && !recipe.with.contains(feature)
+            || !has_sql && !WITHOUT_SQL.contains(feature)
+    };
+    let forbidden = Feature::ALL.iter().copied().filter(is_forbidden).collect();
+    let mut selection = Selection { chosen: Features::new(), forbidden };
+    for feature in recipe.with.iter().copied().chain((!has_sql).then_some(Mixed)) {
+        if !selection.add(feature) {
+            return Err(format!("feature {} conflicts with the other options", feature.name()));
+        }
+    }
+    if rng.below(UNIFORM_PAIR_EVERY) == 0 {
+        let rare: Vec<Feature> =
+            Feature::ALL.iter().copied().filter(|feature| feature.percent() < 20).collect();
+        for candidates in [&rare[..], Feature::ALL] {
+            selection.add(*rng.choose(candidates).expect("not empty"));
+        }
+    }
+    let of = |dimension| move |feature: Feature| feature.dimension() == dimension;
+    selection.draw(of(Dimension::Mode), false, usize::MAX, rng);
+    selection.draw(Feature::is_workload, true, WORKLOADS_MAX, rng);
+    selection.draw(of(Dimension::Faults), true, FAULT_FAMILIES_MAX, rng);
+    let has_any =
+        |features: &[Feature]| features.iter().any(|feature| selection.chosen.contains(feature));
+    // These faults need a second instance of either kind.
+    if has_any(&[Network, Membership, Steps, Delays, Outage]) && !has_any(&[Sharded, Replicated]) {
+        let [first, second] =
+            if rng.below(3) == 0 { [Replicated, Sharded] } else { [Sharded, Replicated] };
+        if !selection.add(first) {
+            selection.add(second);
+        }
+    }
+    for dimension in
+        [Dimension::Cluster, Dimension::Schema, Dimension::Observers, Dimension::Limits]
+    {
+        selection.draw(of(dimension), false, usize::MAX, rng);
+    }
+    Ok(selection.chosen)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::feature::PairCoverage;
+    use crate::run::SUBJECTS;
+
+    #[test]
+    fn seeds_combine_every_pair_that_the_rules_allow() {
+        let (mut coverage, mut seeds) = (PairCoverage::default(), 0..50_000);
+        while let Some(pair) = coverage.missing().first() {
+            assert!(!seeds.is_empty(), "never combined: {pair:?}");
+            for seed in seeds.by_ref().take(2_500) {
+                let features =
+                    draw(&Recipe::default(), SUBJECTS[0], &mut Rng::from_u64(seed)).unwrap();
+                assert!(features.iter().any(|feature| feature.is_workload()), "{features:?}");
+                coverage.record(&features);
+            }
+            println!("{} pairs are missing after {} seeds", coverage.missing().len(), seeds.start);
+        }
+    }
+
+    #[test]
+    fn contradictory_recipe_is_refused() {
+        let is_refused = |recipe| draw(&recipe, SUBJECTS[0], &mut Rng::from_u64(0)).is_err();
+        assert!(is_refused(Recipe::with(&[Calm, Disks])));
+        assert!(is_refused(Recipe { without: [Sharded].into(), ..Recipe::with(&[Moves]) }));
+        assert!(Feature::ALL.iter().all(|feature| !is_refused(Recipe::only(&[*feature]))));
+    }
+}

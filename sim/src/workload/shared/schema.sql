@@ -1,0 +1,122 @@
+-- The schema of the shared workload. See generate.rs for the notation.
+
+--:
+create schema shared;
+create role sim_tenant;
+<<create table marker (id int primary key, is_committed bool)~~>>;
+create table folder (id int primary key, n int not null) $STORAGE;
+create table log (source text, id int, delta int, n int) $STORAGE;
+create table seat (id int primary key, place int, span int4range) $STORAGE;
+<<create view setting as~~create table setting as>> select 1 as n
+
+--: !partitions
+create table account (id int primary key, $DROPPED zone int, v int not null, rev int) $STORAGE;
+create table item (id int primary key, $DROPPED folder int, v int check (v < 40), tags int[],
+    body text, data jsonb) $STORAGE
+
+--: partitions
+create table account (id int, $DROPPED zone int, v int not null, rev int,
+    primary key (id<<, zone~~>>)) <<partition by list (zone)~~>>;
+<<create table account_1 partition of account for values in (1) $ENGINE~~>>;
+<<create table account_2 (rev int, v int not null, $DROPPED zone int, id int,
+    primary key (id, zone)) $ENGINE~~>>;
+<<alter table account attach partition account_2 for values in (2)~~>>;
+<<create table account_rest partition of account default~~>>;
+create table item (id int primary key, $DROPPED folder int, v int check (v < 40), tags int[],
+    body text, data jsonb) <<partition by range (id)~~>>;
+<<create table item_1 partition of item for values from (minvalue) to ($a) $ENGINE~~>>;
+<<create table item_2 partition of item for values from ($a) to (maxvalue)
+    partition by hash (id)~~>>;
+<<create table item_3 partition of item_2 for values with (modulus 2, remainder 0) $ENGINE~~>>;
+<<create table item_4 partition of item_2 for values with (modulus 2, remainder 1)~~>>
+
+--: dropped-columns
+<<alter table account drop unused; alter table item drop unused~~>>
+
+--:
+alter table item add foreign key (folder) references folder
+    [[on delete cascade;;on delete set null;;on delete restrict;;deferrable initially deferred]];
+<<[[create index on item (v);;create index on item (folder, v desc) where v > 3;;]]~~>>;
+insert into account select g, 1 + g % 3, 100, 0 from generate_series(1, 6) g;
+insert into folder values (1, 0), (2, 0);
+insert into seat select g, g, int4range(4 * g, 4 * g + 2) from generate_series(1, 3) g;
+insert into item select g, 1 + g % 2, g, array[g % 3], 'w' || g % 3 || ' v' || g,
+    jsonb_build_object('n', g % 3) from generate_series(1, 6) g;
+insert into log select 'account', id, v, 1 from account union all select 'item', id, v, 1 from item;
+create function same(x int) returns int language plpgsql stable as $$ declare y int := x;
+    begin return y; end $$;
+create function others(x int) returns bigint language plpgsql stable as $$
+    begin return (select sum(v) from account where id <> x); end $$;
+create function revisions(x int) returns bigint language plpgsql stable as $$
+    begin return (select sum(rev) from account where id <> x); end $$;
+create function items(low int) returns setof item language plpgsql stable as $$
+    begin return query select * from item where v >= low; end $$;
+create function pass() returns trigger language plpgsql as $$
+    begin if tg_op = 'DELETE' then return old; end if; return new; end $$
+
+--: constraints
+alter table seat add unique (place) [[;;deferrable;;initially deferred]];
+alter table seat add exclude using gist (span with &&) [[;;initially deferred]]
+
+--: search
+<<create extension if not exists pg_trgm schema pg_catalog~~>>;
+<<create index on item using gin (to_tsvector('simple', body))~~>>;
+<<create index on item using gin (body gin_trgm_ops)~~>>;
+<<create index on item using gin [[(data jsonb_path_ops);;(data);;(data, tags)]]~~>>;
+<<create index on item using gin (tags)~~>>
+
+--: triggers
+create function revise() returns trigger language plpgsql as $$
+    begin new.rev := new.rev + 1; return new; end $$;
+create function screen() returns trigger language plpgsql as $$ begin
+    if new.v = 13 then [[return null;;raise 'unlucky' using errcode = '23514']]; end if;
+    new.v := least(new.v, [[18;;50]]); return new; end $$;
+create function log_row() returns trigger language plpgsql as $$ begin
+    if tg_op <> 'INSERT' then insert into log values (tg_argv[0], old.id, -old.v, 1); end if;
+    if tg_op <> 'DELETE' then insert into log values (tg_argv[0], new.id, new.v, 1); end if;
+    return null; end $$;
+create function log_rows() returns trigger language plpgsql as $$ begin
+    insert into log select 'account', id, -v, 1 from o union all select 'account', id, v, 1 from n;
+    return null; end $$;
+create trigger revise before update [[;;of v]] on account for each row
+    [[;;when (new.v > old.v)]] execute function revise();
+[[create trigger screen before insert or update of v on item for each row
+    execute function screen();;]];
+[[create trigger log after insert or update or delete on account for each row
+    execute function log_row('account');;create trigger log after update on account
+    referencing old table o new table n for each statement execute function log_rows()]];
+create constraint trigger log after insert or update or delete on item [[;;initially deferred]]
+    for each row execute function log_row('item');
+<<create trigger pass [[before;;after]] insert or update or delete on [[folder;;seat]]
+    for each [[row;;row;;statement]] execute function pass()~~>>
+
+--: routines
+create function transfer(payer int, payee int, amount int) returns int language plpgsql as $$
+    declare rest int; begin
+    select v - amount into strict rest from account where id = payer [[;;for update]];
+    update account set v = rest where id = payer;
+    [[update account set v = v + amount where id = payee;;execute
+        'update account set v = v + $1 where id = $2' using amount, payee]];
+    return rest; end $$;
+create procedure retry(payer int, payee int) language plpgsql set search_path = shared
+    <<[[set basalt.route_by = 'marker(payer)';;]]~~>> as $$ begin
+    <<update account set v = v - 1 where id = payer; delete from item where id = payee;~~>>
+    raise 'abandoned'; exception when others then perform transfer(payer, payee, 1); end $$;
+create function put(k int, amount int) returns text language plpgsql [[;;security definer]] as $$
+    begin insert into item (id, v) values (k, amount); return 'inserted';
+    exception when unique_violation then update item set v = amount where id = k;
+    return 'updated'; end $$;
+create function sweep(f int) returns int language plpgsql as $$ declare r record; total int := 0;
+    begin for r in select id, v from item where folder = f order by id loop
+    total := total + r.v; update item set v = total % 20 where id = r.id; end loop;
+    return total; end $$;
+create function bump(f int) returns int language sql as
+    'update folder set n = n + 1 where id = f returning n'
+
+--: policies
+grant usage on schema shared to sim_tenant;
+grant all on all tables in schema shared to sim_tenant;
+alter table item enable row level security;
+create policy own on item using ([[id;;<<same(id)~~id>>]] % 3 <> 0) with check (true);
+<<alter table account enable row level security~~>>;
+<<create policy everyone on account using ([[true;;same(id) > 0]])~~>>

@@ -1,0 +1,167 @@
+-- The statements of the shared workload. See generate.rs for the notation.
+
+--: any-level
+select (count(*), count(distinct id), sum(v)) = (6, 6, 600) as holds from account
+
+--: any-level
+select * from [[account where id = $a;;account where zone = $f;;item where id in ($i, $j);;item
+    where v between $a and $n;;item where folder = $f and v > 3;;item order by v, id limit $f]]
+
+--: any-level
+select f.id, f.n, count(i.id), sum(i.v), (select v from account where id = $a)
+    from folder f [[left;;full;;]] join item i on i.folder = f.id group by 1, 2
+
+--: any-level alone
+select count(*) = 0 as holds from item where folder not in (select id from folder)
+    and folder is not null or v >= 40
+
+--: any-level account=$a account=$b
+update account set v = v + case id when $a then -$n else $n end where id in ($a, $b) returning *
+
+--: any-level account=$a
+update account set zone = $f where id = $a returning *
+
+--: any-level account=$a account=$b
+select * from account where id in ($a, $b) order by id for [[update;;share;;no key update]]
+
+--: account=$a
+update account set rev = (select [[count(*) from item where v > $b;;v from account where id = $b]])
+    where id = $a returning rev
+
+--: any-level folder=$f
+insert into folder values ($f, $n) on conflict (id) do update set n = folder.n + 1 returning *
+
+--: folder=$f item=*
+delete from folder where id = $f returning *
+
+--: item=$i
+insert into item values ($i, $f, $n, '{$f,$a}', 'w$f v$a', '{"n": $f, "k$a": 0}')
+    [[;;on conflict do nothing]] returning id, v
+
+--: any-level owner item=$i
+insert into item (id, folder, v) values ($i, $f, $n)
+    on conflict (id) do update set v = (item.v + excluded.v) % 30 returning id, v
+
+--: item=$i item=$j
+insert into item (id, v) select k, (select count(*) from item) from (values ($i), ($j)) s (k)
+    where not exists (select from item where id = k)
+
+--: item=*
+update item set [[v = v + $a;;folder = $f;;v = $n]] where [[id = $i;;v < $n;;folder = $f]]
+    returning id, v
+
+--: item=$i item=$j
+update item set id = $j where id = $i
+
+--: item=*
+update item set v = a.v % 20 from account a where a.id = item.id and a.zone = $f
+
+--: item=*
+delete from item where [[id = $i;;v > 10 + $n;;id = (select max(id) from item)]] returning id, v
+
+--: item=$i folder=$f
+with gone as (delete from item where id = $i returning v)
+    update folder set n = n + (select coalesce(sum(v), 0) from gone) where id = $f returning n
+
+--: owner item=$i item=$j
+merge into item using (values ($i), ($j)) s (k) on id = k
+    when matched and v > $n then delete when matched then update set v = v + 1
+    when not matched then insert (id, v) values (k, $n)
+
+--:
+select id, v, body from <<items($a)~~item where v >= $a>>
+
+--: triggers any-level alone owner
+select count(*) = 0 as holds from (select from (select source, id, delta from log
+    union all select 'item', id, -v from item union all select 'account', id, -v from account) s
+    group by source, id having sum(delta) <> 0) s
+
+--: triggers any-level
+select source, sum(delta), sum(n) from log where id = $a group by 1
+
+--: routines account=$a account=$b
+[[select transfer($a, $b, $n);;do 'begin perform transfer($a, $b, $n); end']]
+
+--: routines account=$a account=$b item=$b
+call retry($a, $b)
+
+--: routines item=*
+select [[put($i, $n);;sweep($f)]]
+
+--: routines folder=*
+select id, bump(id) from account where zone = $f
+
+--: routines
+select id, <<others(id)~~600::bigint - v>> as rest from account where <<same(zone)~~zone>> = $f
+
+--: routines item=*
+update item set v = <<same(v)~~v>> + 1 where <<same(folder)~~folder>> = $f
+    returning id, <<same(v)~~v>> as v
+
+--: constraints seat=$a
+insert into seat values ($a, $i, int4range($n, $n + 3))
+
+--: constraints any-level seat=$f
+update seat set [[place = $a;;span = int4range($n, $n + 3)]] where id = $f returning *
+
+--: constraints seat=*
+delete from seat where id > 3 and [[place = $i;;span && int4range($a, $a + $n)]] returning *
+
+--: constraints any-level alone
+select count(*) = 0 as holds from seat a join seat b
+    on a.id < b.id and (a.place = b.place or a.span && b.span)
+
+--: search any-level
+select id, body from item where $SEARCH
+
+--: search item=*
+update item set body = 'w$f v$b', tags = '{$b}', data = '{"n": $b}' where [[id = $i;;$SEARCH]];
+select id from item where $SEARCH
+
+--: search item=$i
+insert into item select $i, null, $n, '{$f}', 'w$f v$a', '{"n": $f}'
+    where not exists (select from item where $SEARCH)
+
+--: statement-snapshots any-level
+select v + others(id) = 600 as holds from account where id = $a
+
+--: statement-snapshots any-level
+select (select sum(same(v)) from account where id <= $a)
+    + (select coalesce(sum(same(v)), 0) from account where id > $a) = 600 as holds
+
+--: conflict-locks any-level folder=$f
+insert into folder values ($f, 0) on conflict (id) do update set n = 0 where false;
+select n from folder where id = $f;
+update folder set n = n + 1 where id = $f returning n
+
+--: own-writes folder=$f
+with i as (insert into folder values ($f, 0) on conflict do nothing returning id)
+    select id from i union all select id from folder where id = $f
+
+--: own-writes account=*
+update account a set rev = 1 + <<revisions(id)~~(select sum(rev) from account where id <> a.id)>> % 9
+    where id <= $a returning id, rev
+
+--: lazy-calls folder=$f
+select <<(select bump($f))~~0>> as n where not exists (select from account where id = $a)
+
+--: redefinitions
+select n from setting;
+select v from account where id = $a;
+select n from setting
+
+--: redefinitions owner setting=*
+<<create or replace view setting as select $n as n~~update setting set n = $n>>
+
+--: maintenance alone owner
+<<[[create index extra on item ([[v;;(v + id);;folder]]);;drop index extra;;create trigger extra
+    before insert or update on item for each row execute function pass();;drop trigger extra
+    on item;;alter table [[folder;;seat;;log]] set access method [[vinyl;;memtx]]]]~~>>
+
+--: maintenance partitions alone owner
+<<set local session_replication_role = replica; [[create table account_3 (like account);
+    with moved as (delete from account where zone = 3 returning *)
+    insert into account_3 select * from moved;
+    alter table account attach partition account_3 for values in (3);;alter table account
+    detach partition account_3; insert into account select * from account_3;
+    drop table account_3]]~~>>
