@@ -16,7 +16,6 @@ use basalt_core::base::{SqlError, SqlResult, SqlState, Timestamp};
 use basalt_core::runtime::Rng;
 use bytes::Bytes;
 
-use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::light_cluster::{Cluster, DCS};
 use crate::plan::Plan;
@@ -33,7 +32,7 @@ const INCREMENTAL: Options = Options { mode: Mode::Incremental, starts_over: fal
 
 /// Returns the client if `plan` asks for it.
 pub fn client(plan: &Plan, rng: &Rng) -> Option<ProgramClient> {
-    let may_lose_slot = plan.faults.iter().any(|fault| fault.kind == FaultKind::DiskFull);
+    let may_lose_slot = plan.may_lose_slots();
     let work = move |session| run(session, may_lose_slot);
     plan.has(Feature::Backup)
         .then(|| ProgramClient::with_task(plan, Feature::Feed, rng.fork("backup"), work))

@@ -390,6 +390,14 @@ impl Plan {
         !self.has(Feature::Paced)
     }
 
+    /// Returns whether a fault may invalidate replication slots. A replica set discards its changes
+    /// when its disk is full, and a recovery cannot tell whether it has lost any.
+    pub fn may_lose_slots(&self) -> bool {
+        self.faults
+            .iter()
+            .any(|fault| matches!(fault.kind, FaultKind::DiskFull | FaultKind::QuorumLoss))
+    }
+
     /// Returns the election timeout of the instances.
     pub fn election_ms(&self) -> u64 {
         let default = GroupTiming::default();

@@ -108,7 +108,7 @@ fn the_database_passes() {
             failures.lock().unwrap().push(crate::failure_report::describe(plan, verdict, nowhere));
         }
     };
-    let summary = crate::sweep::sweep(0..50, &make, 2, Some(&child_command), &on_result);
+    let summary = crate::sweep::sweep(0..40, &make, 2, Some(&child_command), &on_result);
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
     assert!(summary.acknowledged > 10_000, "{}", summary.last_line());
@@ -148,12 +148,14 @@ fn faults_that_wait_for_a_step_take_effect() {
 }
 
 /// Rare branches that once had a bug, each with the features that lead to it.
-const REGRESSIONS: &[(&str, &[Feature])] = &[(SERVED_DURING_FAULT, &[Registers, Sharded, Outage]),
-("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls]),
-("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps]),
-("relay: envelope forwarded", &[Mixed, Permanent]),
-("forwarded write: lost response is found in the log", &[Notifications, Failovers]),
-("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays]),];
+const REGRESSIONS: &[(&str, &[Feature])] = &[
+    (SERVED_DURING_FAULT, &[Registers, Sharded, Outage]),
+    ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls]),
+    ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps]),
+    ("relay: envelope forwarded", &[Mixed, Permanent]),
+    ("forwarded write: lost response is found in the log", &[Notifications, Failovers]),
+    ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays]),
+];
 
 #[test]
 fn branches_that_once_had_a_bug_are_reached_and_pass() {

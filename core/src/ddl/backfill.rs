@@ -327,7 +327,7 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
     };
     for index in table.indexes.iter().filter(is_checked) {
         let has_new_values = index.columns.iter().any(|key| converted.contains(&key.column));
-        if (has_new_values || !old.has_index(index.id)) {
+        if has_new_values || !old.has_index(index.id) {
             let kind = match index.unique || index.is_deferrable_key() {
                 true => ConstraintKind::Unique(index.clone()),
                 false => ConstraintKind::Exclusion(index.clone()),

@@ -139,12 +139,28 @@ impl State {
     fn predict_route(&self, statement: &Statement<'_>) -> Route {
         let Ok(access) = self.predict_buckets(statement) else {
             // The statement would fail anywhere, so let it fail on the nearest replica set.
-            return Route::One(self.own_group());
+            return Route::One(self.nearest_group(statement));
         };
         let owners = self.predicted_groups(&access, statement);
         match owners.len() {
-            0 | 1 => Route::One(owners.first().copied().unwrap_or(self.own_group())),
+            0 | 1 => {
+                Route::One(owners.first().copied().unwrap_or_else(|| self.nearest_group(statement)))
+            }
             _ => Route::Several,
+        }
+    }
+
+    /// Returns the replica set for a statement that reads no bucket. A global snapshot omits the
+    /// replica sets without buckets, and cannot be extended to them.
+    fn nearest_group(&self, statement: &Statement<'_>) -> GroupId {
+        let own = self.own_group();
+        match &statement.context.transaction {
+            Some(transaction)
+                if transaction.has_global_snapshot() && !transaction.has_participant(own) =>
+            {
+                transaction.participants().first().map_or(own, |(group, _)| *group)
+            }
+            _ => own,
         }
     }
 

@@ -224,6 +224,25 @@ fn transaction_on_a_compute_instance_continues_after_a_statement_without_tables(
     world.expect(1, CONN, &statements);
 }
 
+#[test]
+fn global_snapshot_on_a_compute_instance_serves_a_query_without_buckets() {
+    let mut world = World::new();
+    world.add_in_tier("hot", "{}", "a");
+    world.add_in_tier("cold", COLD, "a");
+    world.add_in_tier("compute", r#"{"compute": {"bucket_count": 0}}"#, "a");
+    world.run(Duration::from_secs(4));
+    world.connect(2, CONN);
+    let statements = [
+        ("CREATE TABLE t (k int) IN TIER hot", "CREATE TABLE"),
+        ("CREATE VIEW v AS SELECT 7", "CREATE VIEW"),
+        ("BEGIN READ ONLY", "BEGIN"),
+        ("SELECT * FROM t", "SELECT 0"),
+        ("SELECT * FROM v", "SELECT 1"),
+        ("COMMIT", "COMMIT"),
+    ];
+    world.expect(2, CONN, &statements);
+}
+
 /// Checks that a long fragment sees an acknowledged write whose outcome arrives while it runs. Its
 /// replica set is the only participant, so no validation follows.
 #[test]

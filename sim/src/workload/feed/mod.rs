@@ -13,7 +13,6 @@ use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{Purpose, Reply, Request};
 
 use super::program::{Problem, ProgramClient, Session};
-use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::Plan;
 use replica::Tables;
@@ -23,8 +22,7 @@ const SLOT_LOST: &str = "55000";
 
 /// Returns the consumers that `plan` asks for.
 pub fn clients(plan: &Plan, rng: &Rng) -> Vec<ProgramClient> {
-    // A replica set discards its changes when its disk is full.
-    let may_lose_slots = plan.faults.iter().any(|fault| fault.kind == FaultKind::DiskFull);
+    let may_lose_slots = plan.may_lose_slots();
     let subscriber = |number: u64| {
         ProgramClient::with_task(
             plan,

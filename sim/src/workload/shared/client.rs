@@ -52,7 +52,8 @@ pub fn clients(
                     if client.is_read_committed { "read committed" } else { "serializable" };
                 let role = if client.is_tenant { "sim_tenant" } else { "none" };
                 session.setup = session.request(&format!("set search_path = shared; set default_transaction_isolation = '{level}'; set role {role}"));
-                Runner { session, number, client: client.clone(), history: history.clone() }.run()
+                Runner { session, number, client: client.clone(), history: history.clone() }
+                    .run(audit(&plan.features))
             },
         )
     };
@@ -67,7 +68,7 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(mut self) -> Result<(), Problem> {
+    async fn run(mut self, audit: Vec<Statement>) -> Result<(), Problem> {
         for (k, transaction) in std::mem::take(&mut self.client.transactions).iter().enumerate() {
             if self.session.view().is_after_faults {
                 break;
@@ -78,7 +79,7 @@ impl Runner {
         }
         self.session.wait_until(|view| view.healthy_since_ns.is_some()).await?;
         let mut retries = Retries::default();
-        while let Some(reason) = self.execute(&audit(), None).await? {
+        while let Some(reason) = self.execute(&audit, None).await? {
             self.session.back_off(&mut retries, &format!("an audit with: {reason}")).await?;
         }
         self.session.close();

@@ -61,7 +61,7 @@ impl Template {
             ("$STORAGE", "<<$ENGINE [[$GLOBAL;;$TIER]]~~>>"),
             ("$ENGINE", when(Feature::ColdTables, "[[using vinyl;;using vinyl;;]]")),
             ("$GLOBAL", when(Feature::GlobalTables, "distributed globally")),
-            ("$TIER", when(Feature::Tiers, "with (tier = 'cold')")),
+            ("$TIER", when(Feature::Tiers, "in tier cold")),
             ("$DROPPED", when(Feature::DroppedColumns, "<<unused int,~~>>")),
         ] {
             text = text.replace(name, value);
@@ -142,7 +142,7 @@ fn transaction(
     rng: &mut Rng,
 ) -> Vec<Statement> {
     if rng.below(25) == 0 {
-        return audit();
+        return audit(features);
     }
     let first = rng.choose(templates).expect("not empty");
     let mut statements = first.expand(features, rng);
@@ -169,7 +169,10 @@ fn transaction(
 }
 
 /// Returns the transaction that reads all tables.
-pub(super) fn audit() -> Vec<Statement> {
+pub(super) fn audit(features: &Features) -> Vec<Statement> {
+    // A snapshot that exists on only one follower cannot serve the function of a policy.
+    let is_unsupported = features.is_superset(&[Feature::Policies, Feature::FollowerReads].into());
+    let begin = if is_unsupported { "begin" } else { "begin read only" };
     let queries = CONTENTS.map(|(_, query)| query);
-    ["begin read only"].into_iter().chain(queries).chain(["commit"]).map(Statement::of).collect()
+    [begin].into_iter().chain(queries).chain(["commit"]).map(Statement::of).collect()
 }

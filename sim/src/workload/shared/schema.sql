@@ -115,7 +115,7 @@ create function bump(f int) returns int language sql as
 
 --: policies
 grant usage on schema shared to sim_tenant;
-grant all on all tables in schema shared to sim_tenant;
+grant all on account, folder, item, log, seat, setting<<, marker~~>> to sim_tenant;
 alter table item enable row level security;
 create policy own on item using ([[id;;<<same(id)~~id>>]] % 3 <> 0) with check (true);
 <<alter table account enable row level security~~>>;
