@@ -165,6 +165,20 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
 }
 
 #[test]
+fn read_leaves_a_follower_whose_disk_hangs() {
+    let plans = (0..).map(|seed| plan_of(&[Registers, SiteLoss, ColdTables, FollowerReads], seed));
+    let is_suitable = |plan: &Plan| {
+        let stalls_follower = matches!(&plan.faults[..], [fault] if fault.kind == FaultKind::DiskStall && fault.nodes == [1]);
+        stalls_follower && plan.is_cold("registers") && plan.limits[&Limit::FlushBytes] == 128
+    };
+    assert!(plans.filter(is_suitable).take(30).any(|plan| {
+        let verdict = run(&plan);
+        assert_eq!(verdict.failure, None, "seed {}", plan.seed);
+        verdict.marks.contains_key("cold: a follower with stalled reads declines a query")
+    }));
+}
+
+#[test]
 fn serialization_failure_names_the_row_unless_a_policy_hides_it() {
     assert_reaches(&[Policies, Sharded], "both kinds of detail", |verdict| {
         let has_error = |is_tenant, text| {

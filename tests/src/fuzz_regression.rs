@@ -128,13 +128,17 @@ mod tests {
 
     #[test]
     fn generated_statements_are_planned() {
-let is_planned = |step: &u8| sql_text::plan_all(&sql_tree::statements(&(1..200u8).map(|k| k.wrapping_mul(*step)).collect::<Vec<_>>())) > 0;
-let planned = (1..=100).filter(is_planned).count();
-assert!(planned >= 33, "only {planned} of 100 inputs were planned");
-}
+        let is_planned = |step: &u8| {
+            sql_text::plan_all(&sql_tree::statements(
+                &(1..200u8).map(|k| k.wrapping_mul(*step)).collect::<Vec<_>>(),
+            )) > 0
+        };
+        let planned = (1..=100).filter(is_planned).count();
+        assert!(planned >= 33, "only {planned} of 100 inputs were planned");
+    }
 
-#[test]
-fn enough_sql_seeds_are_planned() {
+    #[test]
+    fn enough_sql_seeds_are_planned() {
         let planned: usize = sql_text::seeds()
             .iter()
             .map(|(_, seed)| sql_text::plan_all(std::str::from_utf8(seed).unwrap()))

@@ -1,5 +1,9 @@
 //! Waits for the blocks that a read of a cold table needs.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
 use basalt_runtime::DiskErrorKind;
 use basalt_storage::cold::ColdWait;
@@ -61,12 +65,38 @@ fn end_load(state: &mut State, number: u64) {
     state.cold.pending_loads.remove(&number);
 }
 
+fn is_disk_stalled(state: &State) -> bool {
+    let timeout = state.config.times.group.election_timeout() * STALLED_TIMEOUTS;
+    !state.cold.pending_loads.is_empty() && state.now.mono >= state.cold.read_progress_at + timeout
+}
+
+/// Runs a follower's `read`, or abandons it and returns `None` if the disk stops answering. The
+/// follower still answers its peers then, so nothing else would move the read to another replica.
+pub async fn unless_disk_stalls<T>(
+    instance: &InstanceHandle,
+    read: impl Future<Output = T>,
+) -> Option<T> {
+    let has_cold_tables =
+        instance.borrow().shard.as_ref().is_some_and(|shard| shard.store.has_cold_tables());
+    let mut read = pin!(read);
+    let mut stall = pin!(async {
+        let interval = instance.borrow().config.times.group.election_timeout();
+        while !is_disk_stalled(&instance.borrow()) {
+            wait::pause_for(instance, interval).await;
+        }
+        basalt_runtime::sometimes!("cold: a follower with stalled reads declines a query");
+    });
+    poll_fn(|context| match read.as_mut().poll(context) {
+        Poll::Pending if has_cold_tables => stall.as_mut().poll(context).map(|()| None),
+        polled => polled.map(Some),
+    })
+    .await
+}
+
 /// Transfers leadership if the disk has stopped answering reads. Raft cannot detect this, because
 /// the statements that wait for blocks append nothing to the log.
 pub fn transfer_if_disk_stalled(state: &mut State) {
-    let timeout = state.config.times.group.election_timeout() * STALLED_TIMEOUTS;
-    if state.cold.pending_loads.is_empty() || state.now.mono < state.cold.read_progress_at + timeout
-    {
+    if !is_disk_stalled(state) {
         return;
     }
     let Some(shard) = state.shard.as_mut().filter(|shard| shard.group.is_leader()) else { return };

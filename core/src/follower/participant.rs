@@ -24,6 +24,7 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::message::{FollowerRequest, SnapshotPosition};
 use super::read_index::catch_up_strictly;
+use crate::cold::read::unless_disk_stalls;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -86,7 +87,8 @@ async fn execute(
     instance.borrow().check_opened_by(progress, opened_by.unwrap_or(progress.attempt))?;
     basalt_runtime::sometimes!("follower: serves part of a distributed query");
     instance.borrow_mut().monitor.collector.metrics.follower_reads += u64::from(!is_validation);
-    Ok(Some(Box::pin(participant::handle_request(instance, request, interrupt)).await))
+    let response = Box::pin(participant::handle_request(instance, request, interrupt));
+    Ok(unless_disk_stalls(instance, response).await)
 }
 
 async fn begin_copy(

@@ -12,6 +12,7 @@ use basalt_shard::transactions::transaction_lost;
 use super::message::QuerySnapshot;
 use super::read_index::{catch_up, wait_for_outcome};
 use super::state::Freshness;
+use crate::cold::read::unless_disk_stalls;
 use crate::query::attempt::{AttemptOutcome, StatementAttempt};
 use crate::query::local;
 use crate::query::statement::Statement;
@@ -53,7 +54,8 @@ pub async fn run(
         return interrupt.check().err().map(Err);
     }
     loop {
-        let may_retry = match run_once(instance, statement, snapshot, interrupt, sink).await {
+        let attempt = Box::pin(run_once(instance, statement, snapshot, interrupt, sink));
+        let may_retry = match unless_disk_stalls(instance, attempt).await? {
             AttemptOutcome::Finished((result, _)) => {
                 instance.borrow_mut().record_query(instance, statement, &result);
                 return Some(result);

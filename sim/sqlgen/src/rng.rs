@@ -4,18 +4,23 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// A deterministic random number generator, defined by a seed and a stream number.
-pub struct SeededRng { random: ChaCha8Rng,
-/// The choices that are made before any random one.
-choices: std::vec::IntoIter<u16> }
+pub struct SeededRng {
+    random: ChaCha8Rng,
+    /// The choices that are made before any random one.
+    choices: std::vec::IntoIter<u16>,
+}
 
 impl SeededRng {
     pub fn new(seed: u64, stream: u64) -> SeededRng {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         random.set_stream(stream);
-        SeededRng { random, choices: Default::default() } }
+        SeededRng { random, choices: Default::default() }
+    }
 
-/// Returns a generator that starts with `choices`, so that a fuzzer can vary them one by one.
-pub fn guided(choices: Vec<u16>) -> SeededRng { SeededRng { choices: choices.into_iter(), ..SeededRng::new(0, 0) } }
+    /// Returns a generator that starts with `choices`, so that a fuzzer can vary them one by one.
+    pub fn guided(choices: Vec<u16>) -> SeededRng {
+        SeededRng { choices: choices.into_iter(), ..SeededRng::new(0, 0) }
+    }
 
     /// Returns an independent generator whose seed is drawn from this one.
     pub fn fork(&mut self) -> SeededRng {

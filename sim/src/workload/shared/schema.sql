@@ -90,6 +90,12 @@ create constraint trigger log after insert or update or delete on item [[;;initi
 <<create trigger pass [[before;;after]] insert or update or delete on [[folder;;seat]]
     for each [[row;;row;;statement]] execute function pass()~~>>
 
+--: own-writes
+<<create function peek() returns trigger language plpgsql as $$
+    begin perform count(*) from account, folder; return new; end $$~~>>;
+<<[[create trigger peek before update on account for each row execute function peek();;]]~~>>;
+<<[[create trigger peek before insert on folder for each row execute function peek();;]]~~>>
+
 --: routines
 create function transfer(payer int, payee int, amount int) returns int language plpgsql as $$
     declare rest int; begin

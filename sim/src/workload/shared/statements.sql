@@ -134,9 +134,9 @@ insert into folder values ($f, 0) on conflict (id) do update set n = 0 where fal
 select n from folder where id = $f;
 update folder set n = n + 1 where id = $f returning n
 
---: own-writes folder=$f
-with i as (insert into folder values ($f, 0) on conflict do nothing returning id)
-    select id from i union all select id from folder where id = $f
+--: own-writes folder=$n
+with i as (insert into folder values ($n, 0) on conflict do nothing returning id)
+    select id from i union all select id from folder where id = $n
 
 --: own-writes account=*
 update account a set rev = 1 + <<revisions(id)~~(select sum(rev) from account where id <> a.id)>> % 9
@@ -147,7 +147,7 @@ select <<(select bump($f))~~0>> as n where not exists (select from account where
 
 --: redefinitions
 select n from setting;
-select v from account where id = $a;
+select v from account<<, pg_sleep(0.1)~~>> where id = $a;
 select n from setting
 
 --: redefinitions owner setting=*
