@@ -1,0 +1,96 @@
+//! The plans that test the change feed and logical replication. The writers are those of a plugin
+//! test without a plugin, and the readers are in [`crate::workload::feed`].
+//!
+//! Every table has the columns `id`, `version` and `value`, and every update increments `version`.
+
+use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec};
+use basalt_core::runtime::Rng;
+
+use crate::feature::Feature;
+use crate::plan::Plan;
+
+const TRANSFER: &str = "UPDATE account SET version = version + 1, \
+    value = value + CASE id WHEN $1 THEN -$2 ELSE $2 END WHERE id IN ($1, 1 + ($1 + $2) % 12); \
+    INSERT INTO transfer VALUES ($0, 0, $2)";
+
+const INCREMENT: &str = "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2";
+
+/// The statement that each focused plan runs besides [`INCREMENT`], with one that must follow it. Most
+/// of their transactions stay in one replica set, so the clocks of the replica sets drift apart.
+const FOCUSED: [(&str, Option<&str>); 3] = [
+    (INCREMENT, None),
+    ("UPDATE counter SET version = version + 1, value = $0", None),
+    (
+        "CREATE TABLE extra_$0 (id bigint PRIMARY KEY, version bigint, value bigint)",
+        Some(
+            "WITH added AS (INSERT INTO extra_$0 VALUES ($1, 0, 0) ON CONFLICT DO NOTHING \
+             RETURNING id) SELECT true",
+        ),
+    ),
+];
+
+/// The statements of every other plan. `$1` is between 1 and 12, and `$2` between 1 and 4.
+const WRITES: [&str; 12] = [
+    TRANSFER,
+    TRANSFER,
+    TRANSFER,
+    TRANSFER,
+    INCREMENT,
+    INCREMENT,
+    "INSERT INTO observation SELECT $0, version, id FROM counter WHERE id = $2",
+    "DELETE FROM observation WHERE value = $2",
+    "UPDATE batch SET version = version + 1, value = $0",
+    "UPDATE seat SET version = version + 1, value = 3 - value",
+    "DELETE FROM sheet; INSERT INTO sheet SELECT id, 0, $0 FROM generate_series($2, $2 + 4) id",
+    "UPDATE batch SET version = -1; SELECT 1 / count(*) FROM batch WHERE id < 0",
+];
+
+/// The additional statements of the plans with schema changes.
+const SCHEMA_CHANGES: [&str; 7] = [
+    "TRUNCATE sheet; INSERT INTO sheet SELECT id, 0, $0 FROM generate_series($2, $2 + 4) id",
+    "CREATE TABLE IF NOT EXISTS extra_$2 (id bigint PRIMARY KEY, version bigint, value bigint)",
+    "INSERT INTO extra_$2 VALUES ($0, 0, 0)",
+    "INSERT INTO extra_$2 VALUES ($0, 0, 0)",
+    "UPDATE extra_$2 SET version = version + 1",
+    "ALTER TABLE IF EXISTS extra_1 ADD IF NOT EXISTS note float8 DEFAULT random()",
+    "ALTER TABLE IF EXISTS extra_1 DROP IF EXISTS note",
+];
+
+/// Generates the tables and the writers.
+pub(super) fn writers(plan: &Plan, rng: &mut Rng) -> SimulationSpec {
+    let engine = if plan.has(Feature::ColdTables) { "USING vinyl" } else { "" };
+    let mut setup =
+        vec!["CREATE SCHEMA feed".to_owned(), include_str!("feed.sql").replace("$ENGINE", engine)];
+    if plan.has(Feature::Subscription) {
+        setup.push("CREATE DATABASE mirror".to_owned());
+        setup.push("SELECT pg_create_logical_replication_slot('mirror', 'pgoutput')".to_owned());
+    }
+    let clients = if plan.has(Feature::Clocks) && plan.has(Feature::Sharded) && rng.below(2) == 0 {
+        let (text, check) = *rng.choose(&FOCUSED).expect("not empty");
+        let own = ClientSpec { check: check.map(str::to_owned), ..client(text) };
+        vec![client(INCREMENT), client(INCREMENT), client(INCREMENT), own]
+    } else {
+        let changes_schema = rng.below(3) == 0;
+        WRITES
+            .iter()
+            .chain(SCHEMA_CHANGES.iter().filter(|_| changes_schema))
+            .copied()
+            .map(client)
+            .collect()
+    };
+    // Concurrent clients create the same table, and write to one that does not exist yet. One
+    // statement divides by zero to roll its transaction back.
+    let expected_errors = ["42P01", "42P07", "42701", "42703", "22012"].map(str::to_owned).into();
+    SimulationSpec {
+        has_faults: !plan.has(Feature::Calm),
+        setup,
+        clients,
+        expected_errors,
+        ..SimulationSpec::default()
+    }
+}
+
+fn client(text: &str) -> ClientSpec {
+    let arguments = vec![1..=12, 1..=4];
+    ClientSpec { method: None, tcp: None, text: text.to_owned(), arguments, check: None }
+}
