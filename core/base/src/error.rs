@@ -38,7 +38,8 @@ pub struct QuotedValues {
     /// The names of the quoted columns.
     pub columns: Vec<String>,
     /// The text of each column's value, if the detail may show a subset of the columns. Empty if it
-    /// must show all of them or none, as for a key.
+    /// must show all of them or none, as for a key. For a serialization failure, the one
+    /// value is the whole detail for a user who may read the columns.
     pub values: Vec<String>,
     /// The detail to report if no value may be shown.
     pub redacted_detail: Option<String>,

@@ -1,7 +1,7 @@
 //! The progress marker that every request of an interactive transaction carries.
 
 use crate::codec::{CodecResult, Reader, Writer};
-use crate::encode::Wire;
+use crate::encode::{Wire, wire_struct};
 use crate::ids::TransactionId;
 
 /// A transaction's progress on one replica set. Every request carries it, so that the leader
@@ -67,8 +67,8 @@ impl SnapshotRef {
         SnapshotRef { command_id: u64::MAX, slot: None, slots_in_use: 0 };
 }
 
-crate::wire_struct!(SnapshotRef { command_id, slot, slots_in_use });
-crate::wire_struct!(SnapshotSlot { index, generation });
+wire_struct!(SnapshotRef { command_id, slot, slots_in_use });
+wire_struct!(SnapshotSlot { index, generation });
 
 impl Wire for TransactionProgress {
     fn write(&self, w: &mut Writer) {

@@ -128,6 +128,7 @@ use subquery::{SubqueryExec, SubqueryResult};
 use vectorized::RowCopies;
 use vectorized_plan::BatchOutput;
 use write::StatementWrites;
+use write::final_stages::FinalStages;
 use write::statement::DmlExec;
 
 /// The environment of an executing operator: its snapshot, parameters, memory account and time
@@ -261,6 +262,7 @@ pub struct Execution<'p> {
     done: Option<CommandTag>,
     /// The statement's changes, from the start of its first command that makes any.
     writes: Option<Box<StatementWrites<'p>>>,
+    final_stages: FinalStages<'p>,
     /// The row counters, if the statement is an `EXPLAIN ANALYZE`.
     instrumentation: Option<Instrumentation>,
 }
@@ -349,6 +351,7 @@ impl<'p> Execution<'p> {
             work: None,
             done: None,
             writes: None,
+            final_stages: FinalStages::default(),
             instrumentation: prepared.analyze.map(|_| Instrumentation::default()),
         })
     }
@@ -475,7 +478,7 @@ impl<'p> Execution<'p> {
             instrumentation,
             hosted: None,
         };
-        ready!(writes.finish(&context))?;
+        ready!(self.final_stages.advance(writes, &context))?;
         writes.take_outcome(tag, slice).map(Ok)
     }
 

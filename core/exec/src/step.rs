@@ -10,7 +10,7 @@ use basalt_types::Datum;
 
 use crate::exclusion::ExclusionExec;
 use crate::write::StatementWrites;
-use crate::write::foreign_keys::KeyTaskExec;
+use crate::write::final_stages::KeyTaskExec;
 use crate::write::row_rules::RowRules;
 use crate::write::write_set::{Change, KeyCheck, ROUTING_ROWS};
 use crate::{ExecContext, RowSink, prefetch};

@@ -28,6 +28,7 @@ pub use interface::{
 };
 
 use crate::write::StatementWrites;
+use crate::write::final_stages::FinalStages;
 use crate::write::statement::DmlExec;
 use crate::write::triggers::TriggerQueue;
 use crate::{
@@ -70,7 +71,8 @@ impl HostedStatement<'_> {
         }
         let mut writes = StatementWrites::new(self.prepared, ConstraintModes::default());
         writes.events = events;
-        Runner::new(self).drive(|context| writes.finish(context))
+        let mut stages = FinalStages::default();
+        Runner::new(self).drive(|context| stages.advance(&mut writes, context))
     }
 
     /// Runs a `TRUNCATE`, by calling `truncate` between its triggers.

@@ -18,10 +18,11 @@
 //! | `table_writer`, `partitions` | the path of one row into a table, or into its partition |
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
 //! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
-//! | `foreign_keys`, `exclusions`, `triggers` | the stages at the end of the statement |
+//! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
 
 mod change_map;
 mod exclusions;
+pub mod final_stages;
 pub mod foreign_keys;
 mod partitions;
 pub mod row_builder;
@@ -33,14 +34,14 @@ pub mod triggers;
 mod unique_key;
 pub mod write_set;
 
-use std::task::{Poll, ready};
+use std::task::Poll;
 
 use basalt_base::SqlResult;
 use basalt_plan::Prepared;
 use basalt_types::RowWrite;
 
 use crate::{CommandTag, ExecContext, ExecOutcome, Slice};
-use foreign_keys::{ConstraintModes, DeferredFkCheck, KeyQueue, KeyStage};
+use foreign_keys::{ConstraintModes, DeferredFkCheck, KeyQueue};
 use triggers::TriggerQueue;
 use write_set::WriteSets;
 
@@ -76,7 +77,6 @@ pub struct StatementWrites<'p> {
     modes: ConstraintModes,
     /// The foreign key checks that wait for the commit.
     pub deferred_checks: Vec<DeferredFkCheck>,
-    key_stage: Option<Box<KeyStage<'p>>>,
     /// The memory of the changes that a hosted statement has queued since it last wrote them.
     queued_bytes: usize,
     /// The writes that have left `sets`.
@@ -91,7 +91,6 @@ impl<'p> StatementWrites<'p> {
             events: StatementEvents::default(),
             modes,
             deferred_checks: Vec::new(),
-            key_stage: None,
             queued_bytes: 0,
             output: Vec::new(),
         }
@@ -112,19 +111,7 @@ impl<'p> StatementWrites<'p> {
         Ok(())
     }
 
-    /// Runs the stages that follow the last command.
-    pub fn finish(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        if let Some(plan) = &self.prepared.foreign_keys {
-            ready!(self.enforce_foreign_keys(plan, context))?;
-        }
-        if !self.events.is_empty() {
-            exclusions::enforce(&self.events.triggers, context)?;
-            self.events.triggers.fire_queued(context)?;
-        }
-        Poll::Ready(Ok(()))
-    }
-
-    /// Returns the writes and locks of the [finished](StatementWrites::finish) statement with its
+    /// Returns the writes and locks of the finished statement with its
     /// command `tag`, or `Pending` if the time `slice` runs out first.
     pub fn take_outcome(&mut self, tag: CommandTag, slice: &Slice) -> Poll<ExecOutcome> {
         while let Some(count) = self.sets.drain_some(&mut self.output) {

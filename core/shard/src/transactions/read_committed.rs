@@ -152,7 +152,7 @@ impl OpenTransaction {
     /// Releases the current statement's snapshot if it retains many old row versions. A distributed
     /// statement that is still running then fails.
     pub(super) fn revoke_snapshot_if_lagging(&mut self, shard: &ShardReplica) {
-        self.retained.revoke_if_lagging(&shard.store);
+        self.retained.revoke_if_lagging(&shard.store, SNAPSHOT_LAG_LOW_MEMORY_MAX);
         if shard.store.writes_after(self.snapshot_ts) > SNAPSHOT_LAG_LOW_MEMORY_MAX {
             self.gc_pin = None;
         }

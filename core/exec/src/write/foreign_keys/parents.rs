@@ -136,12 +136,12 @@ fn row_with(rules: RowRules<'_>, columns: &[ColumnIndex], values: Vec<Datum>) ->
 /// deleted.
 #[derive(Clone, Debug)]
 pub struct DeferredFkCheck {
-    pub(super) references: Arc<ForeignKeyPlan>,
-    pub(super) key: usize,
-    pub(super) location: RowLocation,
+    pub(in crate::write) references: Arc<ForeignKeyPlan>,
+    pub(in crate::write) key: usize,
+    pub(in crate::write) location: RowLocation,
     /// Whether the parent was removed, as opposed to the child being written without one. This
     /// selects the error message.
-    pub(super) lost_parent: bool,
+    pub(in crate::write) lost_parent: bool,
     /// Whether the check is due at the end of the running `COPY` instead.
     pub ends_with_copy: bool,
 }
@@ -184,7 +184,7 @@ impl DeferredFkCheck {
     }
 
     /// Returns the error for the child `row`, which has no parent.
-    pub(super) fn violation(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlError {
+    pub(in crate::write) fn violation(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlError {
         let key = ForeignKey::new(&self.references, self.key);
         if self.lost_parent {
             key.still_referenced(&self.location, row, context)

@@ -81,7 +81,7 @@ impl KeyQueue {
     }
 
     /// Takes the next task, or returns `None` if all foreign keys hold.
-    pub(super) fn next_task(
+    pub(in crate::write) fn next_task(
         &mut self,
         plan: &ForeignKeyPlan,
         context: &ExecContext<'_>,
@@ -113,12 +113,17 @@ impl KeyQueue {
     }
 
     /// Records that an action of the foreign `key` has left a child of the `removed` key in place.
-    pub(super) fn add_unresolved(&mut self, key: usize, encoded: Vec<u8>, removed: RemovedKey) {
+    pub(in crate::write) fn add_unresolved(
+        &mut self,
+        key: usize,
+        encoded: Vec<u8>,
+        removed: RemovedKey,
+    ) {
         self.keys[key].unresolved.insert(encoded, removed);
     }
 
     /// Returns the locations at which the statement has written children of the `encoded` key.
-    pub(super) fn written_children(&self, key: usize, encoded: &[u8]) -> &[RowLocation] {
+    pub(in crate::write) fn written_children(&self, key: usize, encoded: &[u8]) -> &[RowLocation] {
         let children = self.keys.get(key).and_then(|state| state.written_children.get(encoded));
         children.map_or(&[], Vec::as_slice)
     }

@@ -12,10 +12,10 @@ use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask, NewReference, 
 use basalt_plan::{Physical, Plan};
 use basalt_types::Datum;
 
-use super::parents::{DeferredFkCheck, ForeignKey};
-use super::values::Side;
 use crate::operator::{ExecNode, Row, open};
 use crate::write::StatementWrites;
+use crate::write::foreign_keys::parents::{DeferredFkCheck, ForeignKey};
+use crate::write::foreign_keys::values::Side;
 use crate::write::row_rules::RowLocation;
 use crate::{ExecContext, RowSink, constraint_locks, prefetch};
 

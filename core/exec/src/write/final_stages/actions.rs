@@ -10,11 +10,11 @@ use basalt_types::schema::TableDef;
 use basalt_types::trigger::TriggerEvent;
 use basalt_types::typmod;
 
-use super::parents::ForeignKey;
 use crate::ExecContext;
 use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::write::StatementWrites;
+use crate::write::foreign_keys::parents::ForeignKey;
 use crate::write::row_rules::RowRules;
 use crate::write::statement::assign;
 use crate::write::table_writer::{TableWriter, WriteMode};
