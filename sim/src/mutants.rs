@@ -163,7 +163,7 @@ fn recipe_for(name: &str) -> Recipe {
         "InventConflict" | "InventUnknownOutcome" => &[Lists, Sharded],
         "PresumeCommit" | "NeverResolveInDoubt" => &[Bank, Stalls, Timeouts],
         "ForgetReadRanges" | "TornSnapshot" => &[Shared, Sharded],
-        "LoseLastRow" => &[Bank],
+        "LoseLastRow" => &[Plugin, Calm],
         "KeepIndexEntry" => &[Items],
         "RecoverShortestLog" => &[Inserts, QuorumLoss],
         "LeaseTooLong" | "AckBeforeCommit" | "AckAfterStepDown" => &[Inserts, Failovers],

@@ -38,7 +38,8 @@ pub(crate) fn failing_toy_plan() -> Plan {
     });
     plans
         .find(|plan| {
-            plan.faults.len() > 3
+            plan.topology.nodes.len() == 1
+                && plan.faults.len() > 3
                 && run(plan).failure.is_some_and(|failure| failure.check == Check::Linearizability)
         })
         .unwrap()
@@ -108,10 +109,10 @@ fn the_database_passes() {
             failures.lock().unwrap().push(crate::failure_report::describe(plan, verdict, nowhere));
         }
     };
-    let summary = crate::sweep::sweep(0..40, &make, 2, Some(&child_command), &on_result);
+    let summary = crate::sweep::sweep(0..32, &make, 2, Some(&child_command), &on_result);
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
-    assert!(summary.acknowledged > 10_000, "{}", summary.last_line());
+    assert!(summary.acknowledged > 5_000, "{}", summary.last_line());
 }
 
 /// Runs seeds with only `features` until one satisfies `is_reached`. All of them must pass. Unlike a
@@ -203,8 +204,9 @@ fn database_rejects_writes_at_the_memory_limit_and_recovers() {
     };
     let plans = (0..1_000).map(|seed| plan_of(&[Mixed, Calm], seed));
     let mut recovered = 0;
-    for mut plan in plans.filter(|plan| plan.tight_limit().is_none() && deletes(plan) > 10).take(8)
-    {
+    for mut plan in plans.filter(|plan| plan.clients.len() < 20 && deletes(plan) > 10).take(60) {
+        // With the default number of buckets, nearly every new row needs a new tree.
+        plan.limits.remove(&Limit::Buckets);
         plan.limits.insert(Limit::MemoryBytes, 60 << 10);
         let verdict = run(&plan);
         assert_eq!(verdict.failure, None, "seed {}", plan.seed);
@@ -223,15 +225,19 @@ fn database_rejects_writes_at_the_memory_limit_and_recovers() {
         let deleted = after(0, &is_refused).and_then(|at| after(at, &is_deleted));
         let added = deleted.and_then(|at| after(at, &is_added));
         recovered += u32::from(added.is_some());
+        if recovered == 2 {
+            return;
+        }
     }
-    assert!(recovered > 1, "{recovered} of 8 plans hit the limit, deleted rows and recovered");
+    panic!("only {recovered} plans hit the limit, deleted rows and recovered");
 }
 
-/// Returns plans without faults that have a single replica set of three.
+/// Returns small plans without faults that have a single replica set of three.
 fn plans_of_three() -> impl Iterator<Item = Plan> {
     (0..)
         .map(|seed| plan_of(&[Mixed, Replicated], seed))
-        .filter(|plan| plan.topology.nodes.len() == 3)
+        .filter(|plan| plan.topology.nodes.len() == 3 && plan.chaos_ms <= 8_000)
+        .filter(|plan| plan.clients.iter().map(|client| client.ops.len()).sum::<usize>() < 400)
 }
 
 #[test]

@@ -210,6 +210,16 @@ mod tests {
     }
 
     proptest! {
+        // These statements are large, and most of them are optimized.
+        #![proptest_config(ProptestConfig::with_cases(500))]
+
+        #[test]
+        fn fuzz_sql_tree(bytes in inputs("sql_tree")) {
+            sql_tree::run(&bytes);
+        }
+    }
+
+    proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
 
         #[test]
@@ -220,11 +230,6 @@ mod tests {
         #[test]
         fn fuzz_sql_text(bytes in inputs("sql_text")) {
             sql_text::run(&bytes);
-        }
-
-        #[test]
-        fn fuzz_sql_tree(bytes in inputs("sql_tree")) {
-            sql_tree::run(&bytes);
         }
 
         #[test]

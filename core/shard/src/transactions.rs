@@ -77,7 +77,6 @@ use super::row_locks::{LockKey, RowLocks};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
-pub use conflict_detail::with_conflict_of;
 pub use spill_state::{SpillLimits, SpillTask};
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
@@ -1126,7 +1125,7 @@ impl ShardReplica {
         let is_owned = writes.iter().all(|write| self.ledger.owns(write.bucket));
         match self.ledger.conflicting_writer(writes, Some(id)) {
             None if is_owned => Ok(()),
-            _ => Err(conflict_detail::write_conflict(self, writes, id)),
+            _ => Err(self.write_conflict(writes, id)),
         }
     }
 
@@ -1164,6 +1163,12 @@ fn check_not_moved(
 /// Returns the serialization failure (`40001`) for an invalidated read set.
 pub fn read_conflict() -> SqlError {
     conflict("data that it read was changed by another transaction")
+}
+
+/// Returns `error` with the conflicting row that the serialization failure `cause` names, if any.
+pub fn with_conflict_of(mut error: SqlError, cause: SqlError) -> SqlError {
+    error.fields.quoted = cause.fields.quoted;
+    error
 }
 
 fn conflict(reason: &str) -> SqlError {

@@ -47,6 +47,8 @@ const INTERRUPTIONS: &[&str] = &["57014", "57P01", "55P03", "25P03", "08007", "4
 const LEADER_WAIT_ERRORS: &[&str] = &["57P03", "55P03", "08007", "40003"];
 /// The start of the message for a block of a cold table that cannot be read.
 const COLD_READ_ERROR: &str = "could not read rows from disk";
+/// The detail of a serialization failure that blames another transaction but names no row.
+const UNNAMED_CONFLICT: &str = "data that it read was changed by another transaction";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
 const LEADER_WAIT_DIVISOR: u64 = 5;
 
@@ -66,8 +68,8 @@ pub struct ErrorCauses {
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     has_impatient_moves: bool,
     has_cold_tables: bool,
-    /// Whether the errors of the shared workload may withhold their rows.
-    has_policies: bool,
+    /// Whether buckets may move while the clients run, which invalidates reads without any write.
+    may_move_buckets: bool,
     /// The requests of the workloads that have no operations.
     requests: Vec<RequestRecord>,
 }
@@ -124,7 +126,10 @@ impl ErrorCauses {
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
             has_cold_tables: plan.limits.contains_key(&Limit::FlushBytes)
                 || plan.has(Feature::Maintenance),
-            has_policies: plan.has(Feature::Policies),
+            may_move_buckets: plan.topology.has_several_sets()
+                && [Feature::Paced, Feature::Moves, Feature::QuorumLoss]
+                    .iter()
+                    .any(|feature| plan.has(*feature)),
             requests,
         }
     }
@@ -254,7 +259,10 @@ impl ErrorCauses {
             },
             can_conflict: true,
             can_abort: true,
-            may_see_keys: request.workload != Feature::Programs && !self.has_policies,
+            may_see_keys: request.workload != Feature::Programs
+                && !self.requests.iter().any(|own| {
+                    own.client == request.client && own.text.ends_with("set role sim_tenant")
+                }),
             overlaps_write: others().any(is_related),
             overlaps_schema_change: others()
                 .any(|other| (changes_catalog || is_related(other)) && is_ddl(other))
@@ -302,6 +310,9 @@ impl ErrorCauses {
             && migrations().any(|m| m.overlaps(during))
         {
             Some(Waiver::Migration)
+        } else if lacks_evidence && error.contains(UNNAMED_CONFLICT) && !self.may_move_buckets {
+            // A fault or a timeout has its own errors, and cannot explain the claim of a conflict.
+            None
         } else if is_disturbed {
             Some(Waiver::Fault)
         } else if context.is_interrupted && INTERRUPTIONS.contains(&code) {

@@ -108,7 +108,7 @@ pub(super) fn draw(
     }
     if rng.below(UNIFORM_PAIR_EVERY) == 0 {
         let rare: Vec<Feature> =
-            Feature::ALL.iter().copied().filter(|feature| feature.percent() < 20).collect();
+            Feature::ALL.iter().copied().filter(|feature| feature.percent() <= 25).collect();
         for candidates in [&rare[..], Feature::ALL] {
             selection.add(*rng.choose(candidates).expect("not empty"));
         }
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn seeds_combine_every_pair_that_the_rules_allow() {
-        let (mut coverage, mut seeds) = (PairCoverage::default(), 0..50_000);
+        let (mut coverage, mut seeds) = (PairCoverage::default(), 0..200_000);
         while let Some(pair) = coverage.missing().first() {
             assert!(!seeds.is_empty(), "never combined: {pair:?}");
             for seed in seeds.by_ref().take(2_500) {

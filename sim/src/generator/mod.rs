@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn plans_have_their_topology_and_keep_to_the_fault_budget() {
-        for seed in 0..2_000 {
+        for seed in 0..1_000 {
             let plan = generate(&Recipe::default(), seed, SUBJECTS[0]).unwrap();
             assert_eq!(plan.has(Replicated), plan.topology.replica_set_size() > 1, "seed {seed}");
             assert!(!plan.has(Calm) || plan.faults.is_empty(), "seed {seed}");

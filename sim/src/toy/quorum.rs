@@ -283,6 +283,14 @@ impl Quorum {
             }
             (State::Reading, DiskOk::Read(bytes)) => {
                 self.recover(&bytes);
+                if self.log_len > 0 {
+                    // After a failed sync, the page cache can have records that the disk lacks.
+                    let data = bytes.slice(..self.log_len as usize);
+                    self.disk(
+                        DiskOp::WriteAt { file: LOG, offset: 0, data, then: Sync::Data },
+                        effects,
+                    );
+                }
                 if self.is_restarted && self.has_bug("toy-stops-after-restart") {
                     let message = "planted: an old log".to_owned();
                     let reason = DiskError { kind: DiskErrorKind::Io, message };

@@ -144,30 +144,22 @@ impl Transactions {
     }
 }
 
-/// Returns the `40001` error for the transaction `id`, which cannot commit `writes`.
-pub(super) fn write_conflict(
-    shard: &ShardReplica,
-    writes: &[RowWrite],
-    id: TransactionId,
-) -> SqlError {
-    let found = writes.iter().take(WRITES_SEARCHED_MAX).find_map(|write| {
-        let other = shard.ledger.conflicting_writer(std::slice::from_ref(write), Some(id))?;
-        // A large transaction blocks whole tables, and need not have written this row.
-        let is_small = shard
-            .ledger
-            .prepared()
-            .any(|(id, prepared)| id == other && prepared.intents.is_empty());
-        Some(if is_small {
-            ConflictingWrite::prepared(other, write)
-        } else {
-            ConflictingWrite::intents(other, write.table)
-        })
-    });
-    found.map_or_else(read_conflict, |write| write.to_error(shard))
-}
-
-/// Returns `error` with the conflicting row that the serialization failure `cause` names, if any.
-pub fn with_conflict_of(mut error: SqlError, cause: SqlError) -> SqlError {
-    error.fields.quoted = cause.fields.quoted;
-    error
+impl ShardReplica {
+    /// Returns the `40001` error for the transaction `id`, which cannot commit `writes`.
+    pub(super) fn write_conflict(&self, writes: &[RowWrite], id: TransactionId) -> SqlError {
+        let found = writes.iter().take(WRITES_SEARCHED_MAX).find_map(|write| {
+            let other = self.ledger.conflicting_writer(std::slice::from_ref(write), Some(id))?;
+            // A large transaction blocks whole tables, and need not have written this row.
+            let is_small = self
+                .ledger
+                .prepared()
+                .any(|(id, prepared)| id == other && prepared.intents.is_empty());
+            Some(if is_small {
+                ConflictingWrite::prepared(other, write)
+            } else {
+                ConflictingWrite::intents(other, write.table)
+            })
+        });
+        found.map_or_else(read_conflict, |write| write.to_error(self))
+    }
 }

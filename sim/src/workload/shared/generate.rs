@@ -9,6 +9,7 @@
 //! | tag `item=$i`, `item=*` | may write or lock that row, or any row of the table |
 //! | tag `any-level` | also at READ COMMITTED, because it only reads or locks all that it reads |
 //! | tag `alone` | never inside a transaction block |
+//! | tag `frequent` | favored by every seed |
 //! | tag `owner` | not for the role to which the policies apply |
 //! | `[[x;;y]]` | a random choice |
 //! | `<<x~~y>>` | `x` for the cluster, and `y` for the reference |
@@ -36,7 +37,11 @@ impl Template {
     fn parse(source: &'static str, features: &Features) -> Vec<Template> {
         let applies = |tag: &str| match Feature::by_name(tag.trim_start_matches('!')) {
             Some(feature) => features.contains(&feature) != tag.starts_with('!'),
-            None if tag.contains('=') || ["any-level", "alone", "owner"].contains(&tag) => true,
+            None if tag.contains('=')
+                || ["any-level", "alone", "frequent", "owner"].contains(&tag) =>
+            {
+                true
+            }
             None => panic!("unknown tag {tag}"),
         };
         let all = source.split("\n--:").skip(1).filter_map(|text| text.split_once('\n'));
@@ -112,7 +117,12 @@ pub fn generate(features: &Features, rng: &mut Rng) -> SharedPlan {
     let definitions = Template::parse(include_str!("schema.sql"), features);
     let schema = definitions.iter().flat_map(|template| template.expand(features, rng)).collect();
     // Each seed favors some statements, so that the same ones often meet.
-    let weighted = |template| vec![template; [1, 1, 2, 8][rng.below(4) as usize]];
+    let weighted = |template: Template| {
+        vec![
+            template;
+            if template.has("frequent") { 12 } else { [1, 1, 2, 8][rng.below(4) as usize] }
+        ]
+    };
     let templates: Vec<Template> = Template::parse(include_str!("statements.sql"), features)
         .into_iter()
         .flat_map(weighted)

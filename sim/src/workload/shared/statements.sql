@@ -145,12 +145,12 @@ update account a set rev = 1 + <<revisions(id)~~(select sum(rev) from account wh
 --: lazy-calls folder=$f
 select <<(select bump($f))~~0>> as n where not exists (select from account where id = $a)
 
---: redefinitions
+--: redefinitions frequent
 select n from setting;
 select v from account<<, pg_sleep(0.1)~~>> where id = $a;
 select n from setting
 
---: redefinitions owner setting=*
+--: redefinitions frequent owner setting=*
 <<create or replace view setting as select $n as n~~update setting set n = $n>>
 
 --: maintenance alone owner
