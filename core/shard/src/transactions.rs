@@ -1172,15 +1172,15 @@ fn check_not_moved(
     Ok(())
 }
 
+/// Returns the serialization failure (`40001`) for an invalidated read set.
+pub fn read_conflict() -> SqlError {
+    conflict("data that it read was changed by another transaction")
+}
+
 /// Returns `error` with the conflicting row that the serialization failure `cause` names, if any.
 pub fn with_conflict_of(mut error: SqlError, cause: SqlError) -> SqlError {
     error.fields.quoted = cause.fields.quoted;
     error
-}
-
-/// Returns the serialization failure (`40001`) for an invalidated read set.
-pub fn read_conflict() -> SqlError {
-    conflict("data that it read was changed by another transaction")
 }
 
 fn conflict(reason: &str) -> SqlError {
