@@ -1,7 +1,7 @@
 """Starts the crashed cluster, and restores the backups, that each format has left in tests/formats.
 
-All must give the answers that the recording server gave, except that the cluster of release 0.1 must
-be refused. With BASALT_RECORD_FORMATS=1, the files of the current format are recorded first.
+All must give the answers that the recording server gave, except that the cluster of release 0.1
+must be refused. With BASALT_RECORD_FORMATS=1, the current format is recorded first.
 """
 
 import contextlib
