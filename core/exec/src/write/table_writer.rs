@@ -310,7 +310,7 @@ impl<'p> TableWriter<'p> {
             self.rules.clear_generated_columns(row);
         }
         let group = self.group(table, event_of(old, new.as_deref().map(Vec::as_slice)), writes)?;
-        writes.events.triggers.groups[group].fire_before(old, new, context)
+        writes.events.triggers.groups[group].fire_before(&self.assigned, old, new, context)
     }
 
     /// Computes the generated columns of a new `row`, and checks it with the policies for `version`.
@@ -409,7 +409,7 @@ impl<'p> TableWriter<'p> {
         self.count += 1;
         let Some(table) = self.hosted else { return Ok(()) };
         let group = self.group(table, event_of(change.old, change.new), writes)?;
-        writes.events.triggers.record(group, change, context)
+        writes.events.triggers.record(group, &self.assigned, change, context)
     }
 }
 

@@ -29,8 +29,8 @@ pub struct TriggerQueue {
 pub(super) struct Group {
     pub table: Arc<ChangedTable>,
     event: TriggerEvent,
-    /// The names of the columns that an update assigns.
-    columns: Vec<String>,
+    /// The columns that any of the updates assigns.
+    columns: Vec<ColumnIndex>,
     /// The changes, if an `AFTER` trigger or an exclusion constraint needs them.
     pub changes: Vec<RowChange>,
     keeps_changes: bool,
@@ -90,9 +90,8 @@ impl TriggerQueue {
         }
         let columns = &mut self.groups[position].columns;
         for column in assigned {
-            let name = &table.table.columns[usize::from(*column)].name;
-            if !columns.contains(name) {
-                columns.push(name.clone());
+            if !columns.contains(column) {
+                columns.push(*column);
             }
         }
         position
@@ -109,9 +108,11 @@ impl TriggerQueue {
     }
 
     /// Adds a `change` that has been made to the group at `position`, and queues its row triggers.
+    /// `assigned` are the columns that its command assigns.
     pub(super) fn record(
         &mut self,
         position: usize,
+        assigned: &[ColumnIndex],
         change: Change<'_>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
@@ -119,7 +120,7 @@ impl TriggerQueue {
         if !group.keeps_changes {
             return Ok(());
         }
-        for (number, trigger) in group.triggers(TriggerTiming::After, true) {
+        for (number, trigger) in group.triggers(TriggerTiming::After, true, assigned) {
             if group.holds(trigger, old, new, context)? {
                 context.memory.reserve(size_of::<QueuedTrigger>())?;
                 let row = Some((number, group.changes.len()));
@@ -166,17 +167,21 @@ impl TriggerQueue {
 }
 
 impl Group {
-    /// Iterates over the triggers with `timing` and level, and their positions.
+    /// Iterates over the triggers with `timing` and level that fire if the columns `assigned` are
+    /// updated, and their positions.
     fn triggers(
         &self,
         timing: TriggerTiming,
         is_per_row: bool,
+        assigned: &[ColumnIndex],
     ) -> impl Iterator<Item = (usize, &BoundTrigger)> {
         self.table.triggers.iter().enumerate().filter(move |(_, BoundTrigger { def, .. })| {
+            let mut names =
+                assigned.iter().map(|at| &self.table.table.columns[usize::from(*at)].name);
             let is_any_column = self.event != TriggerEvent::Update || def.columns.is_empty();
             (def.timing, def.is_per_row) == (timing, is_per_row)
                 && def.events.contains(&self.event)
-                && (is_any_column || def.columns.iter().any(|name| self.columns.contains(name)))
+                && (is_any_column || names.any(|name| def.columns.contains(name)))
         })
     }
 
@@ -217,7 +222,7 @@ impl Group {
         timing: TriggerTiming,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        for (_, trigger) in self.triggers(timing, false) {
+        for (_, trigger) in self.triggers(timing, false, &self.columns) {
             if self.holds(trigger, None, None, context)? {
                 let transition_tables = &self.transition_tables(trigger, context)?;
                 let call = TriggerCall { transition_tables, ..self.call(trigger, None, None) };
@@ -231,6 +236,7 @@ impl Group {
     /// replace `new`. Returns false if one has suppressed the change.
     pub fn fire_before(
         &self,
+        assigned: &[ColumnIndex],
         old: Option<&[Datum]>,
         mut new: Option<&mut Row>,
         context: &ExecContext<'_>,
@@ -238,7 +244,7 @@ impl Group {
         let table = &self.table.table;
         let timing =
             if table.view().is_some() { TriggerTiming::InsteadOf } else { TriggerTiming::Before };
-        for (_, trigger) in self.triggers(timing, true) {
+        for (_, trigger) in self.triggers(timing, true, assigned) {
             let current = new.as_deref().map(Vec::as_slice);
             if !self.holds(trigger, old, current, context)? {
                 continue;

@@ -20,7 +20,8 @@ use actions::ActionExec;
 /// The progress of the final stages across time slices.
 #[derive(Default)]
 pub struct FinalStages<'p> {
-    running: Option<Box<KeyStage<'p>>>,
+    /// The foreign key tasks that have begun, the next one last.
+    running: Vec<KeyStage<'p>>,
 }
 
 /// One running foreign key task.
@@ -60,17 +61,15 @@ impl<'p> FinalStages<'p> {
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         loop {
-            let mut stage = match self.running.take() {
-                Some(stage) => stage,
-                None => match writes.events.keys.next_task(plan, context) {
-                    Some(task) => Box::new(KeyStage::begin(plan, Arc::new(task), writes, context)?),
-                    None => return Poll::Ready(Ok(())),
-                },
-            };
-            if stage.advance(writes, context)?.is_pending() {
-                self.running = Some(stage);
-                return Poll::Pending;
+            if self.running.is_empty() {
+                for task in writes.events.keys.next_tasks(plan, context) {
+                    self.running.push(KeyStage::begin(plan, Arc::new(task), writes, context)?);
+                }
+                self.running.reverse();
             }
+            let Some(stage) = self.running.last_mut() else { return Poll::Ready(Ok(())) };
+            ready!(stage.advance(writes, context))?;
+            self.running.pop();
         }
     }
 }

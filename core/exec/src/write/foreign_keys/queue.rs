@@ -24,9 +24,45 @@ use crate::{ExecContext, prefetch};
 pub struct KeyQueue {
     /// The state of each foreign key in the plan, by position. Empty until the first change.
     keys: Vec<KeyState>,
-    /// The parent keys that finished commands have removed, each set with its foreign key. A set has
-    /// only deleted keys or only updated ones.
-    removals: VecDeque<(usize, RemovedKeys)>,
+    removals: VecDeque<Removal>,
+    /// The number of finished commands.
+    commands: usize,
+}
+
+/// The parent keys of one foreign key that a finished command has either deleted or updated.
+struct Removal {
+    key: usize,
+    command: usize,
+    removed: RemovedKeys,
+}
+
+impl Removal {
+    fn first(&self) -> &RemovedKey {
+        self.removed.values().next().expect("a queued set is not empty")
+    }
+
+    /// Returns whether `other` is the same removal for another leaf of a partitioned child.
+    fn is_sibling(&self, other: &Removal, plan: &ForeignKeyPlan) -> bool {
+        let identity = |removal: &Removal| {
+            let key = &plan.keys[removal.key];
+            let (root, child) = (key.child_root.as_ref()?, &plan.tables[key.child].table);
+            let names = key.columns.iter().map(|at| &child.columns[usize::from(*at)].name);
+            let is_update = removal.first().new_values.is_some();
+            Some((root.id, names.collect::<Vec<_>>(), key.parent, removal.command, is_update))
+        };
+        identity(self).is_some_and(|own| Some(own) == identity(other))
+    }
+
+    fn into_task(self, plan: &ForeignKeyPlan) -> KeyTask {
+        let purpose = match plan.keys[self.key].action_for(self.first()) {
+            FkAction::Restrict => ChildUse::Restrict,
+            FkAction::Cascade if self.first().new_values.is_none() => {
+                ChildUse::Action(RowLock::Update)
+            }
+            _ => ChildUse::Action(RowLock::NoKeyUpdate),
+        };
+        KeyTask::FindChildren { key: self.key, removed: Arc::new(self.removed), purpose }
+    }
 }
 
 struct KeyState {
@@ -34,8 +70,8 @@ struct KeyState {
     /// The parent keys that the running command has deleted or updated, and that need an action.
     deleted: RemovedKeys,
     updated: RemovedKeys,
-    /// All parent keys that an update has had an action for. A cycle of cascades ends at a repetition.
-    cascaded: BTreeSet<Vec<u8>>,
+    /// The old and new key of each update with an action. A cycle of cascades ends at a repetition.
+    cascaded: BTreeSet<(Vec<u8>, Option<Vec<u8>>)>,
     /// The removed parent keys whose children must have another parent in the end.
     unresolved: RemovedKeys,
     references: VecDeque<NewReference>,
@@ -71,32 +107,36 @@ impl KeyQueue {
 
     /// Queues the actions for the parent keys that the finished command has removed.
     pub fn end_command(&mut self) {
+        self.commands += 1;
         for (key, state) in self.keys.iter_mut().enumerate() {
             for removed in [&mut state.deleted, &mut state.updated] {
                 if !removed.is_empty() {
-                    self.removals.push_back((key, std::mem::take(removed)));
+                    let (command, removed) = (self.commands, std::mem::take(removed));
+                    self.removals.push_back(Removal { key, command, removed });
                 }
             }
         }
     }
 
-    /// Takes the next task, or returns `None` if all foreign keys hold.
-    pub(in crate::write) fn next_task(
+    /// Takes the next tasks, or returns none if all foreign keys hold. All of them must search before
+    /// any acts, because an action can move a row into a partition that another one searches.
+    pub(in crate::write) fn next_tasks(
         &mut self,
         plan: &ForeignKeyPlan,
         context: &ExecContext<'_>,
-    ) -> Option<KeyTask> {
-        if let Some((key, removed)) = self.removals.pop_front() {
-            let first = removed.values().next().expect("a queued set is not empty");
-            let purpose = match plan.keys[key].action_for(first) {
-                FkAction::Restrict => ChildUse::Restrict,
-                FkAction::Cascade if first.new_values.is_none() => {
-                    ChildUse::Action(RowLock::Update)
-                }
-                _ => ChildUse::Action(RowLock::NoKeyUpdate),
-            };
-            return Some(KeyTask::FindChildren { key, removed: Arc::new(removed), purpose });
-        }
+    ) -> Vec<KeyTask> {
+        let Some(first) = self.removals.pop_front() else {
+            return Vec::from_iter(self.next_check(context));
+        };
+        let mut leaves = BTreeSet::from([plan.keys[first.key].child]);
+        let (siblings, others): (VecDeque<_>, _) = self.removals.drain(..).partition(|other| {
+            first.is_sibling(other, plan) && leaves.insert(plan.keys[other.key].child)
+        });
+        self.removals = others;
+        [first].into_iter().chain(siblings).map(|removal| removal.into_task(plan)).collect()
+    }
+
+    fn next_check(&mut self, context: &ExecContext<'_>) -> Option<KeyTask> {
         let mut references = Vec::new();
         for (key, state) in self.keys.iter_mut().enumerate() {
             let count = state.references.len().min(prefetch::window_rows(context));
@@ -138,7 +178,7 @@ impl KeyQueue {
                 || state.written_children.pop_first().is_some()
         };
         let has_freed = self.keys.iter_mut().any(free)
-            || self.removals.iter_mut().any(|(_, removed)| removed.pop_first().is_some());
+            || self.removals.iter_mut().any(|removal| removal.removed.pop_first().is_some());
         has_freed.then_some(1)
     }
 }
@@ -201,10 +241,12 @@ impl KeyState {
         };
         context.memory.reserve_row(&values)?;
         let removed = RemovedKey { values, new_values: new.map(|new| key_values(new, referenced)) };
+        let encode = |values: &Vec<Datum>| self.types.encode(Side::Parent, values, &context.eval);
+        let successor = || removed.new_values.as_ref().map_or(Ok(None), encode);
         let keys = match key.action_for(&removed) {
             FkAction::NoAction => &mut self.unresolved,
             _ if new.is_none() => &mut self.deleted,
-            _ if self.cascaded.insert(encoded.clone()) => &mut self.updated,
+            _ if self.cascaded.insert((encoded.clone(), successor()?)) => &mut self.updated,
             _ => &mut self.unresolved,
         };
         keys.insert(encoded, removed);
