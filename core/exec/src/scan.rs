@@ -149,6 +149,9 @@ impl<'p> TableScanExec<'p> {
             return Poll::Pending;
         }
         if self.processed == self.stored.len() {
+            if matches!(&self.state, ScanState::Keys { keys, at } if *at >= keys.len()) {
+                return Poll::Ready(Ok(None));
+            }
             let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
             let is_cold = self.plan.table.is_cold();
             let mut read = |lender: Option<&dyn crate::Reader>| {
@@ -583,7 +586,7 @@ fn point_keys(
     keys: &[Vec<Expr>],
     context: &ExecContext<'_>,
 ) -> SqlResult<Vec<(BucketId, Vec<u8>)>> {
-    let mut found = BTreeSet::new();
+    let mut found = Vec::with_capacity(keys.len());
     for values in key_values(table, keys, context)? {
         let of = |column: ColumnIndex| {
             let at = table.primary_key.iter().position(|key| *key == column);
@@ -595,9 +598,11 @@ fn point_keys(
             let ty = table.columns[usize::from(*column)].ty;
             memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut bytes)?;
         }
-        found.insert((bucket, bytes));
+        found.push((bucket, bytes));
     }
-    Ok(found.into_iter().collect())
+    found.sort_unstable();
+    found.dedup();
+    Ok(found)
 }
 
 fn bucket_of(

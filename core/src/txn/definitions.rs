@@ -87,7 +87,8 @@ impl State {
         rows: &mut dyn RowSink,
     ) {
         let reads = &call.prepared.access.definition_reads;
-        if depends_on_plan(outcome)
+        if call.context.transaction.is_some()
+            && depends_on_plan(outcome)
             && let Err(error) = self.read_definitions(call.context, reads)
         {
             fail(outcome, rows, error);

@@ -21,8 +21,10 @@ impl Binder<'_> {
     /// Returns whether the calls of `def` can be replaced with its body.
     pub(super) fn may_inline(&self, def: &FunctionDef) -> bool {
         let is_plain = |ty: SqlType| !ty.is_row() && ty != SqlType::Void;
+        let needs_own_snapshot =
+            self.calls_volatile_functions && def.volatility == FunctionVolatility::Volatile;
         let is_simple = !self.forbids_inlining
-&& !(self.calls_volatile_functions && def.volatility == FunctionVolatility::Volatile)
+&& !needs_own_snapshot
             && !self.has_inlined_enough()
             && !matches!(def.body, FunctionBody::Plugin | FunctionBody::Plpgsql)
             && !def.is_procedure
