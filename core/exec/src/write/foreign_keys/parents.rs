@@ -136,12 +136,12 @@ fn row_with(rules: RowRules<'_>, columns: &[ColumnIndex], values: Vec<Datum>) ->
 /// deleted.
 #[derive(Clone, Debug)]
 pub struct DeferredFkCheck {
-    pub(in crate::write) references: Arc<ForeignKeyPlan>,
-    pub(in crate::write) key: usize,
-    pub(in crate::write) location: RowLocation,
+    pub(crate) references: Arc<ForeignKeyPlan>,
+    pub(crate) key: usize,
+    pub(crate) location: RowLocation,
     /// Whether the parent was removed, as opposed to the child being written without one. This
     /// selects the error message.
-    pub(in crate::write) lost_parent: bool,
+    pub(crate) lost_parent: bool,
     /// Whether the check is due at the end of the running `COPY` instead.
     pub ends_with_copy: bool,
 }
@@ -184,7 +184,7 @@ impl DeferredFkCheck {
     }
 
     /// Returns the error for the child `row`, which has no parent.
-    pub(in crate::write) fn violation(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlError {
+    pub(crate) fn violation(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlError {
         let key = ForeignKey::new(&self.references, self.key);
         if self.lost_parent {
             key.still_referenced(&self.location, row, context)

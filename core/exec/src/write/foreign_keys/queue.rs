@@ -120,7 +120,7 @@ impl KeyQueue {
 
     /// Takes the next tasks, or returns none if all foreign keys hold. All of them must search before
     /// any acts, because an action can move a row into a partition that another one searches.
-    pub(in crate::write) fn next_tasks(
+    pub(crate) fn next_tasks(
         &mut self,
         plan: &ForeignKeyPlan,
         context: &ExecContext<'_>,
@@ -153,17 +153,12 @@ impl KeyQueue {
     }
 
     /// Records that an action of the foreign `key` has left a child of the `removed` key in place.
-    pub(in crate::write) fn add_unresolved(
-        &mut self,
-        key: usize,
-        encoded: Vec<u8>,
-        removed: RemovedKey,
-    ) {
+    pub(crate) fn add_unresolved(&mut self, key: usize, encoded: Vec<u8>, removed: RemovedKey) {
         self.keys[key].unresolved.insert(encoded, removed);
     }
 
     /// Returns the locations at which the statement has written children of the `encoded` key.
-    pub(in crate::write) fn written_children(&self, key: usize, encoded: &[u8]) -> &[RowLocation] {
+    pub(crate) fn written_children(&self, key: usize, encoded: &[u8]) -> &[RowLocation] {
         let children = self.keys.get(key).and_then(|state| state.written_children.get(encoded));
         children.map_or(&[], Vec::as_slice)
     }
