@@ -15,7 +15,7 @@ use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::failure_report::{self, Bundle};
 use basalt_sim::faults;
 use basalt_sim::faults::FaultKind;
-use basalt_sim::feature::{Feature, names};
+use basalt_sim::feature::{Feature, KNOWN_BUGS, names};
 use basalt_sim::generator::{PRESETS, Preset, generate, plugin_plan};
 use basalt_sim::mutants::{MutantResult, Search, mutants, test_mutants};
 use basalt_sim::oracle::postgres::Postgres;
@@ -799,7 +799,9 @@ fn list() {
     for features in Feature::ALL.chunk_by(|a, b| a.dimension() == b.dimension()) {
         print_line!("features: {}", format!("{:?}", features[0].dimension()).to_lowercase());
         for feature in features {
-            print_line!("  {:<20} {}", feature.name(), feature.description());
+            let note =
+                if KNOWN_BUGS.contains(feature) { " (off: exposes a known bug)" } else { "" };
+            print_line!("  {:<20} {}{note}", feature.name(), feature.description());
         }
     }
     print_line!("faults");
