@@ -265,6 +265,7 @@ impl Instance {
             state.handle_foreign_message(from, msg.cluster, &msg.body);
             return;
         }
+        state.membership.catalog_clock.observe(msg.catalog);
         match msg.body {
             Body::Raft(messages) => {
                 for (group, message) in messages {

@@ -233,6 +233,17 @@ impl State {
         self.ring.as_ref().map_or(CatalogVersion(0), |ring| ring.state.catalog.version)
     }
 
+    /// Returns the highest catalog version that this instance has applied or heard of.
+    pub fn known_catalog_version(&self) -> CatalogVersion {
+        self.catalog_version().max(self.membership.catalog_clock.reported())
+    }
+
+    /// Returns whether another instance has reported a catalog that this one has yet to apply.
+    #[inline]
+    pub fn is_catalog_behind(&self) -> bool {
+        self.membership.catalog_clock.reported() > self.catalog_version()
+    }
+
     /// Stops this instance. Nothing is acknowledged afterward.
     pub fn stop(&mut self, reason: StopReason) {
         if self.phase != Phase::Stopped {
@@ -256,7 +267,8 @@ impl State {
     // --- peers --------------------------------------------------------------------------------
 
     pub fn send(&mut self, to: PeerAddr, lane: Lane, body: Body) {
-        let msg = Msg { cluster: self.cluster_tag(), body };
+        let catalog = if body.is_rpc() { self.known_catalog_version() } else { CatalogVersion(0) };
+        let msg = Msg { cluster: self.cluster_tag(), catalog, body };
         self.monitor.collector.record_message(&msg);
         let effect = self.route_message(to, lane, msg);
         self.effects.push(effect);
@@ -276,7 +288,7 @@ impl State {
             lane,
             message: message.into(),
         };
-        let msg = Msg { cluster: msg.cluster, body: Body::Envelope(envelope) };
+        let msg = Msg::new(msg.cluster, Body::Envelope(envelope));
         Effect::Send { to: via.clone(), lane, msg }
     }
 

@@ -37,7 +37,7 @@ pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> 
     let (mut client, peer) = peer_failover::try_each(&cluster.peer, |peer| {
         Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets, tls.as_ref())?, peer.to_owned()))
     })?;
-    client.send(&Msg { cluster: 0, body })?;
+    client.send(&Msg::new(0, body))?;
     match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
         Body::CommandReply { outcome: Ok(text), .. } => {
             print_stdout(&format!("{text}\n"));

@@ -27,7 +27,7 @@ pub fn run(cluster: &ClusterArguments) -> Result<ExitCode> {
 fn request_status(peer: &str, secrets: &Secrets, tls: Option<&PeerTls>) -> Result<String> {
     let mut client = PeerClient::connect(peer, REQUEST_TIMEOUT, secrets, tls)?;
     let request = 1;
-    client.send(&Msg { cluster: 0, body: Body::Status { request } })?;
+    client.send(&Msg::new(0, Body::Status { request }))?;
     match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
         Body::StatusReply { text, .. } if text.trim().is_empty() => {
             bail!("{peer} has not joined a cluster yet; see its log")

@@ -52,7 +52,7 @@ pub struct Basalt<W> {
 /// that identifies the sender's cluster.
 fn operator_message(body: Body) -> Bytes {
     let mut bytes = Vec::new();
-    Msg { cluster: 0, body }.encode(&mut bytes);
+    Msg::new(0, body).encode(&mut bytes);
     Bytes::from(bytes)
 }
 
@@ -62,7 +62,7 @@ impl<W> Basalt<W> {
     fn request(&self, id: u64, kind: RequestKind) -> Bytes {
         let body = Body::Request(Request { id, boot: Some(self.instance.boot_id()), kind });
         let mut bytes = Vec::new();
-        Msg { cluster: self.instance.cluster_tag(), body }.encode(&mut bytes);
+        Msg::new(self.instance.cluster_tag(), body).encode(&mut bytes);
         Bytes::from(bytes)
     }
 }
@@ -216,7 +216,7 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         RequestKind::Plugin(request) if matches!(**request, PluginRequest::Call(_)) => {
             return Some(ProtocolStep::Statement);
         }
-        RequestKind::EndTransaction { commit: true, .. } => return Some(ProtocolStep::Commit),
+        RequestKind::Commit { .. } => return Some(ProtocolStep::Commit),
         RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
         RequestKind::CommitDraft(_) => return Some(ProtocolStep::CommitSchema),
         RequestKind::Stream(_) => return Some(ProtocolStep::Read),

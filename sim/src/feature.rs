@@ -168,11 +168,7 @@ features! {
 
 /// The features that expose a known bug of the server. A run has them only if it asks for them by
 /// name. Remove a feature from this list together with its bug.
-pub const KNOWN_BUGS: &[Feature] = &[
-    // A writer that has used a definition misses a change of it that is still committing. If that
-    // change has read the written rows, both commit, which is a write skew.
-    Redefinitions,
-];
+pub const KNOWN_BUGS: &[Feature] = &[];
 
 impl Feature {
     pub fn by_name(name: &str) -> Option<Feature> {

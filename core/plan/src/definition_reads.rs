@@ -151,10 +151,15 @@ impl DefinitionReads {
 
     /// Returns whether all results still hold in the `current` catalog.
     pub fn validate(&mut self, current: &Catalog) -> bool {
-        let is_valid = self.valid_at == Some(current.version)
-            || self.results.iter().all(|(key, found)| found.is_preserved_by(&key.resolve(current)));
+        let is_valid = self.hold_in(current);
         self.valid_at = is_valid.then_some(current.version);
         is_valid
+    }
+
+    /// Like [`DefinitionReads::validate`], but does not remember the result.
+    pub fn hold_in(&self, current: &Catalog) -> bool {
+        self.valid_at == Some(current.version)
+            || self.results.iter().all(|(key, found)| found.is_preserved_by(&key.resolve(current)))
     }
 
     /// Returns whether all results already held in the `earlier` catalog.

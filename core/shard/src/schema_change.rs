@@ -28,8 +28,18 @@ pub struct ShardDraft {
     /// The tables that are [`FENCED`] until the draft is decided, each with the ID of the storage
     /// that has its rows if the draft commits.
     pub fenced: BTreeMap<TableId, TableId>,
+    /// The other tables that the transaction has read. No write to them commits until the draft is
+    /// decided.
+    pub held: BTreeSet<TableId>,
     /// Whether the transaction has written to storage that the draft replaces or drops.
     pub has_discarded_writes: bool,
+}
+
+impl ShardDraft {
+    /// Returns whether other transactions must wait until the draft is decided.
+    pub fn is_committing(&self) -> bool {
+        !self.fenced.is_empty() || !self.held.is_empty()
+    }
 }
 
 /// One change to a replica set's stored tables.
@@ -82,7 +92,7 @@ impl SchemaChange {
     }
 }
 
-wire_struct!(ShardDraft { opened_at, tables, fenced, has_discarded_writes });
+wire_struct!(ShardDraft { opened_at, tables, fenced, held, has_discarded_writes });
 wire_enum!(StorageOp {
     0 = PutTable(table),
     1 = DropTable(id),

@@ -3,6 +3,11 @@
 //! The commit is the ordinary [two-phase commit](crate::txn::coordinator), with the ring as the
 //! primary participant. Prepared replica sets read the outcome from their own replicas of the ring,
 //! so they do not depend on the coordinator once it is decided.
+//!
+//! An ordinary transaction is serialized once it has prepared, because its writes then block their
+//! readers. Nothing blocks the users of a view or function, who still see the old definition until
+//! the ring's decision reaches them. A transaction that has run queries is therefore serialized at
+//! that later time, and *holds* the tables that it has read against writes until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -130,9 +135,27 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
         })??;
     }
     coordinator::prepare(instance, transaction, &groups, Some(GroupId::RING), interrupt).await?;
+    if transaction.definitions.borrow().is_some() {
+        hold_reads(owners, opened_at).await?;
+    }
+    readiness::wait_for_known_catalog(instance, interrupt).await?;
     instance.borrow().validate_definitions(transaction)?;
     let clock = transaction.clock().max(Timestamp::from_micros(instance.borrow().now.wall.0));
     owners.with_draft(|draft, _| draft.commit_request(transaction.id(), groups, clock))
+}
+
+/// Holds the tables that a prepared transaction has read, and validates its reads once more.
+///
+/// This follows the prepares, so a transaction that holds tables no longer waits for another one.
+async fn hold_reads(owners: Owners<'_>, opened_at: LogIndex) -> SqlResult<()> {
+    let Owners { instance, transaction, interrupt } = owners;
+    let deadline = instance.borrow().leader_wait_deadline();
+    let request = || DraftRequest::HoldReads { transaction: transaction.id(), opened_at };
+    let hold = |(group, _)| owners.complete(group, request, deadline);
+    for held in wait::join(transaction.participants().into_iter().map(hold)).await {
+        held?;
+    }
+    coordinator::prepare(instance, transaction, &[], None, interrupt).await
 }
 
 /// Asks the ring leader to commit, and returns a ring index at which the commit is applied.

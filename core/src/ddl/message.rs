@@ -39,6 +39,9 @@ pub enum DraftRequest {
         opened_at: LogIndex,
         tables: BTreeMap<TableId, Option<TableId>>,
     },
+    /// Keeps writes to the tables that the prepared transaction has read from committing until the
+    /// draft is decided.
+    HoldReads { transaction: TransactionId, opened_at: LogIndex },
     /// Runs the selected deferred foreign key checks that the leader keeps for the transaction.
     CheckDeferredKeys { transaction: TransactionProgress, selection: CheckSelection },
     /// Asks which of the stored `tables` have uncommitted writes of the transaction.
@@ -117,6 +120,7 @@ wire_enum!(DraftRequest {
     5 = Fence { transaction, opened_at, tables },
     6 = CheckDeferredKeys { transaction, selection },
     7 = FindWrites { transaction, tables },
+    8 = HoldReads { transaction, opened_at },
 });
 wire_struct!(CheckSelection { tables, skipped });
 wire_enum!(SequenceOperation {

@@ -139,6 +139,9 @@ impl State {
             DraftRequest::Fence { transaction, opened_at, tables } => {
                 self.try_fence(*transaction, *opened_at, tables, &mut status)?
             }
+            DraftRequest::HoldReads { transaction, opened_at } => {
+                self.try_hold_reads(*transaction, *opened_at)?
+            }
             DraftRequest::CheckDeferredKeys { .. } => true,
             DraftRequest::FindWrites { transaction, tables } => {
                 self.begin_statement(*transaction, std::iter::empty())?;
@@ -226,7 +229,7 @@ impl State {
         // The local ring may lag, so the replica set's own log counts as well: the draft is fenced
         // from the start of its commit, until a schema version that such a ring does not have yet.
         let shard = self.led_shard()?;
-        if shard.drafts().get(&id).is_some_and(|draft| !draft.fenced.is_empty()) {
+        if shard.drafts().get(&id).is_some_and(|draft| draft.is_committing()) {
             return Err(transaction_lost());
         }
         let is_ring_behind = ring.catalog.schema_version < shard.schema;
@@ -415,6 +418,34 @@ impl State {
         self.propose_draft_change(progress.id, state, ops)
     }
 
+    /// Takes one step toward holding the tables that the transaction `id` has read, and returns
+    /// whether that is done. No write to them is then under way that a validation would miss.
+    fn try_hold_reads(&mut self, id: TransactionId, opened_at: LogIndex) -> SqlResult<bool> {
+        if !self.transactions.contains(id) {
+            return Err(transaction_lost());
+        }
+        let shard = self.led_shard()?;
+        let mut state = draft_state(shard, id, opened_at);
+        state.held = self.transactions.tables_of(id);
+        state.held.retain(|table| {
+            let mut reads = self.transactions.reads_of(id);
+            !state.fenced.contains_key(table) && reads.any(|(reads, _)| reads.has_read(*table))
+        });
+        if state.held.is_empty() {
+            return Ok(true);
+        }
+        let has_pending_change = shard.has_pending_schema_change();
+        let has_large_commit = self.current_leader_state().is_some_and(|leader| {
+            state.held.iter().any(|table| leader.large_commit_lock.contains(*table))
+        });
+        // The rows would escape the hold if their buckets moved.
+        self.transactions.pin_buckets_for_draft(id);
+        if has_pending_change || self.has_frozen_buckets() {
+            return Ok(false);
+        }
+        Ok(self.propose_draft_change(id, state, Vec::new())? && !has_large_commit)
+    }
+
     /// Runs the selected deferred foreign key checks of the transaction, except those that were
     /// planned for a definition that it has changed since, and tries to lock their parent rows.
     ///
@@ -442,7 +473,7 @@ impl State {
 
 /// Returns the replicated state of the draft of the transaction `id`, which is empty at first.
 fn draft_state(shard: &ShardReplica, id: TransactionId, opened_at: LogIndex) -> ShardDraft {
-    let (tables, fenced) = Default::default();
-    let empty = ShardDraft { opened_at, tables, fenced, has_discarded_writes: false };
+    let (tables, fenced, held) = Default::default();
+    let empty = ShardDraft { opened_at, tables, fenced, held, has_discarded_writes: false };
     shard.drafts().get(&id).cloned().unwrap_or(empty)
 }

@@ -171,6 +171,10 @@ impl State {
         statement: Statement<'_>,
         snapshot: QuerySnapshot,
     ) -> SqlResult<Option<Timestamp>> {
+        if self.is_catalog_behind() {
+            // The rows may be newer than the definitions.
+            return Err(SqlError::statement_outdated());
+        }
         self.check_plan(statement)?;
         if snapshot == QuerySnapshot::Statement {
             return Ok(None);

@@ -15,11 +15,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, Term};
 use basalt_runtime::Mono;
+use basalt_session::Interrupt;
+use basalt_shard::schema_change::ShardDraft;
 
 use super::catalog_lag::CatalogLag;
 use super::phase::Phase;
+use crate::errors::stale_catalog;
 use crate::replication::ring_replica::RingReplica;
 use crate::rpc::message::{ReadIndex, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -38,6 +41,8 @@ const CATALOG_LAG_TIMEOUTS: u32 = 16;
 /// The number of election timeouts within which a candidate for leadership must confirm that its
 /// catalog is current.
 const CANDIDATE_TIMEOUTS: u32 = 2;
+/// The interval at which a statement checks whether a reported catalog version has arrived.
+const CATALOG_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Waits until this instance has caught up, first with the ring and then with its replica set.
 ///
@@ -99,6 +104,43 @@ async fn catch_up_with_replica_set(instance: &InstanceHandle) -> bool {
 pub async fn sync_with_ring(instance: &InstanceHandle, deadline: Mono) -> Option<LogIndex> {
     let index = fetch_ring_index(instance, deadline).await?;
     wait_ring_applied(instance, index, deadline).await.then_some(index)
+}
+
+/// Waits until this instance has applied every catalog version that it has
+/// [heard of](super::catalog_lag::CatalogClock).
+///
+/// # Errors
+/// `57P03` if a version does not arrive within the leader wait timeout, or the error of `interrupt`.
+pub async fn wait_for_known_catalog(
+    instance: &InstanceHandle,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    if !instance.borrow().is_catalog_behind() {
+        return Ok(());
+    }
+    basalt_runtime::sometimes!("statement: waits for a catalog that another instance has reported");
+    let (overdue, deadline) = {
+        let state = instance.borrow();
+        (state.now.mono + state.config.times.group.election_timeout(), state.leader_wait_deadline())
+    };
+    let arrived = async {
+        while instance.borrow().is_catalog_behind() {
+            // The entry is normally on its way, so the ring leader is asked only if it is overdue.
+            if instance.borrow().now.mono < overdue {
+                wait::pause_for(instance, CATALOG_POLL_INTERVAL).await;
+                continue;
+            }
+            let wanted = instance.borrow().known_catalog_version();
+            sync_with_ring(instance, deadline).await.ok_or_else(stale_catalog)?;
+            let state = &mut *instance.borrow_mut();
+            if state.catalog_version() < wanted {
+                state.membership.catalog_clock.discard(wanted);
+            }
+        }
+        Ok(())
+    };
+    let result = wait::boxed(|| wait::unless_interrupted(interrupt, arrived)).await;
+    result.unwrap_or_else(|| interrupt.check())
 }
 
 /// Fetches the ring's commit index from its leader. Returns `None` if there is no response by
@@ -207,7 +249,8 @@ impl State {
                 // A fence is lifted only once the local ring replica has the draft's outcome.
                 shard.schema.max(self.membership.requested_schema)
                     > ring.state.catalog.schema_version
-                    || shard.drafts().values().any(|draft| !draft.fenced.is_empty())
+                    || shard.drafts().values().any(ShardDraft::is_committing)
+                    || self.is_catalog_behind()
             }
             _ => false,
         };

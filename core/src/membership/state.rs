@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use basalt_base::format::FormatVersion;
 use basalt_runtime::PeerAddr;
 
-use super::catalog_lag::CatalogLag;
+use super::catalog_lag::{CatalogClock, CatalogLag};
 use super::discovery_state::Discovery;
 use super::identity::Identity;
 use super::peer_file::PeerFile;
@@ -27,6 +27,7 @@ pub struct MembershipState {
     /// Whether the local catalog lags behind the schema of the replica set that this instance
     /// leads.
     pub catalog_lag: CatalogLag,
+    pub catalog_clock: CatalogClock,
     /// The highest schema version that a coordinator has asked this instance to reach.
     pub requested_schema: basalt_base::CatalogVersion,
     /// Whether this instance is coordinating a recovery from the loss of a quorum.

@@ -48,7 +48,7 @@ use crate::rpc::notifications;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, deferred_fk, definitions, exported_snapshot, table_admission};
-use crate::wait::boxed;
+use crate::wait::{boxed, next_turn};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
 ///
@@ -189,10 +189,13 @@ impl Engine for InstanceEngine {
     }
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
-        if needs_host(call.prepared) || definitions::may_postdate_snapshot(call) {
+        let state = &mut *self.instance.borrow_mut();
+        if needs_host(call.prepared)
+            || definitions::may_postdate_snapshot(call)
+            || state.must_wait_for_catalog(call.prepared)
+        {
             return FastPathResult::MustWait;
         }
-        let state = &mut *self.instance.borrow_mut();
         let transaction = call.context.transaction.as_ref();
         if transaction.is_some_and(|own| state.transactions.has_unfinished_rollback(own.id())) {
             return FastPathResult::MustWait;
@@ -353,6 +356,9 @@ impl Engine for InstanceEngine {
         context.reads.ticket.set(None);
         let Some(transaction) = &context.transaction else { return Ok(true) };
         self.wait_for_rollback(transaction).await;
+        if instance.borrow().has_unsent_releases() {
+            next_turn(instance).await;
+        }
         let table = {
             let state = instance.borrow();
             // Other transactions cannot see a table that is not in the committed catalog.
@@ -428,6 +434,7 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
         && state.write_delay(prepared).is_none()
         && exported_snapshot::pending_export(call).is_none()
         && !needs_admission(call)
+        && !may_overtake_releases(state, prepared)
         && state
             .blocked_table(
                 transaction.map(|own| own.id()),
@@ -438,6 +445,11 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
             own.needs_validation_after(state.own_group()) && depends_on_rows(prepared)
         })
         && state.may_be_local(statement)
+}
+
+/// Returns whether a locking clause could find the locks of a transaction that has just ended.
+fn may_overtake_releases(state: &State, prepared: &Prepared) -> bool {
+    prepared.access.strongest_lock.is_some() && state.has_unsent_releases()
 }
 
 /// Returns whether the statement's result could contradict the earlier reads of its transaction.
@@ -610,6 +622,9 @@ async fn run_and_finish(
         if let Err(error) = boxed(admit).await {
             return ExecutionResult::Remote(failed(error));
         }
+    }
+    if may_overtake_releases(&instance.borrow(), call.prepared) {
+        next_turn(instance).await;
     }
     let ended = steps::run(instance, call, effects, remote_route, rows).await;
     let mut ended = ended.unwrap_or_else(|error| ExecutionResult::Remote(failed(error)));

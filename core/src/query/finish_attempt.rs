@@ -13,10 +13,11 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::attempt::{AttemptOutcome, StatementAttempt};
+use super::statement::Statement;
 use crate::cold::spill::wait_until_spilled;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
-use crate::txn::large_commit::{LargeCommit, LargeCommitOutcome, is_large};
+use crate::txn::large_commit::{LargeCommit, LargeCommitError, is_large};
 use crate::txn::lock_wait::wait_for_row;
 use crate::txn::write_admission::WriteDelay;
 use crate::wait::next_turn;
@@ -222,6 +223,7 @@ impl State {
                 basalt_runtime::sometimes!("statement: restarted by a global snapshot");
                 return AttemptOutcome::Outdated;
             }
+            Some(WriteDelay::SchemaChange) => return AttemptOutcome::Outdated,
             _ => {}
         }
         if !self.shard.as_ref().is_some_and(|s| s.may_serve(self.now)) {
@@ -267,6 +269,11 @@ impl State {
         if attempt.transaction.is_some() {
             let tag = self.record_in_transaction(attempt, Ok(outcome)).map(|outcome| outcome.tag);
             return AttemptOutcome::Finished((tag, wait));
+        }
+        if let Err(error) =
+            self.check_definitions(attempt.statement.prepared, attempt.statement.context)
+        {
+            return AttemptOutcome::Finished((Err(error), None));
         }
         let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
         AttemptOutcome::Finished(match self.commit(&outcome.writes, receipt.as_ref()) {
@@ -417,23 +424,26 @@ pub async fn commit_large(
             let (locker, observed) = (attempt.lock_owner, attempt.observed);
             let requests = attempt.take_lock_requests(outcome.locks);
             let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
+            let Statement { prepared, context, .. } = attempt.statement;
             // Release the statement's snapshot and memory, which are no longer needed.
             drop(attempt);
+            let decide = |state: &mut State| {
+                state.check_definitions(prepared, context).map_err(LargeCommitError::Failed)?;
+                state.commit_intents(receipt.as_ref())
+            };
             let ended = match commit.check_locks(requests, &outcome.writes, locker).await {
-                Ok(()) => commit.commit(outcome.writes, receipt.as_ref()).await,
-                Err(ended) => ended,
+                Ok(()) => commit.write(outcome.writes, decide).await,
+                Err(ended) => Err(ended),
             };
             (ended, observed)
         }
-        Err(ended) => (ended, attempt.observed),
+        Err(ended) => (Err(ended), attempt.observed),
     };
     match ended {
-        (LargeCommitOutcome::Committed(index), _) => {
-            AttemptOutcome::Finished((Ok(outcome.tag), Some(index)))
-        }
-        (LargeCommitOutcome::LeadershipLost, _) => AttemptOutcome::LeadershipLost,
-        (LargeCommitOutcome::Blocked(row), _) => AttemptOutcome::Blocked(row),
-        (LargeCommitOutcome::Failed(error), observed) => {
+        (Ok(index), _) => AttemptOutcome::Finished((Ok(outcome.tag), Some(index))),
+        (Err(LargeCommitError::LeadershipLost), _) => AttemptOutcome::LeadershipLost,
+        (Err(LargeCommitError::Blocked(row)), _) => AttemptOutcome::Blocked(row),
+        (Err(LargeCommitError::Failed(error)), observed) => {
             AttemptOutcome::Finished((Err(error), instance.borrow().uncommitted_index(observed)))
         }
     }

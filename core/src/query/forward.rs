@@ -18,12 +18,12 @@ use bytes::Bytes;
 
 use super::forwarded_settings::{ForwardedState, SESSION_USER};
 use super::local;
-use super::planning::refresh_catalog;
 use super::receipt_source::{ReceiptSource, SharedResultWriter};
 use super::side_effects::SideEffects;
 use super::statement::Statement;
 use crate::errors::outcome_unknown;
 use crate::follower;
+use crate::membership::readiness::wait_for_known_catalog;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::ResultWriter;
 use crate::rpc::stream_message::Shipment;
@@ -255,25 +255,20 @@ async fn run_request(
     }))
 }
 
-/// Reconstructs the session of a forwarded statement, first catching up with the ring if its
-/// database is unknown.
+/// Reconstructs the session of a forwarded statement, first catching up with the ring if the
+/// sender's catalog is newer.
 pub async fn session_context(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
     interrupt: &Interrupt,
 ) -> SqlResult<SessionContext> {
-    let context = instance.borrow().forwarded_context(forwarded);
-    if !context.as_ref().is_err_and(SqlError::is_table_changed) {
-        return context;
-    }
-    Box::pin(catch_up(instance, interrupt)).await?;
+    catch_up(instance, interrupt).await?;
     instance.borrow().forwarded_context(forwarded)
 }
 
-/// Waits for the newer catalog that the sender of a statement has.
+/// Waits until the local catalog is as new as that of a statement's sender.
 async fn catch_up(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlResult<()> {
-    basalt_runtime::sometimes!("statement: sender has a newer catalog");
-    let renewed = refresh_catalog(instance, &SqlError::table_changed(), interrupt).await;
+    let renewed = wait_for_known_catalog(instance, interrupt).await;
     interrupt.check()?;
     // Report a retryable error, because a leader with a stale catalog will soon transfer
     // leadership.
@@ -290,10 +285,7 @@ pub async fn plan_forwarded(
     types: &[SqlType],
     interrupt: &Interrupt,
 ) -> SqlResult<Arc<Prepared>> {
-    let newest = forwarded.definitions.iter().max();
-    if newest.is_some_and(|version| *version > instance.borrow().catalog_version()) {
-        catch_up(instance, interrupt).await?;
-    }
+    catch_up(instance, interrupt).await?;
     match instance.borrow_mut().prepare(context, &forwarded.sql, types) {
         // The sender would not have forwarded a statement that it knew to run user code.
         Ok(prepared)

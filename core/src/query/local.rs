@@ -40,6 +40,7 @@ use super::finish_attempt::{buffer_large_writes, commit_large};
 use super::local_slice;
 use super::statement::Statement;
 use crate::cold::spill;
+use crate::membership::readiness::wait_for_known_catalog;
 use crate::rebalance::admission;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
@@ -180,6 +181,15 @@ pub async fn run(
             if !instance.borrow().can_run_locally(statement.prepared) {
                 return None;
             }
+        }
+        if instance.borrow().must_wait_for_catalog(statement.prepared) {
+            if let Err(error) = wait_for_known_catalog(instance, interrupt).await {
+                return Some((Err(error), None));
+            }
+            continue;
+        }
+        if let Err(error) = instance.borrow().check_definitions(statement.prepared, context) {
+            return Some((Err(error), None));
         }
         let writes = !statement.prepared.access.writes.is_empty();
         if writes && outdated >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {

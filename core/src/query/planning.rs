@@ -23,7 +23,7 @@ use basalt_types::SqlType;
 
 use super::catalog_view::CatalogView;
 use super::forwarded_settings::{ForwardedState, SESSION_USER};
-use crate::errors::starting;
+use crate::errors::{stale_catalog, starting};
 use crate::membership::readiness;
 use crate::rpc::message::ForwardedStatement;
 use crate::state::{InstanceHandle, State};
@@ -120,6 +120,12 @@ impl State {
         Ok(plan)
     }
 
+    /// Returns whether the statement uses stored rows, which may be newer than the local catalog.
+    #[inline]
+    pub fn must_wait_for_catalog(&self, prepared: &Prepared) -> bool {
+        self.is_catalog_behind() && !reads_ring_only(prepared)
+    }
+
     /// Returns whether this instance can execute the statement against its local state: it reads
     /// only system tables, or this instance is its replica set's leader.
     pub fn can_run_locally(&self, prepared: &Prepared) -> bool {
@@ -205,9 +211,7 @@ pub async fn refresh_catalog(
 
 /// Wraps a planning error that may be due to a stale catalog in a `57P03` error.
 pub fn stale_catalog_error(error: &SqlError) -> SqlError {
-    SqlError::new(SqlState::CannotConnectNow, "the instance's catalog is not up to date yet")
-        .with_detail(format!("Error with the local catalog: {}.", error.message))
-        .with_hint("Retry when a majority of the instances is up.")
+    stale_catalog().with_detail(format!("Error with the local catalog: {}.", error.message))
 }
 
 impl State {

@@ -53,6 +53,7 @@ impl State {
     ) -> bool {
         let Plan::Point(plan) = &prepared.plan else { return false };
         self.is_shard_leader()
+            && !self.is_catalog_behind()
             && self.shard.as_ref().is_some_and(|shard| !shard.ledger.has_prepared())
             && self.blocked_table(None, table_admission::uses_of(&prepared.access)).is_none()
             && matches!(self.point(plan, params, Timestamp::MAX, sink), Some((Ok(_), None)))

@@ -31,6 +31,7 @@ use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
 
 use super::host::SqlHost;
+use crate::membership::readiness::wait_for_known_catalog;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
@@ -116,6 +117,7 @@ impl SqlHost<'_> {
             }
             Ok(tag.into())
         });
+        let result = result.and_then(|tag| self.check_own_definitions(prepared).map(|()| tag));
         self.frames.tables_in_use.truncate(outer_tables);
         self.frames.has_nested_writes &= outer_tables > 0;
         result.map_err(|error| {
@@ -135,6 +137,19 @@ impl SqlHost<'_> {
             let (user, database) = (self.context.user, self.context.database);
             self.engine().redact(user, database, transaction, &prepared.access.required, error)
         })
+    }
+
+    /// Adds the definitions of the hosted statement `prepared` to the transaction, after its
+    /// internal statements have read their rows.
+    fn check_own_definitions(&mut self, prepared: &Prepared) -> SqlResult<()> {
+        self.block_on(wait_for_known_catalog(self.instance, self.interrupt))?;
+        let reads = &prepared.access.definition_reads;
+        let catalog = self.instance.borrow().committed_catalog(self.context.database)?;
+        if !self.transaction()?.is_read_committed() && !reads.hold_in(&catalog) {
+            // The statement is rolled back, so it can be planned again.
+            return Err(SqlError::table_changed());
+        }
+        self.read_definitions(reads)
     }
 
     /// Records in the audit log that `prepared` has failed with `error` before it could run.

@@ -26,7 +26,7 @@ use crate::query::side_effects::SideEffects;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, forwarded_write};
+use crate::txn::{commit, coordinator, forwarded_write};
 use crate::wait::{self, unless_interrupted};
 
 /// The maximum size of a result that is logged, in bytes.
@@ -212,13 +212,17 @@ fn attempt(
     };
     let (instance, group) = (host.instance, host.instance.borrow().own_group());
     let receipt = Some(Receipt { id, response: logged.encode() });
-    let progress = transaction.progress(group);
-    let ending =
-        commit::handle_end_transaction(instance, group, progress, true, receipt, host.interrupt);
-    match host.block_on(ending) {
+    let catalog = instance.borrow().validate_definitions(&transaction)?;
+    let request = commit::CommitRequest { progress: transaction.progress(group), catalog, receipt };
+    match host.block_on(commit::handle_commit(instance, group, request, host.interrupt)) {
         ResponseKind::Done => {
             commit::forget(instance, &transaction);
             Ok(ResponseKind::Payload(result))
+        }
+        ResponseKind::NeedsPrepare => {
+            // The commit needs two phases, whose result is not logged, so the sender must run it.
+            coordinator::roll_back(instance, &transaction);
+            Err(SqlError::bucket_not_owned())
         }
         ResponseKind::Failed(error) => Err(error),
         _ => Err(basalt_shard::transactions::transaction_lost()),

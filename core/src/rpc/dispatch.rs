@@ -155,13 +155,19 @@ pub async fn dispatch(
         RequestKind::Describe(page) => ResponseKind::Text(
             Box::pin(crate::monitor::inspect::describe_locally(instance, page)).await,
         ),
-        RequestKind::EndTransaction { group, .. } if !is_leader_of(instance, group) => {
+        RequestKind::Commit { group, .. } | RequestKind::RollBack { group, .. }
+            if !is_leader_of(instance, group) =>
+        {
             not_leader(instance, group)
         }
-        RequestKind::EndTransaction { group, transaction, commit } => {
+        RequestKind::Commit { group, transaction: progress, catalog } => {
             let receipt = write_id.map(|id| Receipt { id, response: ResponseKind::Done.encode() });
-            commit::handle_end_transaction(instance, group, transaction, commit, receipt, interrupt)
-                .await
+            let request = commit::CommitRequest { progress, catalog, receipt };
+            commit::handle_commit(instance, group, request, interrupt).await
+        }
+        RequestKind::RollBack { transaction, .. } => {
+            instance.borrow_mut().transactions.close(transaction);
+            ResponseKind::Done
         }
         RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
         RequestKind::RecoveryFacts => {

@@ -5,6 +5,7 @@
 //! cluster   u64      first 8 bytes of the cluster's UUID; 0 if the sender has not joined one
 //! tag       u8       the variant of `Body`
 //! body               the variant's fields, in declaration order
+//! catalog   varint   only in a request or response
 //! ```
 //! The receiver drops messages from other clusters. This header and the ID that starts a request are
 //! the same in all formats, so that an instance can refuse a request of a newer release.
@@ -19,7 +20,7 @@ pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinRep
 pub use crate::txn::message::{Lookup, LookupKind, LookupResult, ShardRequest, WaitingSession};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, Wire, format};
+use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
 use basalt_consensus::raft;
 use basalt_runtime::{Recorded, Traced};
 use bytes::Bytes;
@@ -31,6 +32,9 @@ const REQUEST: u8 = 4;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Msg {
     pub cluster: u64,
+    /// The highest catalog version that the sender of a request or response knows of. It is 0 in
+    /// other messages.
+    pub catalog: CatalogVersion,
     pub body: Body,
 }
 
@@ -133,7 +137,19 @@ pub struct SnapshotChunk {
     pub data: Bytes,
 }
 
+impl Body {
+    /// Returns whether this is an RPC request or response.
+    pub fn is_rpc(&self) -> bool {
+        matches!(self, Body::Request(_) | Body::Response(_))
+    }
+}
+
 impl Msg {
+    /// Creates a message that reports no catalog version. `cluster` is a [tag](Msg::cluster_tag).
+    pub fn new(cluster: u64, body: Body) -> Msg {
+        Msg { cluster, catalog: CatalogVersion(0), body }
+    }
+
     /// Returns the tag that identifies `cluster` in messages: the first 8 bytes of its UUID.
     pub fn cluster_tag(cluster: Uuid) -> u64 {
         cluster.as_u64_pair().0
@@ -254,6 +270,9 @@ impl Msg {
                 w.option(cluster.as_deref(), Writer::str);
             }
         }
+        if self.body.is_rpc() {
+            self.catalog.write(w);
+        }
     }
 
     /// Decodes a message. One with a newer format or an unknown tag becomes [`Body::Unsupported`],
@@ -264,7 +283,7 @@ impl Msg {
                 let mut r = Reader::new(bytes.slice(1..), "peer message");
                 let cluster = r.u64()?;
                 let request = if r.u8()? == REQUEST { Some(r.varint()?) } else { None };
-                Ok(Msg { cluster, body: Body::Unsupported { request } })
+                Ok(Msg::new(cluster, Body::Unsupported { request }))
             }
             decoded => decoded,
         }
@@ -322,8 +341,9 @@ impl Msg {
             18 => Body::ExpelReplicaset { request: r.varint()?, name: r.string()? },
             tag => return r.unknown_tag(tag),
         };
+        let catalog = if body.is_rpc() { Wire::read(&mut r)? } else { CatalogVersion(0) };
         r.finish()?;
-        Ok(Msg { cluster, body })
+        Ok(Msg { cluster, catalog, body })
     }
 }
 
@@ -350,7 +370,7 @@ mod tests {
     use super::*;
     use crate::rpc::stream_message::{Shipment, StreamBatch, StreamRef, StreamRequest};
     use crate::txn::fragment_message::FragmentResponse;
-    use basalt_base::{BucketId, CatalogVersion, SqlState, TableId, Term, TransactionId, UserId};
+    use basalt_base::{BucketId, SqlState, TableId, Term, TransactionId, UserId};
     use basalt_base::{DatabaseId, TransactionProgress};
     use basalt_cluster::activity::Activity;
     use basalt_cluster::activity::{
@@ -454,7 +474,8 @@ mod tests {
     }
 
     fn round_trip(body: Body) {
-        let msg = Msg { cluster: 7, body };
+        let catalog = CatalogVersion(if body.is_rpc() { 300 } else { 0 });
+        let msg = Msg { cluster: 7, catalog, body };
         let mut bytes = Vec::new();
         msg.encode(&mut bytes);
         assert_eq!(Msg::decode(Bytes::from(bytes)).unwrap(), msg);
@@ -560,10 +581,10 @@ mod tests {
                 is_degraded: true,
             }],
         }));
-        let kind = RequestKind::EndTransaction {
+        let kind = RequestKind::Commit {
             group: GroupId(1),
             transaction: progress(),
-            commit: true,
+            catalog: Some(CatalogVersion(4)),
         };
         round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         let kind = RequestKind::IsOpen { transaction: progress().id };

@@ -118,7 +118,7 @@ impl State {
         for hello in self.rpc.reachability.hellos(own_id, |id| self.address_of(id)) {
             let Some(to) = self.address_of(hello.to) else { continue };
             let hello = Hello { suspects: asked.remove(&hello.to).unwrap_or_default(), ..hello };
-            let msg = Msg { cluster: self.cluster_tag(), body: Body::Hello(hello) };
+            let msg = Msg::new(self.cluster_tag(), Body::Hello(hello));
             self.effects.push(Effect::Send { to, lane: Lane::Fast, msg });
         }
     }
@@ -210,7 +210,7 @@ impl State {
             if self.instance_at(&to).is_some() {
                 basalt_runtime::sometimes!("relay: envelope forwarded");
                 let lane = envelope.lane;
-                let msg = Msg { cluster: self.cluster_tag(), body: Body::Envelope(envelope) };
+                let msg = Msg::new(self.cluster_tag(), Body::Envelope(envelope));
                 self.effects.push(Effect::Send { to, lane, msg });
             }
             return None;

@@ -89,11 +89,17 @@ pub enum RequestKind {
     },
     /// Returns the ring leader's description of the cluster.
     Describe(DescribeFormat),
-    /// Commits or rolls back a transaction whose state is held by the leader of `group`.
-    EndTransaction {
+    /// Commits a transaction whose state is held by the leader of `group`. `catalog` is the version
+    /// in which its definitions were validated.
+    Commit {
         group: GroupId,
         transaction: TransactionProgress,
-        commit: bool,
+        catalog: Option<CatalogVersion>,
+    },
+    /// Discards the state that the leader of `group` holds for a transaction that is not prepared.
+    RollBack {
+        group: GroupId,
+        transaction: TransactionId,
     },
     /// Returns whether a transaction of one of the recipient's sessions is still open.
     IsOpen {
@@ -129,7 +135,7 @@ pub enum RequestKind {
     },
     /// A request about a plugin, or to one of its services.
     Plugin(Box<crate::plugin::message::PluginRequest>),
-    /// Executes `request`, a `Statement` or `EndTransaction` that commits writes, and logs `id`
+    /// Executes `request`, a `Statement` or `Commit` that commits writes, and logs `id`
     /// with those writes.
     Write {
         group: GroupId,
@@ -196,11 +202,16 @@ impl RequestKind {
                 w.u8(8);
                 format.write(w);
             }
-            RequestKind::EndTransaction { group, transaction, commit } => {
+            RequestKind::Commit { group, transaction, catalog } => {
                 w.u8(9);
                 w.varint(group.0);
                 transaction.write(w);
-                w.bool(*commit);
+                catalog.write(w);
+            }
+            RequestKind::RollBack { group, transaction } => {
+                w.u8(17);
+                w.varint(group.0);
+                transaction.write(w);
             }
             RequestKind::IsOpen { transaction } => {
                 w.u8(10);
@@ -302,11 +313,14 @@ impl RequestKind {
             6 => RequestKind::RingIndex,
             7 => RequestKind::WaitRingApplied { index: LogIndex(r.varint()?) },
             8 => RequestKind::Describe(Wire::read(r)?),
-            9 => RequestKind::EndTransaction {
+            9 => RequestKind::Commit {
                 group: GroupId(r.varint()?),
                 transaction: Wire::read(r)?,
-                commit: r.bool()?,
+                catalog: Wire::read(r)?,
             },
+            17 => {
+                RequestKind::RollBack { group: GroupId(r.varint()?), transaction: Wire::read(r)? }
+            }
             10 => RequestKind::IsOpen { transaction: Wire::read(r)? },
             11 => RequestKind::Activity,
             90 => RequestKind::RecoveryFacts,
@@ -452,6 +466,9 @@ pub struct Response {
 /// The result carried by a [`Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseKind {
+    /// The leader knows of a newer catalog than a `Commit` names. The transaction is still open, and
+    /// must commit in two phases.
+    NeedsPrepare,
     /// A statement's result: the command tag and row count, the column types, and the rows in
     /// binary format.
     Rows {
@@ -572,6 +589,7 @@ impl ResponseKind {
                 w.option(leader.map(|id| id.0), Writer::varint);
             }
             ResponseKind::StillRunning => w.u8(6),
+            ResponseKind::NeedsPrepare => w.u8(20),
             ResponseKind::MigrationAbandoned => w.u8(77),
             ResponseKind::Draft(status) => {
                 w.u8(40);
@@ -685,6 +703,7 @@ impl ResponseKind {
             4 => ResponseKind::Failed(Wire::read(r)?),
             5 => ResponseKind::NotLeader(r.option(|r| Ok(InstanceId(r.varint()?)))?),
             6 => ResponseKind::StillRunning,
+            20 => ResponseKind::NeedsPrepare,
             77 => ResponseKind::MigrationAbandoned,
             40 => ResponseKind::Draft(Wire::read(r)?),
             7 => ResponseKind::Text(r.string()?),

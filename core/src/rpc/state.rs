@@ -37,6 +37,8 @@ pub struct RpcState {
     pub reconnect_deadlines: BTreeMap<PeerAddr, Mono>,
     pub reachability: Reachability,
     pub notifications: NotificationDelivery,
+    /// A token of which each task that is about to release locks on other instances holds a copy.
+    pub unsent_releases: Rc<()>,
 }
 
 /// The state with which an instance detects that listeners may have missed notifications.
@@ -84,6 +86,7 @@ impl RpcState {
             reconnect_deadlines: BTreeMap::new(),
             reachability: Reachability::default(),
             notifications: NotificationDelivery::default(),
+            unsent_releases: Rc::default(),
         }
     }
 }

@@ -166,7 +166,7 @@ fn degraded_writes_stay_refused_after_the_arbiter_is_expelled() {
     world.run(Duration::from_secs(1));
     let uuid = world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&InstanceId(3)].uuid);
     let body = Body::Expel { request: 1, uuid, force: true };
-    let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg { cluster: 0, body } };
+    let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
     world.push(0, 0, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(2));
     assert!(world.state(0, |s| s.ring.as_ref().unwrap().state.arbiter_of(SET).is_none()));

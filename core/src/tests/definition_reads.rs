@@ -2,6 +2,7 @@
 //! on three.
 
 use super::isolation::{Cluster, on_both};
+use super::*;
 
 /// Replaces the objects that the tests change, and has `a` use them as an ordinary role.
 fn reset(cluster: &mut Cluster) {
@@ -98,4 +99,147 @@ fn other_schema_changes_do_not_conflict() {
              c: begin; select from cfg; alter table cfg rename to own; select from own; commit => COMMIT"
         ));
     });
+}
+
+/// Creates the view `shown`, whose value is 1, and two rows. Client `c` then leads the ring.
+fn prepare_view(cluster: &mut Cluster) {
+    if cluster.world.leaders(GroupId::RING) != [cluster.at[2]] {
+        cluster.world.transfer_leadership(GroupId::RING, cluster.at[2]);
+    }
+    cluster.run(
+        "c: create or replace view shown as select 1 as n => CREATE VIEW
+         c: create or replace function called() returns int language plpgsql as \
+              'begin loop return 0; end loop; end' => CREATE FUNCTION
+         c: delete from h; insert into h values ($2, 0), ($3, 0) => INSERT 0 2",
+    );
+}
+
+/// Makes the instances of `clients` miss the new entries of the ring, and all others receive them.
+fn withhold_ring_from(cluster: &mut Cluster, clients: &[usize]) {
+    for (client, at) in cluster.at.into_iter().enumerate() {
+        cluster.world.nodes[at].drops_raft = match clients.contains(&client) {
+            true => |group, message| group == GroupId::RING && message.entry_bytes() > 0,
+            false => |_, _| false,
+        };
+    }
+    cluster.world.run(Duration::from_secs(if clients.is_empty() { 2 } else { 0 }));
+}
+
+/// Replaces the view while the instance of client `a` receives no ring entries.
+fn replace_view_without_a(cluster: &mut Cluster) {
+    withhold_ring_from(cluster, &[0]);
+    cluster.run("c: create or replace view shown as select 2 as n => ...");
+    cluster.world.run(Duration::from_secs(2));
+    cluster.run("c => CREATE VIEW");
+}
+
+#[test]
+fn a_committing_change_holds_the_tables_that_it_has_read() {
+    on_both(|cluster| {
+        for (write, result, value) in [
+            ("commit", "40001", 0),
+            ("update h set v = n from shown where id = $2", "UPDATE 1", 2),
+            ("update h set v = n + called() from shown", "UPDATE 2", 2),
+        ] {
+            prepare_view(cluster);
+            cluster.run(
+                "c: begin; select v from h; create or replace view shown as select 2 as n => CREATE",
+            );
+            if write == "commit" {
+                cluster.run("a: begin; update h set v = n from shown where id = $2 => UPDATE 1");
+            }
+            withhold_ring_from(cluster, &[0, 1]);
+            cluster.run(&format!("c: commit => ...\n a: {write} => ..."));
+            withhold_ring_from(cluster, &[]);
+            cluster.run(&format!(
+                "c => COMMIT
+                 a => {result}
+                 a: rollback; VALUES_OF h where id = $2 => <{value}>"
+            ));
+        }
+    });
+}
+
+#[test]
+fn a_lagging_instance_does_not_read_newer_rows_with_its_old_definitions() {
+    on_both(|cluster| {
+        for (query, result) in [
+            ("select '<' || n || v || '>' from shown, h where id = $2", "<22>"),
+            ("select '<' || n || sum(v) || '>' from shown, h group by n", "<22>"),
+            ("select '<' || n + called() || v || '>' from shown, h where id = $2", "<22>"),
+        ] {
+            prepare_view(cluster);
+            replace_view_without_a(cluster);
+            cluster.run(&format!(
+                "b: update h set v = n from shown where id = $2 => UPDATE 1
+                 a: {query} => ..."
+            ));
+            withhold_ring_from(cluster, &[]);
+            cluster.run(&format!("a => {result}"));
+        }
+    });
+}
+
+#[test]
+fn a_lagging_instance_validates_its_definitions_with_the_catalog_of_the_leader() {
+    on_both(|cluster| {
+        for (value, result) in [("(select n from shown)", "40001"), ("1", "COMMIT")] {
+            prepare_view(cluster);
+            cluster.run(&format!("a: begin; update h set v = {value} where id = $2 => UPDATE 1"));
+            replace_view_without_a(cluster);
+            cluster.run(
+                "b: select '<' || n || v || '>' from shown, h where id = $2 => <20>
+                 a: commit => ...",
+            );
+            withhold_ring_from(cluster, &[]);
+            cluster.run(&format!("a => {result}"));
+        }
+    });
+}
+
+#[test]
+fn an_autocommit_statement_that_has_waited_uses_the_new_definitions() {
+    on_both(|cluster| {
+        for rows in ["id = $2", "id in ($2, $3)"] {
+            prepare_view(cluster);
+            cluster.run(&format!(
+                "b: begin; select from h where id = $2 for update => SELECT 1
+                 a: update h set v = n from shown where {rows} => ...
+                 c: create or replace view shown as select 2 as n => CREATE VIEW
+                 b: select '<' || n || v || '>' from shown, h where id = $2 => <20>
+                 b: commit => COMMIT
+                 a => UPDATE
+                 a: VALUES_OF h where id = $2 => <2>"
+            ));
+        }
+    });
+}
+
+#[test]
+fn a_catalog_change_during_a_large_commit_is_validated() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.world.turn_time = MS;
+    for (change, result, rows) in [
+        ("create or replace view shown as select 2 as n", "40001", 2),
+        ("create table other (id int)", "COMMIT", 60_002),
+    ] {
+        prepare_view(&mut cluster);
+        let load = "begin; insert into h select g, n from shown, generate_series(11, 60010) g";
+        cluster.world.expect(cluster.at[0], ConnId(1), &[(load, "INSERT 0 60000")]);
+        cluster.world.query(cluster.at[0], ConnId(1), "commit");
+        cluster.world.run(Duration::from_millis(5));
+        cluster.world.query(cluster.at[1], ConnId(2), change);
+        cluster.world.run(Duration::from_secs(2));
+        cluster
+            .run(&format!("a => {result}\n a: select '<' || count(*) || '>' from h => <{rows}>"));
+    }
+    cluster.check_idle();
+}
+
+#[test]
+fn a_catalog_version_that_the_ring_has_lost_is_not_waited_for() {
+    let mut cluster = Cluster::one_replica_set();
+    let instance = cluster.world.nodes[cluster.at[2]].instance.as_ref().unwrap().state.clone();
+    instance.borrow_mut().membership.catalog_clock.observe(basalt_base::CatalogVersion(1 << 40));
+    cluster.run("c: select from h => SELECT 0\n a: insert into h values (1, 1) => INSERT 0 1");
 }

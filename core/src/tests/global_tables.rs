@@ -30,11 +30,15 @@ fn check_copies(world: &World, holders: &[usize]) {
 fn drop_statement_requests(world: &mut World) {
     for node in &mut world.nodes {
         node.drops_outgoing = |body| {
-            use RequestKind::{EndTransaction, Shard, Statement, Write};
+            use RequestKind::{Commit, RollBack, Shard, Statement, Write};
             matches!(
                 body,
                 Body::Request(Request {
-                    kind: Shard { .. } | Statement { .. } | Write { .. } | EndTransaction { .. },
+                    kind: Shard { .. }
+                        | Statement { .. }
+                        | Write { .. }
+                        | Commit { .. }
+                        | RollBack { .. },
                     ..
                 })
             )

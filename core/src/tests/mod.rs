@@ -820,7 +820,7 @@ fn join_replies_are_queued_only_while_joining_and_are_bounded() {
     for _ in 0..100 {
         let body = Body::JoinReply(reply());
         let from = PeerAddr::new("i2:3301");
-        let event = Event::Peer { from, msg: Msg { cluster: 0, body } };
+        let event = Event::Peer { from, msg: Msg::new(0, body) };
         world.push(0, MS, NodeInput::Event(Box::new(event)));
     }
     world.run(Duration::from_secs(1));
@@ -873,7 +873,7 @@ fn expelled_instance_stops_even_if_it_was_offline() {
         }
         let body = Body::Expel { request: 1, uuid, force: true };
         let from = PeerAddr::new("operator:1");
-        let event = Event::Peer { from, msg: Msg { cluster: 0, body } };
+        let event = Event::Peer { from, msg: Msg::new(0, body) };
         world.push(contacted, MS, NodeInput::Event(Box::new(event)));
         world.run(Duration::from_secs(3));
         if offline {

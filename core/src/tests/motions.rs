@@ -24,7 +24,7 @@ thread_local! {
 fn count_traffic(body: &Body) -> bool {
     if matches!(body, Body::Request(_) | Body::Response(_)) {
         let mut bytes = Vec::new();
-        Msg { cluster: 0, body: body.clone() }.encode(&mut bytes);
+        Msg::new(0, body.clone()).encode(&mut bytes);
         TRAFFIC.set((TRAFFIC.get().0 + 1, TRAFFIC.get().1 + bytes.len()));
     }
     false

@@ -172,3 +172,22 @@ fn rows_that_are_not_table_rows_cannot_be_locked() {
          c: select from m for update => cannot lock rows in materialized view",
     );
 }
+
+#[test]
+fn the_next_statement_finds_the_locks_of_an_ended_transaction_released() {
+    on_both(|cluster| {
+        cluster
+            .run("c: delete from h; insert into h values ($1, 0), ($2, 0), ($3, 0) => INSERT 0 3");
+        for locks in ["update h set v = v + 1", "select from h for update"] {
+            for (end, next) in [("commit", "begin"), ("rollback", "begin")] {
+                for probe in ["skip locked", "nowait"] {
+                    cluster.run(&format!(
+                        "a: begin; {locks}; {end}; {next}; \
+                            select '<' || count(*) || '>' from (select from h for update {probe}) s; \
+                            rollback => <3>"
+                    ));
+                }
+            }
+        }
+    });
+}

@@ -58,7 +58,7 @@ fn request_chunk(world: &mut World, group: GroupId, chunk: u32) {
     let cluster = world.state(0, State::cluster_tag);
     let index = world.state(0, |s| s.group(group).unwrap().node().snapshot().index);
     let body = Body::SnapshotPull(SnapshotPull { group, index, chunk, count: 1 });
-    let event = Event::Peer { from: PeerAddr::new("x:1"), msg: Msg { cluster, body } };
+    let event = Event::Peer { from: PeerAddr::new("x:1"), msg: Msg::new(cluster, body) };
     world.push(0, MS, NodeInput::Event(Box::new(event)));
 }
 
@@ -927,7 +927,7 @@ fn final_chunk_from_another_member_does_not_end_a_transfer() {
     }
     while is_fetching(&world, follower) {
         let end = SnapshotChunk { group, index, chunk: 20, last: true, data: Bytes::new() };
-        let msg = Msg { cluster, body: Body::SnapshotChunk(end) };
+        let msg = Msg::new(cluster, Body::SnapshotChunk(end));
         world.push(
             follower,
             0,

@@ -19,7 +19,7 @@ fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
 
 /// Delivers `body` from an operator's command to node `at`, and returns the reply.
 fn command(world: &mut World, at: usize, body: Body) -> Body {
-    let msg = Msg { cluster: world.state(at, State::cluster_tag), body };
+    let msg = Msg::new(world.state(at, State::cluster_tag), body);
     let event = Event::Peer { from: PeerAddr::new("operator"), msg };
     world.push(at, 0, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(1));

@@ -7,11 +7,16 @@
 //! the commit request, the outcome is [looked up](forwarded_write). A transaction that only locked
 //! rows also commits through the leader, because its client relies on the locks having been held
 //! until the commit.
+//!
+//! A leader that knows of a newer catalog than the one in which the transaction's
+//! [definitions](super::definitions) were validated does not commit it, but keeps it open. The
+//! session's instance then commits it in two phases, which validates them after the prepare.
 
 use std::time::Duration;
 
 use basalt_base::{
-    GroupId, LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress,
+    CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TransactionId,
+    TransactionProgress,
 };
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_plan::RowLock;
@@ -21,7 +26,7 @@ use basalt_session::{
 use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
 
-use super::large_commit::{LargeCommitOutcome, commit_large_transaction};
+use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::lock_deferred_parents;
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk, forwarded_write};
@@ -59,7 +64,7 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     let is_distributed = transaction.participants().len() > 1 && !has_only_read(transaction);
     if is_distributed
         || transaction.has_deferred_checks()
-        || instance.borrow().validate_definitions(transaction).is_err()
+        || !instance.borrow().has_current_definitions(transaction)
     {
         return FastPathResult::MustWait;
     }
@@ -115,23 +120,34 @@ async fn route_commit(
         roll_back(instance, transaction);
         return failed(error);
     }
-    let valid = instance.borrow().validate_definitions(transaction);
-    if let Err(error) = valid {
-        roll_back(instance, transaction);
-        return failed(error);
-    }
-    if transaction.participants().len() > 1 && !has_only_read(transaction) {
-        let done = coordinator::commit(instance, transaction, interrupt).await;
-        return Outcome { result: done.and_then(|()| committed()), barrier: None };
-    }
-    let Some(group) = committing_group(transaction) else {
-        roll_back(instance, transaction);
-        return Outcome { result: committed(), barrier: None };
+    let done = match committing_group(transaction) {
+        _ if transaction.participants().len() > 1 && !has_only_read(transaction) => None,
+        Some(group) => commit_in_one_phase(instance, transaction, group, interrupt).await,
+        None => {
+            roll_back(instance, transaction);
+            Some(Outcome { result: committed(), barrier: None })
+        }
     };
+    if let Some(outcome) = done {
+        return outcome;
+    }
+    let check = |state: &State| state.validate_definitions(transaction).map(drop);
+    let done = coordinator::commit(instance, transaction, &check, interrupt).await;
+    Outcome { result: done.and_then(|()| committed()), barrier: None }
+}
+
+/// Commits a transaction whose only participant is `group`. Returns `None`, and leaves it open, if
+/// the leader knows of a newer catalog.
+async fn commit_in_one_phase(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    group: GroupId,
+    interrupt: &Interrupt,
+) -> Option<Outcome> {
     let progress = transaction.progress(group);
     let abort = |error: SqlError| {
         roll_back(instance, transaction);
-        failed(error)
+        Some(failed(error))
     };
     if instance.borrow().own_group() == group
         && let Err(error) = lock_deferred_parents(instance, progress, interrupt).await
@@ -145,13 +161,19 @@ async fn route_commit(
             return abort(error);
         }
         if instance.borrow().is_commit_delayed(progress.id) {
-            let checked = instance.borrow().check_large_in_doubt(deadline);
+            let checked = instance.borrow().check_blocker_in_doubt(deadline);
             if let Err(error) = checked {
                 return abort(error);
             }
             write_admission::pause(instance).await;
             continue;
         }
+        let validated = instance.borrow().validate_definitions(transaction);
+        let catalog = match validated {
+            Ok(catalog) if !instance.borrow().has_newer_catalog(catalog) => catalog,
+            Ok(_) => return None,
+            Err(error) => return abort(error),
+        };
         let (leads, is_full, is_late) = {
             let state = instance.borrow();
             let leads = state.is_shard_leader() && state.own_group() == group;
@@ -159,10 +181,11 @@ async fn route_commit(
         };
         match (leads, is_full) {
             (true, false) if instance.borrow().transactions.is_large(progress.id) => {
-                let (result, wait) = finish_large(instance, progress, None, interrupt).await;
-                return instance.borrow_mut().commit_outcome(result, wait);
+                let request = CommitRequest { progress, catalog, receipt: None };
+                let (result, wait) = finish_large(instance, &request, interrupt).await?;
+                return Some(instance.borrow_mut().commit_outcome(result, wait));
             }
-            (true, false) => return instance.borrow_mut().commit_locally(progress),
+            (true, false) => return Some(instance.borrow_mut().commit_locally(progress)),
             (true, true) if is_late => return abort(WriteDelay::Replication.error()),
             (false, _) if is_late => return abort(no_leader(group)),
             (true, true) => {
@@ -171,7 +194,7 @@ async fn route_commit(
             }
             (false, _) => {}
         }
-        let request = RequestKind::EndTransaction { group, transaction: progress, commit: true };
+        let request = RequestKind::Commit { group, transaction: progress, catalog };
         let outcome = if progress.has_written {
             forwarded_write::call(instance, group, request, deadline, interrupt).await
         } else {
@@ -180,18 +203,19 @@ async fn route_commit(
         match outcome {
             Some(RpcOutcome::Response(ResponseKind::LogPosition { .. })) => {}
             Some(RpcOutcome::Response(ResponseKind::Done)) => {
-                return Outcome { result: committed(), barrier: None };
+                return Some(Outcome { result: committed(), barrier: None });
             }
+            Some(RpcOutcome::Response(ResponseKind::NeedsPrepare)) => return None,
             Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
                 let cause = interrupt.check().err();
                 let cause = cause.filter(|_| error.state == SqlState::QueryCanceled);
-                return failed(cause.unwrap_or(error));
+                return Some(failed(cause.unwrap_or(error)));
             }
             None | Some(RpcOutcome::Unknown) if !progress.has_written => {
                 return abort(interrupt.check().err().unwrap_or_else(transaction_lost));
             }
             // The commit request was sent, so it may have been executed.
-            None | Some(RpcOutcome::Unknown) => return failed(outcome_unknown()),
+            None | Some(RpcOutcome::Unknown) => return Some(failed(outcome_unknown())),
             Some(_) => {
                 let leader_wait =
                     wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
@@ -202,22 +226,40 @@ async fn route_commit(
 }
 
 /// Commits a local transaction whose writes need several log entries. Returns the result and the
-/// index that must commit before it is acknowledged.
+/// index that must commit before it is acknowledged, or `None` if the catalog has changed
+/// meanwhile, and the transaction has been prepared instead.
 async fn finish_large(
     instance: &InstanceHandle,
-    progress: TransactionProgress,
-    receipt: Option<&Receipt>,
+    request: &CommitRequest,
     interrupt: &Interrupt,
-) -> (SqlResult<()>, Option<LogIndex>) {
-    let ended = commit_large_transaction(instance, progress, receipt, interrupt).await;
-    instance.borrow_mut().transactions.close(progress.id);
-    match ended {
-        LargeCommitOutcome::Committed(index) => (Ok(()), Some(index)),
-        LargeCommitOutcome::LeadershipLost | LargeCommitOutcome::Blocked(_) => {
-            (Err(transaction_lost()), None)
+) -> Option<(SqlResult<()>, Option<LogIndex>)> {
+    let id = request.progress.id;
+    let end = |state: &mut State| {
+        if !state.has_newer_catalog(request.catalog) {
+            return state.commit_intents(request.receipt.as_ref());
         }
-        LargeCommitOutcome::Failed(error) => (Err(error), None),
+        // The intents have been logged, so the two-phase commit continues from them.
+        basalt_runtime::sometimes!(
+            "transaction: a large commit is prepared after a catalog change"
+        );
+        state.prepare_intents(id, state.own_group())
+    };
+    let ended = match lock_and_collect_writes(instance, request.progress, interrupt).await {
+        Ok((commit, writes)) => {
+            basalt_runtime::sometimes!("transaction: large multi-statement commit");
+            commit.write(writes, end).await
+        }
+        Err(ended) => Err(ended),
+    };
+    if instance.borrow().has_prepared(id) {
+        return None;
     }
+    instance.borrow_mut().transactions.close(id);
+    Some(match ended {
+        Ok(index) => (Ok(()), Some(index)),
+        Err(LargeCommitError::Failed(error)) => (Err(error), None),
+        Err(_) => (Err(transaction_lost()), None),
+    })
 }
 
 /// Rolls back a transaction without waiting. A leader that misses the notification finds out
@@ -243,10 +285,10 @@ fn notify_rollback(
 ) {
     let is_local = |group: &GroupId| state.is_shard_leader() && state.own_group() == *group;
     for group in groups.into_iter().filter(|group| !is_local(group)) {
-        let (instance, transaction) = (instance.clone(), transaction.progress(group));
-        state.spawner.spawn(async move {
+        let (instance, transaction) = (instance.clone(), transaction.id());
+        state.spawn_release(async move {
             let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
-            let request = RequestKind::EndTransaction { group, transaction, commit: false };
+            let request = RequestKind::RollBack { group, transaction };
             client::call_leader_once(&instance, group, request, deadline).await;
         });
     }
@@ -255,16 +297,14 @@ fn notify_rollback(
 /// Notifies the leaders that a transaction has contacted of a rollback to a savepoint, without
 /// waiting. A leader that misses the notification learns of it with the next statement.
 pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transaction) {
-    let (own, spawner) = {
-        let state = instance.borrow();
-        (state.is_shard_leader().then(|| state.own_group()), state.spawner.clone())
-    };
+    let own = instance.borrow().is_shard_leader().then(|| instance.borrow().own_group());
     if let Some(own) = own {
         start_rollback(instance, transaction.progress(own));
     }
     for group in transaction.involved().into_iter().filter(|group| Some(*group) != own) {
+        let state = instance.borrow();
         let (instance, transaction) = (instance.clone(), transaction.progress(group));
-        spawner.spawn(async move {
+        state.spawn_release(async move {
             let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
             let (waiter, rows) = (WaitingSession { pid: 0, timeout_ms: None }, Vec::new());
             let request = ShardRequest::Lock { transaction, waiter, mode: RowLock::Update, rows };
@@ -363,22 +403,24 @@ pub fn is_open(instance: &InstanceHandle, transaction: TransactionId) -> Respons
     ResponseKind::Failed(SqlError::new(SqlState::NoActiveSqlTransaction, message))
 }
 
-/// Commits the transaction that `progress` identifies, or rolls it back if `commit` is `false`, as
-/// the leader of `group`. Returns the response for the instance that hosts the transaction's
-/// session. `receipt` is logged with the commit, and `interrupt` can cancel a commit while it is
-/// delayed.
-pub async fn handle_end_transaction(
+/// A request to commit a transaction whose only participant is this replica set.
+pub struct CommitRequest {
+    pub progress: TransactionProgress,
+    /// The catalog version in which the transaction's definitions hold, if it depends on any.
+    pub catalog: Option<CatalogVersion>,
+    /// The receipt to log with the commit.
+    pub receipt: Option<Receipt>,
+}
+
+/// Commits a transaction as the leader of `group`, and returns the response for the instance of its
+/// session. `interrupt` can cancel the commit while it is delayed.
+pub async fn handle_commit(
     instance: &InstanceHandle,
     group: GroupId,
-    progress: TransactionProgress,
-    commit: bool,
-    receipt: Option<Receipt>,
+    request: CommitRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    if !commit {
-        instance.borrow_mut().transactions.close(progress.id);
-        return ResponseKind::Done;
-    }
+    let progress = request.progress;
     roll_back_in_slices(instance, progress).await;
     let abort = |error| {
         // Keep the transaction after a link failure, because the caller will retry the commit.
@@ -392,7 +434,7 @@ pub async fn handle_end_transaction(
     }
     let deadline = instance.borrow().leader_wait_deadline();
     while instance.borrow().is_commit_delayed(progress.id) {
-        let checked = instance.borrow().check_large_in_doubt(deadline);
+        let checked = instance.borrow().check_blocker_in_doubt(deadline);
         if let Err(error) = interrupt.check().and(checked) {
             return abort(error);
         }
@@ -403,12 +445,17 @@ pub async fn handle_end_transaction(
         if !state.is_shard_leader() || state.own_group() != group || state.is_log_full() {
             return ResponseKind::NotLeader(None);
         }
+        if state.has_newer_catalog(request.catalog) {
+            basalt_runtime::sometimes!("transaction: a catalog change forces a two-phase commit");
+            return ResponseKind::NeedsPrepare;
+        }
         state.transactions.is_large(progress.id)
     };
-    let (result, index) = match is_large {
-        true => finish_large(instance, progress, receipt.as_ref(), interrupt).await,
-        false => instance.borrow_mut().commit_transaction(progress, receipt.as_ref()),
+    let ended = match is_large {
+        true => finish_large(instance, &request, interrupt).await,
+        false => Some(instance.borrow_mut().commit_transaction(progress, request.receipt.as_ref())),
     };
+    let Some((result, index)) = ended else { return ResponseKind::NeedsPrepare };
     if let Err(error) = result {
         return ResponseKind::Failed(error);
     }
@@ -430,6 +477,11 @@ pub async fn handle_end_transaction(
 }
 
 impl State {
+    /// Returns whether the definitions that `transaction` has used are known to allow its commit.
+    fn has_current_definitions(&self, transaction: &Transaction) -> bool {
+        self.validate_definitions(transaction).is_ok_and(|catalog| !self.has_newer_catalog(catalog))
+    }
+
     /// Commits a transaction held by this leader in a single log entry.
     fn commit_locally(&mut self, progress: TransactionProgress) -> Outcome {
         let (result, wait) = self.commit_transaction(progress, None);

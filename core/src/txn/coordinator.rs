@@ -47,6 +47,7 @@
 //! been removed, an in-doubt transaction therefore did not commit.
 
 use std::convert::Infallible;
+use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{GroupId, SqlResult, Timestamp};
@@ -57,6 +58,7 @@ use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
 use crate::errors::outcome_unknown;
 use crate::follower::client::call_participant;
+use crate::membership::readiness::wait_for_known_catalog;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -66,7 +68,10 @@ use crate::wait::{self, unless_interrupted};
 /// The timeout for a request that delivers or queries the outcome of a prepared transaction.
 pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Commits a transaction that has participants on several replica sets.
+/// A check that the [definitions](super::definitions) that a transaction has used are unchanged.
+pub type DefinitionCheck<'a> = &'a dyn Fn(&State) -> SqlResult<()>;
+
+/// Commits a transaction in two phases. `check` runs after its reads have been validated.
 ///
 /// # Errors
 /// `08007` if the outcome is unknown. After any other error, typically `40001`, the transaction is
@@ -74,13 +79,14 @@ pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn commit(
     instance: &InstanceHandle,
     transaction: &Transaction,
+    check: DefinitionCheck<'_>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     if basalt_runtime::canary!(InventConflict) && transaction.id().number.is_multiple_of(20) {
         broadcast_outcome(instance, transaction, None);
         return Err(read_conflict());
     }
-    let result = prepare_and_decide(instance, transaction, interrupt).await;
+    let result = prepare_and_decide(instance, transaction, check, interrupt).await;
     if basalt_runtime::canary!(InventUnknownOutcome) && transaction.id().number.is_multiple_of(20) {
         return Err(outcome_unknown());
     }
@@ -91,6 +97,7 @@ pub async fn commit(
 async fn prepare_and_decide(
     instance: &InstanceHandle,
     transaction: &Transaction,
+    check: DefinitionCheck<'_>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().leader_wait_deadline();
@@ -101,10 +108,7 @@ async fn prepare_and_decide(
     let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
     let writers: Vec<GroupId> = writers.map(|(group, _)| group).collect();
     let is_consistent = transaction.has_consistent_reads() || basalt_runtime::canary!(TornSnapshot);
-    if writers.is_empty() && is_consistent && !transaction.has_locked() {
-        broadcast_outcome(instance, transaction, None);
-        return Ok(());
-    }
+    let has_to_prepare = !writers.is_empty() || !is_consistent || transaction.has_locked();
     let own = instance.borrow().own_group();
     // Global snapshots wait from the primary's prepare until its decision, so the primary of a large
     // transaction is the writer that prepares last.
@@ -112,7 +116,15 @@ async fn prepare_and_decide(
         true => writers.last().copied(),
         false => writers.iter().find(|group| **group == own).or(writers.first()).copied(),
     };
-    let ready = prepare(instance, transaction, &writers, primary, interrupt).await;
+    let ready = async {
+        if has_to_prepare {
+            prepare(instance, transaction, &writers, primary, interrupt).await?;
+        }
+        // The responses have reported the schema changes that precede this transaction.
+        wait_for_known_catalog(instance, interrupt).await?;
+        check(&instance.borrow())
+    };
+    let ready = ready.await;
     let (Ok(()), Some(primary)) = (&ready, primary) else {
         // Notify read-only participants too, so that they release the transaction's state.
         broadcast_outcome(instance, transaction, None);
@@ -348,14 +360,12 @@ pub fn broadcast_outcome(
     transaction: &Transaction,
     decision: Option<CommitDecision>,
 ) {
-    let (spawner, deadline) = {
-        let state = instance.borrow();
-        (state.spawner.clone(), state.now.mono + IN_DOUBT_TIMEOUT)
-    };
+    let deadline = instance.borrow().now.mono + IN_DOUBT_TIMEOUT;
+    let state = instance.borrow();
     let (instance, transaction, involved) =
         (instance.clone(), transaction.id(), transaction.involved());
     let (committed_by, commit) = decision.map(|of| (of.primary, of.stamp)).unzip();
-    spawner.spawn(async move {
+    state.spawn_release(async move {
         let end = |group| {
             call_shard(&instance, group, ShardRequest::End { transaction, commit }, deadline)
         };
@@ -378,6 +388,21 @@ pub fn is_done(outcome: &RpcOutcome) -> bool {
 }
 
 impl State {
+    /// Starts a background `task` whose first requests release locks of a local session.
+    pub fn spawn_release(&self, task: impl Future<Output = ()> + 'static) {
+        let unsent = self.rpc.unsent_releases.clone();
+        self.spawner.spawn(async move {
+            drop(unsent);
+            task.await;
+        });
+    }
+
+    /// Returns whether a task of [`State::spawn_release`] has yet to send its requests. They would
+    /// be overtaken by a `NOWAIT` or `SKIP LOCKED` request, which would then find the locks held.
+    pub fn has_unsent_releases(&self) -> bool {
+        Rc::strong_count(&self.rpc.unsent_releases) > 1
+    }
+
     /// Returns whether the transaction may be large enough for some participant to prepare it in
     /// several log entries.
     fn may_be_large(&self, transaction: &Transaction) -> bool {

@@ -8,18 +8,34 @@
 //! |---|---|---|
 //! | after | the definitions that it has used are unchanged | after each statement, and at the commit of writes |
 //! | before | it has an older snapshot, and uses no changed definition | after each statement |
+//!
+//! The checks use the local catalog, which receives a change later than other instances may. Two
+//! rules keep a transaction from depending on a change that its instance has not seen:
+//!
+//! 1. Messages carry a [catalog clock](crate::membership::catalog_lag::CatalogClock), and a check
+//!    first waits for every version that the instance has heard of. A transaction that has read or
+//!    overwritten a row has therefore seen all changes that the row's earlier users had seen.
+//! 2. A transaction that changes the catalog [holds](crate::ddl::commit) the tables that it has read
+//!    until their leader has applied its change, so rule 1 also covers the rows that it has read.
+//!
+//! Like rows, definitions are validated after the last writer has prepared. A commit on one replica
+//! set has no such step. It names the version with which it was validated instead, and
+//! [falls back](super::commit) to two phases if the leader knows of a newer one.
 
 use std::sync::Arc;
 
-use basalt_base::{DatabaseId, SqlError, SqlResult};
+use basalt_base::{CatalogVersion, DatabaseId, SqlError, SqlResult};
 use basalt_catalog::catalog::Catalog;
 use basalt_cluster::draft::concurrent_change;
 use basalt_exec::RowSink;
+use basalt_plan::Prepared;
 use basalt_plan::definition_reads::{DefinitionKey, DefinitionReads, TransactionDefinitions};
 use basalt_session::{Call, Outcome, SessionContext, Transaction};
 
 use super::coordinator::validate_participants;
 use crate::ddl::ring_view::RingView;
+use crate::membership::readiness::wait_for_known_catalog;
+use crate::query::planning::reads_ring_only;
 use crate::state::{InstanceHandle, State};
 
 /// Returns the session's transaction if it must keep track of `reads`.
@@ -63,6 +79,13 @@ pub async fn finish_statement(
             Box::pin(validate_participants(instance, transaction, call.interrupt)).await
     {
         let error = if error.retry_reason.is_some() { concurrent_change() } else { error };
+        return fail(outcome, rows, error);
+    }
+    if tracking(call.context, &call.prepared.access.definition_reads).is_some()
+        && depends_on_plan(outcome)
+        && !reads_ring_only(call.prepared)
+        && let Err(error) = wait_for_known_catalog(instance, call.interrupt).await
+    {
         return fail(outcome, rows, error);
     }
     instance.borrow().finish_definition_reads(call, outcome, rows);
@@ -130,8 +153,11 @@ impl State {
             is_fixed: false,
         });
         let is_current = known.reads.validate(&current);
-        let is_consistent =
-            if known.is_fixed { reads.held_in(&known.snapshot) } else { is_current };
+        let is_consistent = match known.is_fixed {
+            true => reads.held_in(&known.snapshot),
+            // The statement may have waited since it was planned, and then have read newer rows.
+            false => is_current && reads.hold_in(&current),
+        };
         if !is_consistent {
             return Err(concurrent_change());
         }
@@ -142,19 +168,55 @@ impl State {
         Ok(())
     }
 
-    /// Checks before a commit that the definitions that `transaction` has used are unchanged, unless
-    /// it has only read.
+    /// Checks before a commit that the definitions that `transaction` has used are unchanged. Returns
+    /// the catalog version in which they hold, or `None` if the commit does not depend on any,
+    /// because the transaction has only read or runs at READ COMMITTED.
     ///
     /// # Errors
     /// `40001` if one has changed.
-    pub fn validate_definitions(&self, transaction: &Transaction) -> SqlResult<()> {
-        if let Some(TransactionDefinitions { reads, snapshot, .. }) =
-            &mut *transaction.definitions.borrow_mut()
-            && (transaction.has_written() || transaction.has_draft())
-            && !reads.validate(&*self.committed_catalog(snapshot.database_id())?)
+    pub fn validate_definitions(
+        &self,
+        transaction: &Transaction,
+    ) -> SqlResult<Option<CatalogVersion>> {
+        let mut definitions = transaction.definitions.borrow_mut();
+        let Some(TransactionDefinitions { reads, snapshot, .. }) =
+            definitions.as_mut().filter(|_| transaction.has_changed_database())
+        else {
+            return Ok(None);
+        };
+        let current = self.committed_catalog(snapshot.database_id())?;
+        if reads.validate(&current) { Ok(Some(current.version)) } else { Err(concurrent_change()) }
+    }
+
+    /// Returns whether this instance knows of a newer catalog than the one in which a transaction's
+    /// definitions were `validated`.
+    pub fn has_newer_catalog(&self, validated: Option<CatalogVersion>) -> bool {
+        validated.is_some_and(|version| version < self.known_catalog_version())
+    }
+
+    /// Checks that `prepared` still means the same, if it is a serializable autocommit statement.
+    /// The definitions of other statements are checked through their transaction.
+    ///
+    /// # Errors
+    /// [`SqlError::table_changed`] if the statement must be planned again.
+    #[inline]
+    pub fn check_definitions(
+        &self,
+        prepared: &Prepared,
+        context: &SessionContext,
+    ) -> SqlResult<()> {
+        let reads = &prepared.access.definition_reads;
+        if prepared.catalog_version == self.known_catalog_version()
+            || context.transaction.is_some()
+            || reads.is_empty()
+            || reads_ring_only(prepared)
+            || context.settings.borrow().is_read_committed()
+            || !self.is_catalog_behind()
+                && reads.hold_in(&*self.committed_catalog(context.database)?)
         {
-            return Err(concurrent_change());
+            return Ok(());
         }
-        Ok(())
+        basalt_runtime::sometimes!("statement: a definition changed while it ran");
+        Err(SqlError::table_changed())
     }
 }

@@ -25,9 +25,8 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex, SqlError, TableId, Term, TransactionId, TransactionProgress};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
-use basalt_consensus::raft::ProposeError;
+use basalt_runtime::Completion;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
-use basalt_runtime::{Completion, Now};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, write_locks};
 use basalt_shard::txn::receipts::Receipt;
@@ -74,10 +73,8 @@ pub fn entry_batch_len(writes: &[RowWrite], entry_rows: usize) -> usize {
     fit.count().max(1)
 }
 
-/// The outcome of a large commit. Every variant except `Committed` means that nothing was written.
-pub enum LargeCommitOutcome {
-    /// The commit decision was appended at this log index.
-    Committed(LogIndex),
+/// The reason that a large commit has ended without committing.
+pub enum LargeCommitError {
     /// This instance lost leadership.
     LeadershipLost,
     /// Another transaction holds the lock on this row.
@@ -103,20 +100,20 @@ impl<'a> LargeCommit<'a> {
     /// Waits for and takes the locks on `tables`. The caller must then validate its reads.
     ///
     /// # Errors
-    /// [`LargeCommitOutcome::LeadershipLost`], or [`LargeCommitOutcome::Failed`] with the error of
+    /// [`LargeCommitError::LeadershipLost`], or [`LargeCommitError::Failed`] with the error of
     /// `interrupt`.
     pub async fn begin(
         instance: &'a InstanceHandle,
         tables: BTreeSet<TableId>,
         interrupt: &'a Interrupt,
-    ) -> Result<LargeCommit<'a>, LargeCommitOutcome> {
+    ) -> Result<LargeCommit<'a>, LargeCommitError> {
         let tables = Rc::new(tables);
         // Stay in this term, because another leader may discard rows that the caller has read.
         let term =
-            instance.borrow().leading_term().map_err(|_| LargeCommitOutcome::LeadershipLost)?;
+            instance.borrow().leading_term().map_err(|_| LargeCommitError::LeadershipLost)?;
         let mut since = instance.borrow().now.mono;
         loop {
-            interrupt.check().map_err(LargeCommitOutcome::Failed)?;
+            interrupt.check().map_err(LargeCommitError::Failed)?;
             if instance.borrow_mut().try_lock_for_large_commit(term, &tables)? {
                 return Ok(LargeCommit {
                     instance,
@@ -146,13 +143,13 @@ impl<'a> LargeCommit<'a> {
     /// `requests` or `writes`.
     ///
     /// # Errors
-    /// [`LargeCommitOutcome::Blocked`], or the errors of [`LargeCommit::begin`].
+    /// [`LargeCommitError::Blocked`], or the errors of [`LargeCommit::begin`].
     pub async fn check_locks(
         &self,
         mut requests: impl Iterator<Item = LockRequest>,
         writes: &[RowWrite],
         lock_owner: Option<TransactionId>,
-    ) -> Result<(), LargeCommitOutcome> {
+    ) -> Result<(), LargeCommitError> {
         let mut batches = writes.chunks(ROWS_CHECKED_PER_TURN);
         loop {
             let others: Vec<_> = requests.by_ref().take(ROWS_CHECKED_PER_TURN).collect();
@@ -162,28 +159,11 @@ impl<'a> LargeCommit<'a> {
             }
             self.next_turn().await?;
             let state = self.instance.borrow();
-            let store = &state.shard.as_ref().ok_or(LargeCommitOutcome::LeadershipLost)?.store;
+            let store = &state.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?.store;
             let rows = batch.iter().flat_map(|write| write_locks(store, write)).chain(others);
             if let Some(row) = state.transactions.locks.first_conflict(rows, lock_owner) {
-                return Err(LargeCommitOutcome::Blocked(row));
+                return Err(LargeCommitError::Blocked(row));
             }
-        }
-    }
-
-    /// Commits `writes`, which must contain at most one write per row. `receipt` is set if another
-    /// instance forwarded them.
-    pub async fn commit(
-        self,
-        writes: Vec<RowWrite>,
-        receipt: Option<&Receipt>,
-    ) -> LargeCommitOutcome {
-        let decide = |shard: &mut ShardReplica, now| match receipt {
-            Some(receipt) => shard.commit_forwarded(now, receipt, None),
-            None => shard.decide_intents(now, true),
-        };
-        match self.write(writes, decide).await {
-            Ok(index) => LargeCommitOutcome::Committed(index),
-            Err(end) => end,
         }
     }
 
@@ -195,19 +175,20 @@ impl<'a> LargeCommit<'a> {
         writes: Vec<RowWrite>,
         id: TransactionId,
         primary: GroupId,
-    ) -> Result<LogIndex, LargeCommitOutcome> {
+    ) -> Result<LogIndex, LargeCommitError> {
         basalt_runtime::sometimes!("transaction: large prepare");
         self.primary = Some(primary);
-        self.write(writes, |shard, now| shard.prepare_intents(now, id, primary)).await
+        self.write(writes, |state| state.prepare_intents(id, primary)).await
     }
 
-    /// Appends `writes` as intents in batches, and then calls `end` to append the commit or prepare
-    /// entry. Returns that entry's index.
-    async fn write(
+    /// Appends `writes`, at most one per row, as intents in batches, and then calls `end` to append
+    /// the commit or prepare entry. Returns that entry's index. The intents are aborted if `end`
+    /// appends none.
+    pub async fn write(
         mut self,
         writes: Vec<RowWrite>,
-        end: impl FnOnce(&mut ShardReplica, Now) -> Result<LogIndex, ProposeError>,
-    ) -> Result<LogIndex, LargeCommitOutcome> {
+        end: impl FnOnce(&mut State) -> Result<LogIndex, LargeCommitError>,
+    ) -> Result<LogIndex, LargeCommitError> {
         if let Some((progress, tables)) = self.spilled.take() {
             Box::pin(self.stage(progress, tables)).await?;
         }
@@ -215,11 +196,11 @@ impl<'a> LargeCommit<'a> {
         for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
             wanted = wanted.plus(Store::memory_for(batch));
-            self.instance.borrow().check_disk_space(batch).map_err(LargeCommitOutcome::Failed)?;
+            self.instance.borrow().check_disk_space(batch).map_err(LargeCommitError::Failed)?;
         }
         wait_for_memory(self.instance, wanted, self.interrupt)
             .await
-            .map_err(LargeCommitOutcome::Failed)?;
+            .map_err(LargeCommitError::Failed)?;
         basalt_runtime::sometimes!("transaction: committed in several entries");
         let mut in_flight: VecDeque<Completion<EntryOutcome>> = VecDeque::new();
         let mut writes = writes.into_iter();
@@ -252,18 +233,15 @@ impl<'a> LargeCommit<'a> {
             write_admission::pause(self.instance).await;
             self.next_turn().await?;
         }
-        let state = &mut *self.instance.borrow_mut();
-        let now = state.now;
-        let shard = state.shard.as_mut().ok_or(LargeCommitOutcome::LeadershipLost)?;
-        end(shard, now).map_err(|_| LargeCommitOutcome::LeadershipLost)
+        end(&mut self.instance.borrow_mut())
     }
 
-    fn append(&self, writes: &[RowWrite]) -> Result<Completion<EntryOutcome>, LargeCommitOutcome> {
+    fn append(&self, writes: &[RowWrite]) -> Result<Completion<EntryOutcome>, LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
         let now = state.now;
-        let shard = state.shard.as_mut().ok_or(LargeCommitOutcome::LeadershipLost)?;
+        let shard = state.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
         let index =
-            shard.write_intents(now, writes).map_err(|_| LargeCommitOutcome::LeadershipLost)?;
+            shard.write_intents(now, writes).map_err(|_| LargeCommitError::LeadershipLost)?;
         Ok(shard.wait_committed(&state.spawner, index))
     }
 
@@ -272,7 +250,7 @@ impl<'a> LargeCommit<'a> {
         &self,
         progress: TransactionProgress,
         tables: Vec<SpilledRows>,
-    ) -> Result<(), LargeCommitOutcome> {
+    ) -> Result<(), LargeCommitError> {
         let entry_rows = self.instance.borrow().config.limits.entry_rows;
         let mut in_flight: VecDeque<Completion<EntryOutcome>> = VecDeque::new();
         for mut rows in tables {
@@ -283,7 +261,7 @@ impl<'a> LargeCommit<'a> {
                     Ok(has_ended) => is_done = has_ended,
                     Err(wait) => {
                         let pins = cold::read::load(self.instance, wait).await;
-                        rows.hold(&pins.map_err(LargeCommitOutcome::Failed)?);
+                        rows.hold(&pins.map_err(LargeCommitError::Failed)?);
                     }
                 }
                 if in_flight.len() >= ENTRIES_IN_FLIGHT_MAX
@@ -299,20 +277,20 @@ impl<'a> LargeCommit<'a> {
     }
 
     /// Waits for a turn in which the write buffers, the memory and the log have room for `writes`.
-    async fn admit_staged(&self, writes: &[RowWrite]) -> Result<(), LargeCommitOutcome> {
+    async fn admit_staged(&self, writes: &[RowWrite]) -> Result<(), LargeCommitError> {
         let admitted = wait_for_memory(self.instance, Store::memory_for(writes), self.interrupt);
-        admitted.await.map_err(LargeCommitOutcome::Failed)?;
+        admitted.await.map_err(LargeCommitError::Failed)?;
         let deadline = self.instance.borrow().leader_wait_deadline();
         loop {
             self.next_turn().await?;
             {
                 let state = self.instance.borrow();
-                state.check_disk_space(writes).map_err(LargeCommitOutcome::Failed)?;
+                state.check_disk_space(writes).map_err(LargeCommitError::Failed)?;
                 if !state.is_cold_write_delayed(writes.iter().map(|write| write.table)) {
                     return Ok(());
                 }
                 if state.cold.has_flush_failed && state.now.mono >= deadline {
-                    return Err(LargeCommitOutcome::Failed(WriteDelay::ColdBuffersFull.error()));
+                    return Err(LargeCommitError::Failed(WriteDelay::ColdBuffersFull.error()));
                 }
             }
             write_admission::pause(self.instance).await;
@@ -324,34 +302,34 @@ impl<'a> LargeCommit<'a> {
         &self,
         progress: TransactionProgress,
         writes: Vec<RowWrite>,
-    ) -> Result<Option<Completion<EntryOutcome>>, LargeCommitOutcome> {
+    ) -> Result<Option<Completion<EntryOutcome>>, LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
         let (now, spawner, id) = (state.now, state.spawner.clone(), progress.id);
         let (transactions, shard) =
-            state.transactions_and_shard().map_err(LargeCommitOutcome::Failed)?;
+            state.transactions_and_shard().map_err(LargeCommitError::Failed)?;
         if !transactions.contains(id) {
-            return Err(LargeCommitOutcome::LeadershipLost);
+            return Err(LargeCommitError::LeadershipLost);
         }
         // An old snapshot would retain garbage and hold back flushes for as long as this takes.
         if !progress.is_read_committed && transactions.may_write(shard, id) {
             transactions.advance_snapshot(shard, id);
         }
         let writes = shard.without_noop_deletes(writes);
-        transactions.check_writes(shard, &writes, id).map_err(LargeCommitOutcome::Failed)?;
+        transactions.check_writes(shard, &writes, id).map_err(LargeCommitError::Failed)?;
         if writes.is_empty() {
             return Ok(None);
         }
         let index = shard.write_staged_intents(now, &writes);
-        let index = index.map_err(|_| LargeCommitOutcome::LeadershipLost)?;
+        let index = index.map_err(|_| LargeCommitError::LeadershipLost)?;
         Ok(Some(shard.wait_committed(&spawner, index)))
     }
 
     /// Yields until a later turn in which this leader may append to the log. Fails if it is
     /// interrupted or loses leadership.
-    pub async fn next_turn(&self) -> Result<(), LargeCommitOutcome> {
+    pub async fn next_turn(&self) -> Result<(), LargeCommitError> {
         loop {
             next_turn(self.instance).await;
-            self.interrupt.check().map_err(LargeCommitOutcome::Failed)?;
+            self.interrupt.check().map_err(LargeCommitError::Failed)?;
             let (leads, may_write) = {
                 let state = self.instance.borrow();
                 let leads = |shard: &ShardReplica| shard.leader_term() == Some(self.term);
@@ -361,27 +339,11 @@ impl<'a> LargeCommit<'a> {
                 )
             };
             match (leads, may_write) {
-                (false, _) => return Err(LargeCommitOutcome::LeadershipLost),
+                (false, _) => return Err(LargeCommitError::LeadershipLost),
                 (true, true) => return Ok(()),
                 (true, false) => wait::pause(self.instance).await,
             }
         }
-    }
-}
-
-/// Commits an explicit transaction whose buffered writes need several log entries.
-pub async fn commit_large_transaction(
-    instance: &InstanceHandle,
-    progress: TransactionProgress,
-    receipt: Option<&Receipt>,
-    interrupt: &Interrupt,
-) -> LargeCommitOutcome {
-    match lock_and_collect_writes(instance, progress, interrupt).await {
-        Ok((commit, writes)) => {
-            basalt_runtime::sometimes!("transaction: large multi-statement commit");
-            commit.commit(writes, receipt).await
-        }
-        Err(end) => end,
     }
 }
 
@@ -391,29 +353,27 @@ pub async fn lock_and_collect_writes<'a>(
     instance: &'a InstanceHandle,
     progress: TransactionProgress,
     interrupt: &'a Interrupt,
-) -> Result<(LargeCommit<'a>, Vec<RowWrite>), LargeCommitOutcome> {
+) -> Result<(LargeCommit<'a>, Vec<RowWrite>), LargeCommitError> {
     instance.borrow_mut().transactions.complete_spills(progress.id);
-    wait_until_spilled(instance, progress.id, interrupt)
-        .await
-        .map_err(LargeCommitOutcome::Failed)?;
+    wait_until_spilled(instance, progress.id, interrupt).await.map_err(LargeCommitError::Failed)?;
     let tables = instance.borrow().transactions.tables_of(progress.id);
     let mut commit = LargeCommit::begin(instance, tables, interrupt).await?;
     // Validating once is enough, because the table locks prevent later conflicts.
     let may_commit = {
         let state = &mut *instance.borrow_mut();
         let (transactions, shard) =
-            state.transactions_and_shard().map_err(LargeCommitOutcome::Failed)?;
+            state.transactions_and_shard().map_err(LargeCommitError::Failed)?;
         let validated = transactions.validate(shard, progress).map(drop);
         validated.and_then(|()| state.check_deferred_fks(progress.id, &[])).map(drop)
     };
-    may_commit.map_err(LargeCommitOutcome::Failed)?;
+    may_commit.map_err(LargeCommitError::Failed)?;
     let spilled = {
         let state = instance.borrow();
         let read_ahead = state.cold.space.options().read_ahead_blocks;
         let buffered = state.transactions.writes_of(progress.id);
         buffered
             .and_then(|own| own.spilled_rows(read_ahead))
-            .ok_or(LargeCommitOutcome::LeadershipLost)?
+            .ok_or(LargeCommitError::LeadershipLost)?
     };
     commit.spilled = (!spilled.is_empty()).then_some((progress, spilled));
     let mut writes = Vec::new();
@@ -422,22 +382,47 @@ pub async fn lock_and_collect_writes<'a>(
         commit.next_turn().await?;
         let state = instance.borrow();
         let buffered =
-            state.transactions.writes_of(progress.id).ok_or(LargeCommitOutcome::LeadershipLost)?;
+            state.transactions.writes_of(progress.id).ok_or(LargeCommitError::LeadershipLost)?;
         let batch = buffered.next_writes(last.as_ref(), ROWS_CHECKED_PER_TURN);
         last = batch.last().cloned();
         if last.is_none() {
             break;
         }
-        let shard = state.shard.as_ref().ok_or(LargeCommitOutcome::LeadershipLost)?;
+        let shard = state.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?;
         let batch = shard.without_noop_deletes(batch);
         let checked = state.transactions.check_writes(shard, &batch, progress.id);
-        checked.map_err(LargeCommitOutcome::Failed)?;
+        checked.map_err(LargeCommitError::Failed)?;
         writes.extend(batch);
     }
     Ok((commit, writes))
 }
 
 impl State {
+    /// Appends the entry that commits the intents in the store, and returns its index. `receipt` is
+    /// set if another instance forwarded the writes.
+    pub fn commit_intents(
+        &mut self,
+        receipt: Option<&Receipt>,
+    ) -> Result<LogIndex, LargeCommitError> {
+        let shard = self.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
+        let appended = match receipt {
+            Some(receipt) => shard.commit_forwarded(self.now, receipt, None),
+            None => shard.decide_intents(self.now, true),
+        };
+        appended.map_err(|_| LargeCommitError::LeadershipLost)
+    }
+
+    /// Appends the entry that prepares the intents in the store as the writes of the transaction
+    /// `id`, whose outcome `primary` decides. Returns its index.
+    pub fn prepare_intents(
+        &mut self,
+        id: TransactionId,
+        primary: GroupId,
+    ) -> Result<LogIndex, LargeCommitError> {
+        let shard = self.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
+        shard.prepare_intents(self.now, id, primary).map_err(|_| LargeCommitError::LeadershipLost)
+    }
+
     /// Tries to lock `tables` against other writers, as the leader in `term`. Returns `false` if
     /// the caller must retry, because another large commit or a due snapshot comes first, or a
     /// prepared transaction has written to the tables. Fails if leadership was lost.
@@ -445,15 +430,21 @@ impl State {
         &mut self,
         term: Term,
         tables: &Rc<BTreeSet<TableId>>,
-    ) -> Result<bool, LargeCommitOutcome> {
+    ) -> Result<bool, LargeCommitError> {
         let leads = self.is_shard_leader();
+        let is_held = tables.iter().any(|table| self.is_table_held(*table));
         let shard = self.shard.as_ref().filter(|_| leads);
         let (Some(shard), Some(leader)) = (shard, self.leader.get_mut(term)) else {
-            return Err(LargeCommitOutcome::LeadershipLost);
+            return Err(LargeCommitError::LeadershipLost);
         };
         let is_free = leader.large_commit_lock.is_free_for(tables)
             && !shard.store.has_intents()
             && !shard.snapshot_is_due;
+        if is_held {
+            // The schema change may be waiting for this commit's lock on another of its tables.
+            leader.large_commit_lock.release(tables);
+            return Ok(false);
+        }
         if !is_free {
             basalt_runtime::sometimes!("transaction: large commit waits for another");
             return Ok(false);

@@ -78,7 +78,7 @@ impl LockAcquirer<'_> {
                     deadline = instance.borrow().leader_wait_deadline();
                 }
                 Some(LockConflict::Table) => {
-                    instance.borrow().check_large_in_doubt(deadline)?;
+                    instance.borrow().check_blocker_in_doubt(deadline)?;
                     wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
                 }
             }

@@ -22,7 +22,7 @@ use basalt_types::{RowWrite, row};
 use bytes::Bytes;
 
 use super::global_snapshot;
-use super::large_commit::{LargeCommitOutcome, lock_and_collect_writes};
+use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
 use super::remote_read::{ReadMode, read};
 use super::write_admission::{self, WriteDelay};
@@ -348,7 +348,7 @@ async fn prepare_large(
     };
     match prepared {
         Ok(index) => vote(instance, Some(index), true).await,
-        Err(LargeCommitOutcome::Failed(error)) => ResponseKind::Failed(error),
+        Err(LargeCommitError::Failed(error)) => ResponseKind::Failed(error),
         Err(_) => ResponseKind::NotLeader(None),
     }
 }

@@ -4,10 +4,11 @@
 use std::rc::Weak;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_plan::Prepared;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
+use basalt_shard::schema_change::ShardDraft;
 use basalt_storage::Store;
 
 use crate::errors::no_leader;
@@ -26,6 +27,8 @@ pub enum WriteDelay {
     Replication,
     /// A large transaction is committing and has locked one of the tables.
     LargeTransaction,
+    /// A transaction that has read one of the tables is committing a schema change.
+    SchemaChange,
     /// A global snapshot has frozen one of the tables.
     GlobalSnapshot,
     /// A bucket migration is throttling writers in order to catch up.
@@ -38,7 +41,7 @@ pub enum WriteDelay {
 
 impl WriteDelay {
     /// Returns the error for a write that timed out for this reason: `53200` for backpressure, and
-    /// `55P03` otherwise.
+    /// otherwise `55P03`, or `57P03` if only the ring can end the wait.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
             WriteDelay::ExclusiveStatement => (
@@ -48,6 +51,7 @@ impl WriteDelay {
             WriteDelay::LargeTransaction => {
                 (SqlState::LockNotAvailable, "a large transaction is writing to the same tables")
             }
+            WriteDelay::SchemaChange => return no_leader(GroupId::RING),
             WriteDelay::GlobalSnapshot => {
                 (SqlState::LockNotAvailable, "a snapshot of the same tables is being taken")
             }
@@ -89,6 +93,9 @@ impl State {
         if writes.iter().any(|table| self.is_table_locked(*table)) {
             return Some(WriteDelay::LargeTransaction);
         }
+        if writes.iter().any(|table| self.is_table_held(*table)) {
+            return Some(WriteDelay::SchemaChange);
+        }
         if writes.iter().any(|table| self.is_frozen(*table)) {
             return Some(WriteDelay::GlobalSnapshot);
         }
@@ -125,6 +132,12 @@ impl State {
             || self.shard.as_ref().is_some_and(|shard| shard.store.has_intents_in(table))
     }
 
+    /// Returns whether a transaction that has read `table` is committing a schema change.
+    pub fn is_table_held(&self, table: TableId) -> bool {
+        let is_held = |draft: &ShardDraft| draft.held.contains(&table);
+        self.shard.as_ref().is_some_and(|shard| shard.drafts().values().any(is_held))
+    }
+
     /// Returns whether a global snapshot currently blocks commits to `table`.
     pub fn is_frozen(&self, table: TableId) -> bool {
         let Some(leader) = self.current_leader_state() else { return false };
@@ -156,20 +169,30 @@ impl State {
         self.current_leader_state().is_some_and(|leader| !leader.large_commit_lock.is_free())
     }
 
-    /// Fails with SQLSTATE `55P03` if `deadline` has passed and [a large transaction is in
-    /// doubt](State::has_large_in_doubt).
-    pub fn check_large_in_doubt(&self, deadline: Mono) -> SqlResult<()> {
-        match self.now.mono >= deadline && self.has_large_in_doubt() {
-            true => Err(WriteDelay::LargeTransaction.error()),
-            false => Ok(()),
+    /// Fails if `deadline` has passed and a transaction that blocks whole tables is in doubt: with
+    /// `55P03` if it is [a large one](State::has_large_in_doubt), and with `57P03` if it is a schema
+    /// change.
+    pub fn check_blocker_in_doubt(&self, deadline: Mono) -> SqlResult<()> {
+        let mut drafts = self.shard.iter().flat_map(|shard| shard.drafts().values());
+        if self.now.mono < deadline {
+            Ok(())
+        } else if self.has_large_in_doubt() {
+            Err(WriteDelay::LargeTransaction.error())
+        } else if drafts.any(|draft| !draft.held.is_empty())
+            && self.leader_of(GroupId::RING).is_none()
+        {
+            Err(WriteDelay::SchemaChange.error())
+        } else {
+            Ok(())
         }
     }
 
     /// Returns whether the transaction `id` has buffered writes to a table that a large transaction
-    /// has locked.
+    /// has locked, or that a schema change holds.
     pub fn is_commit_locked_out(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
-        writes.is_some_and(|writes| writes.tables().any(|table| self.is_table_locked(table.id)))
+        let is_blocked = |table: TableId| self.is_table_locked(table) || self.is_table_held(table);
+        writes.is_some_and(|writes| writes.tables().any(|table| is_blocked(table.id)))
     }
 
     /// Returns whether a single-participant commit of the transaction `id` must wait for a table

@@ -44,7 +44,7 @@ pub fn seeds() -> Seeds {
     };
     for (name, body) in message_bodies() {
         let mut bytes = Vec::new();
-        Msg { cluster: 3, body }.encode(&mut bytes);
+        Msg::new(3, body).encode(&mut bytes);
         add(0, &format!("message-{name}"), &bytes);
     }
     for (name, bytes) in raft_messages() {
@@ -138,7 +138,9 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("ring-index", request(RequestKind::RingIndex)),
         (
             "finish",
-            request(RequestKind::EndTransaction { group, transaction: progress, commit: true }),
+            request(RequestKind::Commit { group, transaction: progress, catalog: None }),
+            response(ResponseKind::NeedsPrepare),
+            request(RequestKind::RollBack { group, transaction: progress.id }),
         ),
         ("activity", request(RequestKind::Activity)),
         ("is-open", request(RequestKind::IsOpen { transaction })),
@@ -396,7 +398,7 @@ fn recording() -> Vec<u8> {
     let mut writer = RecordingWriter::new(&header).expect("a short start");
     let peer = Event::Peer {
         from: basalt_core::runtime::PeerAddr::new("h:1"),
-        msg: Msg { cluster: 3, body: Body::Status { request: 1 } },
+        msg: Msg::new(3, Body::Status { request: 1 }),
     };
     let events = [
         Event::Boot,

@@ -26,7 +26,7 @@ pub fn codec(criterion: &mut Criterion) {
 }
 
 fn messages(group: &mut BenchmarkGroup<'_, WallTime>) {
-    let msg = Msg { cluster: 3, body: Body::Raft(vec![(GroupId(1), append())]) };
+    let msg = Msg::new(3, Body::Raft(vec![(GroupId(1), append())]));
     let mut encoded = Vec::new();
     msg.encode(&mut encoded);
     let encoded = Bytes::from(encoded);

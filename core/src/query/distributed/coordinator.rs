@@ -33,7 +33,7 @@ use crate::query::call_context::{CallContext, CallMode};
 use crate::query::fiber::FiberHost;
 use crate::query::statement::Statement;
 use crate::rpc::message::WaitingSession;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, coordinator, deferred_fk, global_snapshot};
 use crate::wait::{self, next_turn};
 
@@ -124,7 +124,10 @@ pub async fn run(
         let done = match result {
             Ok(outcome) => {
                 transaction.next_statement();
-                coordinator::commit(instance, &transaction, interrupt).await.map(|()| outcome.tag)
+                let check =
+                    |state: &State| state.check_definitions(statement.prepared, statement.context);
+                let done = coordinator::commit(instance, &transaction, &check, interrupt).await;
+                done.map(|()| outcome.tag)
             }
             Err(error) => {
                 coordinator::roll_back(instance, &transaction);
