@@ -91,13 +91,28 @@ pub struct TxnOverlay<'a> {
     pub writes: &'a Store,
     /// The [timestamp](crate::transactions::own_writes_ts) at which `writes` are read.
     pub writes_ts: Timestamp,
+    /// The entries that `writes` depend on, and that may not be committed.
+    pub dependencies: &'a [Dependency],
     /// The read set to which this statement's reads are added.
     pub reads: &'a RefCell<ReadSet>,
     /// The row locking context, or `None` if the statement locks no rows.
     pub locking: Option<LockContext<'a>>,
 }
 
+/// A log entry on which a transaction's buffered writes to `table` depend. A read of the table can
+/// reveal that entry through them, so its reply must wait until the entry is committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Dependency {
+    pub table: TableId,
+    pub index: LogIndex,
+}
+
 impl<'a> TxnOverlay<'a> {
+    /// Returns an overlay of all `writes` for a statement that locks no rows.
+    pub fn new(writes: &'a Store, reads: &'a RefCell<ReadSet>) -> TxnOverlay<'a> {
+        TxnOverlay { writes, writes_ts: Timestamp::MAX, dependencies: &[], reads, locking: None }
+    }
+
     /// Returns the buffered write to a row that the statement sees, which is `Some(None)` for a
     /// delete.
     fn row(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<Option<&'a [u8]>> {
@@ -286,6 +301,11 @@ impl<'a> StoreReader<'a> {
             .shard
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
         self.observe(shard.last_presumed_abort);
+        for dependency in self.overlay.as_ref().map_or(&[][..], |own| own.dependencies) {
+            if dependency.table == table.id {
+                self.observe(dependency.index);
+            }
+        }
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
             Some(_) if self.is_own_definition(table) => Ok(shard),

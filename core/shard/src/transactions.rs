@@ -50,6 +50,7 @@ mod draft_view;
 mod follower;
 mod global_writes;
 mod locking;
+mod overlay;
 mod read_committed;
 mod retained_snapshots;
 mod rollback;
@@ -76,6 +77,7 @@ use bytes::Bytes;
 use itertools::Itertools;
 
 use super::row_locks::{LockKey, RowLocks};
+use crate::reader::Dependency;
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
@@ -202,6 +204,8 @@ struct OpenTransaction {
     /// The transaction's uncommitted writes. In place of a log index, each carries its statement
     /// and batch number ([`write_position`]), so that statements can be rolled back.
     writes: Store,
+    /// The entries that `writes` depend on, at most one per table.
+    dependencies: Vec<Dependency>,
     /// The bytes of the keys and rows that would be committed.
     write_bytes: usize,
     /// The number of each statement that has buffered writes, in ascending order, with the value of
@@ -296,6 +300,7 @@ impl OpenTransaction {
             retained: Default::default(),
             bucket_changes: shard.ledger.changes(),
             writes: Store::with_work(shard.store.work()),
+            dependencies: Vec::new(),
             write_bytes: 0,
             write_bytes_before: Vec::new(),
             spill: spill_state::SpillState::default(),

@@ -15,7 +15,7 @@ use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;
-use basalt_shard::transactions::{BucketHold, own_writes_ts};
+use basalt_shard::transactions::BucketHold;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 use basalt_sysviews::virtual_table::SettingRow;
@@ -234,26 +234,22 @@ impl<'a> StatementAttempt<'a> {
         let at = self.read_ts;
         let snapshot = side_effects.activity();
         let known = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
-        let writes =
-            self.transaction.and_then(|progress| state.transactions.writes_of(progress.id));
+        let own = self.transaction.as_ref();
+        let own = own.and_then(|progress| state.transactions.overlay(progress, &self.reads));
         // Track the read set even in autocommit mode, to check it against prepared transactions and
         // against the writes that commit while the statement waits.
         let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
         let touches = &prepared.access;
         let locks_rows = touches.locks_any_rows() || touches.locks_conflicts;
         let needs_overlay = has_prepared || self.validates_reads || locks_rows;
-        let writes = writes.or(needs_overlay.then_some(&state.query.empty_write_buffer));
+        let empty = || TxnOverlay::new(&state.query.empty_write_buffer, &self.reads);
+        let overlay = own.or_else(|| needs_overlay.then(empty));
         let locking = locks_rows.then_some(LockContext {
             rows: &self.rows_to_lock,
             locks: &state.transactions.locks,
             transaction: self.lock_owner,
         });
-        let overlay = writes.map(|writes| TxnOverlay {
-            writes,
-            writes_ts: self.transaction.as_ref().map_or(Timestamp::MAX, own_writes_ts),
-            reads: &self.reads,
-            locking,
-        });
+        let overlay = overlay.map(|overlay| TxnOverlay { locking, ..overlay });
         let ring = state.ring_for(context)?;
         let reader = StoreReader::new(shard, &ring, context.user, settings, at);
         let reader = reader

@@ -267,6 +267,7 @@ impl State {
             return end;
         }
         if attempt.transaction.is_some() {
+            let wait = wait.and_then(|observed| self.revealed_index(attempt, &outcome, observed));
             let tag = self.record_in_transaction(attempt, Ok(outcome)).map(|outcome| outcome.tag);
             return AttemptOutcome::Finished((tag, wait));
         }

@@ -21,6 +21,7 @@
 
 pub mod attempt;
 mod batched;
+mod blind_update;
 mod bucket_function;
 pub mod call_context;
 pub mod catalog_view;

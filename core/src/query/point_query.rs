@@ -11,8 +11,7 @@ use basalt_base::{Timestamp, UserId};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_plan::{Plan, PointPlan, Prepared};
 use basalt_session::{Call, Transaction};
-use basalt_shard::reader::{StoreReader, TxnOverlay};
-use basalt_shard::transactions::own_writes_ts;
+use basalt_shard::reader::StoreReader;
 use basalt_types::Datum;
 
 use super::attempt::StatementResult;
@@ -98,13 +97,7 @@ impl State {
             return Some((Err(starting()), None));
         };
         let reads = RefCell::new(self.transactions.take_reads(progress.id));
-        let writes = self.transactions.writes_of(progress.id);
-        let own = writes.map(|writes| TxnOverlay {
-            writes,
-            writes_ts: own_writes_ts(&progress),
-            reads: &reads,
-            locking: None,
-        });
+        let own = self.transactions.overlay(&progress, &reads);
         let reader =
             StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at).with_overlay(own);
         let reader = reader.with_columns(&call.prepared.access.columns_read);

@@ -89,7 +89,7 @@ fn committed_transaction_is_not_reported_as_canceled() {
 #[test]
 fn commit_that_is_canceled_before_it_begins_releases_its_locks() {
     let block = "begin; insert into c values (4); insert into t values (4, 40);
-                 update t set v = v + 1 where id = 1; commit";
+                 update t set v = v + 1 where id = 1 returning v; commit";
     run_after_slow_commit(
         &[(ConnId(2), "update t set v = 11 where id = 1"), (ConnId(1), block)],
         "a => 57014

@@ -270,8 +270,7 @@ impl State {
         };
         basalt_runtime::sometimes!("transaction: deferred foreign key check");
         let reads = RefCell::default();
-        let overlay =
-            TxnOverlay { writes, writes_ts: Timestamp::MAX, reads: &reads, locking: None };
+        let overlay = TxnOverlay::new(writes, &reads);
         let mut locks = ConstraintLocks::new();
         self.with_latest_rows(Some(overlay), BucketCoverage::Owned, |context| {
             let checks = checks.iter().map(|(_, pending)| pending);

@@ -12,9 +12,9 @@ use basalt_expr::step_budget::STEPS_MAX;
 use basalt_plan::{ColumnsRead, RowLock, layout_of};
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
-use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
+use basalt_shard::reader::{BucketCoverage, StoreReader};
 use basalt_shard::row_locks::LockRequest;
-use basalt_shard::transactions::{own_writes_ts, transaction_lost};
+use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
@@ -149,14 +149,8 @@ impl State {
         let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else {
             return Err(transaction_lost());
         };
-        let writes = self.transactions.writes_of(progress.id).ok_or_else(transaction_lost)?;
         let reads = std::cell::RefCell::default();
-        let overlay = TxnOverlay {
-            writes,
-            writes_ts: own_writes_ts(&progress),
-            reads: &reads,
-            locking: None,
-        };
+        let overlay = self.transactions.overlay(&progress, &reads).ok_or_else(transaction_lost)?;
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
         let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
         let reader = match mode {

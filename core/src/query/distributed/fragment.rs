@@ -23,9 +23,9 @@ use basalt_runtime::Mono;
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, session_values};
 use basalt_shard::ShardReplica;
-use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
+use basalt_shard::reader::{BucketCoverage, StoreReader};
 use basalt_shard::row_locks::LockRequest;
-use basalt_shard::transactions::{BucketHold, own_writes_ts, transaction_lost};
+use basalt_shard::transactions::{BucketHold, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 use basalt_sysviews::virtual_table::SettingRow;
@@ -285,19 +285,14 @@ impl StoreAccess for FragmentRows<'_> {
         let FragmentRows { fragment, snapshot, inputs, reads, .. } = self;
         let shard = state.checked_shard(snapshot)?;
         let ring = &state.ring.as_ref().ok_or_else(transaction_lost)?.state;
-        let writes =
-            state.transactions.writes_of(snapshot.progress.id).ok_or_else(transaction_lost)?;
+        let overlay =
+            state.transactions.overlay(&snapshot.progress, reads).ok_or_else(transaction_lost)?;
         let take_input = |input: usize| {
             let taken = inputs.borrow_mut().get_mut(input).and_then(Option::take);
             taken.unwrap_or_else(|| Err(SqlError::internal("fragment input is missing")))
         };
         let reader = StoreReader::new(Some(shard), ring, UserId(0), settings, snapshot.at)
-            .with_overlay(Some(TxnOverlay {
-                writes,
-                writes_ts: own_writes_ts(&snapshot.progress),
-                reads,
-                locking: None,
-            }))
+            .with_overlay(Some(overlay))
             .with_coverage(BucketCoverage::Owned)
             .with_columns(&fragment.statement.access.columns_read)
             .with_inputs(&take_input);

@@ -1,0 +1,85 @@
+//! Updates whose reply does not wait for the row that they replace to commit.
+//!
+//! A leader applies a commit before it is replicated, and a reply normally waits for every version
+//! that its statement has read. In a transaction block, the row's lock is held during that wait, so
+//! a hot row would commit only once per round of replication.
+//!
+//! The reply to a *blind* update reveals only that the row exists. If that much is committed, the
+//! reply is sent at once, and the transaction keeps a
+//! [dependency](basalt_shard::reader::Dependency) on the version instead:
+//!
+//! ```text
+//!   A: UPDATE … COMMIT ──────── entry 7 is replicated ────────► COMMIT
+//!   B:              UPDATE 1, COMMIT ──────── entry 8 is replicated ────────► COMMIT
+//! ```
+//! The commit or prepare of B follows entry 7 in the log of the same term, so it cannot outlive it.
+
+use basalt_base::LogIndex;
+use basalt_exec::ExecOutcome;
+use basalt_plan::physical::Access;
+use basalt_plan::{Physical, Plan, Prepared};
+use basalt_shard::ShardReplica;
+use basalt_shard::reader::Dependency;
+use basalt_types::RowWrite;
+
+use super::attempt::StatementAttempt;
+use crate::state::State;
+
+/// The maximum number of uncommitted versions of a row that one statement examines.
+const VERSIONS_MAX: usize = 256;
+
+/// Returns whether the success of `prepared` says nothing about the values of the rows that it finds:
+/// it updates rows by primary key, and neither returns, filters nor constrains them.
+fn is_blind(prepared: &Prepared) -> bool {
+    let Plan::Update(update) = &prepared.plan else { return false };
+    let Physical::Scan(scan) = &update.source else { return false };
+    let is_assigned = |column| update.assignments.iter().any(|(assigned, _)| *assigned == column);
+    let unique = update.table.indexes.iter().filter(|index| index.unique);
+    let access = &prepared.access;
+    matches!(scan.access, Access::Get { .. })
+        && scan.filter.is_none()
+        && update.returning.is_none()
+        && update.checks.is_empty()
+        && prepared.subqueries.is_empty()
+        && prepared.foreign_keys.is_none()
+        && !access.is_volatile
+        && !update.table.primary_key.iter().any(|column| is_assigned(*column))
+        && !unique.flat_map(|index| &index.columns).any(|key| is_assigned(key.column))
+}
+
+/// Returns whether the row of `write` exists in the committed state and in every later one.
+fn exists_throughout(shard: &ShardReplica, write: &RowWrite) -> bool {
+    let versions = shard.store.versions(write.table, write.bucket, &write.key).rev();
+    let mut rows = versions.take(VERSIONS_MAX).take_while(|version| version.row.is_some());
+    rows.any(|version| version.log_index <= shard.group.committed())
+}
+
+impl State {
+    /// Returns the log index that must commit before the success of `attempt` is reported, given that
+    /// it has read up to the uncommitted index `observed`. If that is a lower one, the attempt's
+    /// transaction now depends on `observed`.
+    pub fn revealed_index(
+        &mut self,
+        attempt: &StatementAttempt<'_>,
+        outcome: &ExecOutcome,
+        observed: LogIndex,
+    ) -> Option<LogIndex> {
+        let (Some(progress), Some(shard), [write]) =
+            (attempt.transaction, &self.shard, &outcome.writes[..])
+        else {
+            return Some(observed);
+        };
+        let is_written = |table, key: &[u8]| table == write.table && key == write.key;
+        if !is_blind(attempt.statement.prepared)
+            || !attempt.reads.borrow().reads_only_keys(is_written)
+            || !exists_throughout(shard, write)
+        {
+            return Some(observed);
+        }
+        basalt_runtime::sometimes!("transaction: an update replies before its row is committed");
+        let revealed = shard.last_presumed_abort;
+        let dependency = Dependency { table: write.table, index: observed };
+        self.transactions.add_dependency(progress.id, dependency);
+        self.uncommitted_index(revealed)
+    }
+}
