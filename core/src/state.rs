@@ -383,6 +383,11 @@ impl State {
         self.timers.deadline(&self.spawner, at)
     }
 
+    /// Returns whether the ring lists too few voters of `group` as online to elect a leader.
+    pub fn is_down(&self, group: GroupId) -> bool {
+        self.ring.as_ref().is_some_and(|ring| !ring.state.has_online_majority(group))
+    }
+
     /// Returns the deadline for a wait for a leader that starts now.
     pub fn leader_wait_deadline(&self) -> Mono {
         self.now.mono + self.config.times.leader_wait_timeout

@@ -206,10 +206,6 @@ impl SlotClient<'_> {
             .await
             .unwrap_or_else(|| self.interrupt.check())?;
         sync_with_ring(instance).await?;
-        let (map, deadline) = {
-            let state = instance.borrow();
-            (state.bucket_map.clone(), state.leader_wait_deadline())
-        };
         // No transaction commits during the freeze, so the clocks separate the two sides exactly.
         let barrier = async {
             let groups = with_ring(instance, RingState::feed_sources)?;
@@ -217,15 +213,8 @@ impl SlotClient<'_> {
             self.call_all(&groups, FeedRequest::Advance { to: stamp }).await?;
             Ok(stamp)
         };
-        global_snapshot::take_with(
-            instance,
-            transaction,
-            map.groups(),
-            Vec::new(),
-            deadline,
-            barrier,
-        )
-        .await
+        let request = global_snapshot::SnapshotRequest::default();
+        global_snapshot::take_with(instance, transaction, request, self.interrupt, barrier).await
     }
 
     async fn call_all(self, groups: &BTreeSet<GroupId>, request: FeedRequest) -> SqlResult<()> {

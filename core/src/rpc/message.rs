@@ -17,7 +17,9 @@ pub use super::request::{
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinReply, Report};
-pub use crate::txn::message::{Lookup, LookupKind, LookupResult, ShardRequest, WaitingSession};
+pub use crate::txn::message::{
+    Lookup, LookupKind, LookupResult, ShardRequest, SnapshotCoverage, WaitingSession,
+};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};

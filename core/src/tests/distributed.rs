@@ -14,6 +14,7 @@ use super::rebalance::{disable_draining, has_prepared, start_migration};
 use super::*;
 use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
+use crate::txn::global_snapshot::take;
 use crate::txn::leader_state::LockedTables;
 
 const A: ConnId = ConnId(1);
@@ -874,22 +875,19 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
             };
             let transaction = Transaction::begin(id, 0);
             let groups = [GroupId(1), GroupId(2)];
-            for known in [&groups[..1], &groups[..]] {
-                let known: BTreeSet<GroupId> = known.iter().copied().collect();
-                let taken = crate::txn::global_snapshot::take(
-                    &shared,
-                    &transaction,
-                    &known,
-                    Vec::new(),
-                    deadline,
-                )
-                .await;
-                // The coordinator refuses an incomplete snapshot, so take that one by hand.
-                assert_eq!(taken.is_ok(), known.len() == groups.len());
-                if taken.is_err() {
+            for is_complete in [false, true] {
+                if is_complete {
+                    let interrupt = Default::default();
+                    take(&shared, &transaction, Default::default(), &interrupt).await.unwrap();
+                } else {
+                    // The coordinator leaves out only a replica set that is down.
+                    transaction.next_attempt();
                     for request in [
-                        ShardRequest::Freeze { transaction: id, tables: Vec::new() },
-                        ShardRequest::PinSnapshot { transaction: transaction.progress(groups[0]) },
+                        ShardRequest::Freeze { transaction: id, coverage: Default::default() },
+                        ShardRequest::PinSnapshot {
+                            transaction: transaction.progress(groups[0]),
+                            coverage: Default::default(),
+                        },
                         ShardRequest::Thaw { transaction: id },
                     ] {
                         let _ =
@@ -955,15 +953,7 @@ fn global_snapshot_is_current_despite_earlier_reads() {
             let groups = [GroupId(1), GroupId(2)];
             let deadline = shared.borrow().now.mono + Duration::from_secs(1);
             if takes_snapshot {
-                let groups = groups.into();
-                let taken = crate::txn::global_snapshot::take(
-                    &shared,
-                    &transaction,
-                    &groups,
-                    Vec::new(),
-                    deadline,
-                );
-                taken.await.unwrap();
+                take(&shared, &transaction, Default::default(), &Default::default()).await.unwrap();
             }
             for group in groups {
                 let (transaction, lookups) = (transaction.progress(group), vec![lookup.clone()]);
@@ -1236,7 +1226,7 @@ fn freeze_does_not_delay_a_large_prepare_outside_the_primary() {
     let (frozen, instance) = (shared.clone(), world.state(0, State::instance_id));
     let reader = shared.borrow_mut().transactions.next_id(instance);
     shared.borrow().spawner.spawn(async move {
-        crate::txn::global_snapshot::freeze(&frozen, reader, Vec::new()).await;
+        crate::txn::global_snapshot::freeze(&frozen, reader, Default::default()).await;
     });
     world.query(0, A, "commit");
     world.run(Duration::from_millis(300));
@@ -1254,18 +1244,18 @@ fn late_freeze_of_an_earlier_attempt_does_not_hide_a_lapse() {
     let outcome = Rc::new(RefCell::new(None));
     let (spawner, taken) = (shared.borrow().spawner.clone(), outcome.clone());
     spawner.spawn(async move {
-        let (groups, deadline) = ([GroupId(1)].into(), shared.borrow().leader_wait_deadline());
+        let interrupt = &Default::default();
         let read_id = async {
             let state = shared.borrow();
             Ok(*state.current_leader_state().unwrap().freezes.by_transaction.keys().next().unwrap())
         };
-        let first = take_with(&shared, &transaction, &groups, Vec::new(), deadline, read_id).await;
+        let first = take_with(&shared, &transaction, Default::default(), interrupt, read_id).await;
         let lapse = async {
             crate::wait::pause_for(&shared, Duration::from_millis(600)).await;
-            freeze(&shared, first.unwrap(), Vec::new()).await;
+            freeze(&shared, first.unwrap(), Default::default()).await;
             Ok(())
         };
-        let second = take_with(&shared, &transaction, &groups, Vec::new(), deadline, lapse).await;
+        let second = take_with(&shared, &transaction, Default::default(), interrupt, lapse).await;
         taken.replace(Some(second.map_err(|error| error.state)));
     });
     world.run(Duration::from_secs(2));

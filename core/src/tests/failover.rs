@@ -397,7 +397,8 @@ fn write_freeze_is_invalidated_by_an_interim_leader() {
         let reader = TransactionId { instance: InstanceId(1), number: 1 };
         let instance = world.nodes[first].instance.as_ref().unwrap().state.clone();
         let frozen = instance.clone();
-        let freeze = async move { global_snapshot::freeze(&frozen, reader, Vec::new()).await };
+        let freeze =
+            async move { global_snapshot::freeze(&frozen, reader, Default::default()).await };
         instance.borrow().spawner.spawn(freeze);
         world.run(Duration::from_millis(50));
         if is_interrupted {

@@ -139,6 +139,51 @@ fn tier_keeps_serving_while_another_is_down() {
 }
 
 #[test]
+fn global_snapshot_leaves_out_a_tier_that_is_down() {
+    let mut world = three_tiers();
+    world.kill(3);
+    // The first snapshot waits until the instance is found to be offline.
+    world.query(COMPUTE, CONN, "BEGIN READ ONLY; SELECT 'n ' || count(*) FROM users");
+    world.run(Duration::from_secs(7));
+    assert!(world.received(COMPUTE, CONN, "n 100"), "{:?}", world.response(COMPUTE, CONN));
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("INSERT INTO users VALUES (101, 1)", "INSERT 0 1")]);
+    world.expect(COMPUTE, CONN, &[("SELECT 'n ' || count(*) FROM users", "n 100")]);
+    for begin in ["", "ROLLBACK; BEGIN READ ONLY;"] {
+        world.query(COMPUTE, CONN, &format!("{begin} SELECT count(*) FROM events"));
+        world.run(Duration::from_secs(11));
+        assert!(world.received(COMPUTE, CONN, "57P03"), "{:?}", world.response(COMPUTE, CONN));
+    }
+    world.expect(
+        COMPUTE,
+        CONN,
+        &[
+            ("ROLLBACK; BEGIN READ ONLY; SELECT 'n ' || count(*) FROM users; END", "n 101"),
+            ("SET statement_timeout = 200; BEGIN READ ONLY; SELECT count(*) FROM events", "57014"),
+        ],
+    );
+}
+
+#[test]
+fn global_snapshot_fails_if_an_omitted_replica_set_decides_a_write_to_its_rows() {
+    let mut world = three_tiers();
+    world.connect(3, CONN);
+    // The cold replica set commits as the primary participant, but only it learns the outcome.
+    world.nodes[3].drops_outgoing = |body| {
+        let Body::Request(Request { kind: RequestKind::Shard { request, .. }, .. }) = body else {
+            return false;
+        };
+        matches!(request, crate::rpc::message::ShardRequest::End { .. })
+    };
+    world.query(3, CONN, "BEGIN; UPDATE events SET amount = 0; UPDATE users SET kind = 0; END");
+    world.run(Duration::from_millis(60));
+    assert!(world.received(3, CONN, "COMMIT"), "{:?}", world.response(3, CONN));
+    world.kill(3);
+    world.run(Duration::from_secs(7));
+    world.expect(COMPUTE, CONN, &[("BEGIN READ ONLY; SELECT sum(kind) FROM users", "57P03")]);
+}
+
+#[test]
 fn unusable_tiers_and_contradictory_definitions_are_refused() {
     let mut world = World::new();
     let tiers = r#"{"cold": {"replication_factor": 2}, "compute": {"bucket_count": 0}}"#;

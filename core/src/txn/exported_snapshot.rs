@@ -10,7 +10,7 @@ use basalt_exec::Memory;
 use basalt_session::{Call, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
-use super::global_snapshot::{self, call_expecting_done};
+use super::global_snapshot::{self, SnapshotRequest, call_expecting_done};
 use crate::rpc::message::ShardRequest;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -49,10 +49,8 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
     transaction.begin_statement();
     let mut attempts = 0;
     loop {
-        let routes = instance.borrow().bucket_map.clone();
-        let taken =
-            global_snapshot::take(instance, transaction, routes.groups(), Vec::new(), deadline)
-                .await;
+        let request = SnapshotRequest::default();
+        let taken = global_snapshot::take(instance, transaction, request, call.interrupt).await;
         attempts += 1;
         // Until the client has seen a row, the transaction can start over.
         let is_rerouted = taken.as_ref().is_err_and(SqlError::is_bucket_not_owned);

@@ -24,10 +24,15 @@
 //! the serial order when its last participant prepares, and once its reads are validated, others can
 //! overwrite them. A snapshot that has such a later write must also have the transaction.
 //!
+//! A replica set that is down is left out, unless the statement needs it. It may still be deciding
+//! transactions, though. The others therefore prepare none for it during the freeze, and the
+//! snapshot fails if one that they have prepared earlier writes to its tables.
+//!
 //! A replica set thaws by itself after [`FREEZE_MAX`], and a new leader does not know of the
 //! freeze. In either case step 3 fails, and so does the attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use basalt_base::{
@@ -39,109 +44,147 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::leader_state::Freeze;
 use super::write_admission::{self, wait_for_resolution};
+use crate::errors::no_leader;
 use crate::follower;
 use crate::rpc::client::{call_shard, outcome_to_error};
-use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::message::{ResponseKind, ShardRequest, SnapshotCoverage};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::wait;
+use crate::wait::{self, unless_interrupted};
 
 /// The maximum duration of a freeze.
 const FREEZE_MAX: Duration = Duration::from_millis(500);
 /// The longest that a freeze is delayed for the sake of this replica set's writers, because other
 /// replica sets may already be frozen.
 const FREEZE_DELAY_MAX: Duration = Duration::from_millis(20);
+/// The interval at which a snapshot checks whether a silent replica set has been found to be down.
+const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Takes a global snapshot of `groups` and of the participants of a transaction that reads
-/// `tables`, or any table if that is empty.
+/// The rows that a global snapshot must include. The default is all rows of the cluster.
+#[derive(Debug, Default)]
+pub struct SnapshotRequest {
+    /// The tables that will be read, or none for all.
+    pub tables: Vec<TableId>,
+    /// The replica sets that may be left out if they are down. A read of one of them then fails.
+    pub optional: BTreeSet<GroupId>,
+}
+
+/// Takes a global snapshot for `transaction`.
 ///
 /// # Errors
-/// [`SqlError::bucket_not_owned`] if a replica set has just joined, or another `40001`.
+/// `57P03` if a required replica set has no leader, [`SqlError::bucket_not_owned`] if a replica set
+/// has just joined, another `40001`, or the error of `interrupt`.
 pub async fn take(
     instance: &InstanceHandle,
     transaction: &Transaction,
-    groups: &BTreeSet<GroupId>,
-    tables: Vec<TableId>,
-    deadline: Mono,
+    request: SnapshotRequest,
+    interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    take_with(instance, transaction, groups, tables, deadline, async { Ok(()) }).await
+    take_with(instance, transaction, request, interrupt, async { Ok(()) }).await
 }
 
 /// Takes a global snapshot as [`take`] does, and awaits `while_frozen` before commits resume.
 pub async fn take_with<T>(
     instance: &InstanceHandle,
     transaction: &Transaction,
-    groups: &BTreeSet<GroupId>,
-    tables: Vec<TableId>,
-    deadline: Mono,
+    request: SnapshotRequest,
+    interrupt: &Interrupt,
     while_frozen: impl Future<Output = SqlResult<T>>,
 ) -> SqlResult<T> {
     basalt_runtime::sometimes!("statement: global snapshot");
     transaction.drop_global_snapshot();
     transaction.next_attempt();
-    // A participant that has been drained since must still validate the earlier reads.
-    let participants = transaction.participants().into_iter().map(|(group, _)| group);
-    let groups: &BTreeSet<GroupId> = &participants.chain(groups.iter().copied()).collect();
+    let SnapshotRequest { tables, mut optional } = request;
+    let mut groups = instance.borrow().bucket_map.groups().clone();
+    // A participant must validate the earlier reads, even if it has been drained since.
+    for (group, _) in transaction.participants() {
+        groups.insert(group);
+        optional.remove(&group);
+    }
     groups.iter().for_each(|group| transaction.record_request(*group));
-    let followers = follower::client::begin_copies(instance, transaction, groups).await;
-    pin_buckets(instance, transaction.id(), groups, deadline).await?;
+    let mut followers = follower::client::begin_copies(instance, transaction, &groups).await;
+    let pinning = pin_buckets(instance, transaction.id(), &groups, &optional);
+    let omitted = unless_interrupted(interrupt, pinning).await;
+    interrupt.check()?;
+    let coverage = SnapshotCoverage { tables, omitted: omitted.expect("it was not interrupted")? };
+    groups.retain(|group| !coverage.omitted.contains(group));
+    followers.retain(|group, _| groups.contains(group));
+
     // Each attempt freezes under an ID of its own. A late request of an earlier attempt could
     // otherwise renew a freeze that has lapsed, and the thaw would succeed.
     let id = instance.borrow_mut().transactions.next_id(transaction.id().instance);
-    let freeze = |group: &GroupId| {
-        let request = ShardRequest::Freeze { transaction: id, tables: tables.clone() };
-        call_expecting_done(instance, *group, request, deadline)
+    let deadline = instance.borrow().leader_wait_deadline();
+    let call_all = async |request: &dyn Fn(GroupId) -> ShardRequest| {
+        let call =
+            |group: &GroupId| call_expecting_done(instance, *group, request(*group), deadline);
+        wait::join(groups.iter().map(call)).await.into_iter().collect::<SqlResult<()>>()
     };
-    let frozen = wait::join(groups.iter().map(freeze)).await;
     let pinned = async {
         // Wait for all freezes first, because a transaction decided before the last freeze must be
         // in every snapshot.
-        frozen.into_iter().collect::<SqlResult<()>>()?;
-        let pin_on = |group: &GroupId| {
-            let transaction = transaction.progress(*group);
-            call_expecting_done(
-                instance,
-                *group,
-                ShardRequest::PinSnapshot { transaction },
-                deadline,
-            )
-        };
-        wait::join(groups.iter().map(pin_on)).await.into_iter().collect::<SqlResult<()>>()?;
+        call_all(&|_| ShardRequest::Freeze { transaction: id, coverage: coverage.clone() }).await?;
+        call_all(&|group| ShardRequest::PinSnapshot {
+            transaction: transaction.progress(group),
+            coverage: coverage.clone(),
+        })
+        .await?;
         while_frozen.await
     };
     let pinned = pinned.await;
     groups.iter().for_each(|group| transaction.record_response(*group));
-    let thaw = |group: &GroupId| {
-        call_expecting_done(instance, *group, ShardRequest::Thaw { transaction: id }, deadline)
-    };
-    let thawed = wait::join(groups.iter().map(thaw)).await;
+    let thawed = call_all(&|_| ShardRequest::Thaw { transaction: id }).await;
     let result = pinned?;
-    thawed.into_iter().collect::<SqlResult<()>>()?;
+    thawed?;
     transaction.take_global_snapshot();
     follower::client::finish_copies(instance, transaction, &followers).await;
     Ok(result)
 }
 
 /// Makes the handovers of `groups` wait for `transaction`, and checks that no other replica set can
-/// have buckets.
+/// have buckets. Returns the `optional` replica sets that are down.
 async fn pin_buckets(
     instance: &InstanceHandle,
     transaction: TransactionId,
     groups: &BTreeSet<GroupId>,
-    deadline: Mono,
-) -> SqlResult<()> {
-    let pin = async |group: &GroupId| {
+    optional: &BTreeSet<GroupId>,
+) -> SqlResult<Vec<GroupId>> {
+    let deadline = instance.borrow().leader_wait_deadline();
+    // Returns the ring index that the replica set reports, or `None` to leave it out.
+    let pin = async |group: GroupId| {
         let request = ShardRequest::PinBuckets { transaction };
-        match call_shard(instance, *group, request, deadline).await {
-            RpcOutcome::Response(ResponseKind::Applied { index }) => Ok(index),
+        let mut call = pin!(async { Some(call_shard(instance, group, request, deadline).await) });
+        let outcome = loop {
+            if optional.contains(&group) && instance.borrow().is_down(group) {
+                return Ok(None);
+            }
+            let poll_at = instance.borrow().now.mono + LIVENESS_POLL_INTERVAL;
+            let timer = instance.borrow_mut().deadline(poll_at);
+            if let Some(outcome) = wait::with_timeout(&mut call, timer).await {
+                break outcome;
+            }
+        };
+        match outcome {
+            RpcOutcome::Response(ResponseKind::Applied { index }) => Ok(Some(index)),
+            RpcOutcome::NotExecuted if optional.contains(&group) => Ok(None),
+            RpcOutcome::NotExecuted => Err(no_leader(group)),
+            RpcOutcome::Unknown if instance.borrow().is_down(group) => Err(no_leader(group)),
             other => Err(outcome_to_error(other)),
         }
     };
-    let listed =
-        wait::join(groups.iter().map(pin)).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
+    let responses = wait::join(groups.iter().copied().map(pin)).await;
     let map = instance.borrow().bucket_map.clone();
-    if listed.iter().all(|index| *index <= map.ring_index()) && map.groups().is_subset(groups) {
-        return Ok(());
+    let (mut omitted, mut is_complete) = (Vec::new(), map.groups().is_subset(groups));
+    for (group, response) in groups.iter().zip(responses) {
+        match response? {
+            Some(index) => is_complete &= index <= map.ring_index(),
+            None => {
+                basalt_runtime::sometimes!("statement: a global snapshot omits a replica set");
+                omitted.push(*group);
+            }
+        }
+    }
+    if is_complete {
+        return Ok(omitted);
     }
     basalt_runtime::sometimes!("statement: a replica set joins during a global snapshot");
     wait::pause(instance).await;
@@ -167,12 +210,15 @@ pub(super) async fn call_expecting_done(
 pub async fn pin_snapshot(
     instance: &InstanceHandle,
     progress: TransactionProgress,
+    coverage: &SnapshotCoverage,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<LogIndex>> {
-    let (by_primary, deadline) = {
+    let (mut by_primary, deadline) = {
         let state = instance.borrow();
+        state.check_omitted_primaries(coverage)?;
         (state.prepared_by_primary(), state.now.mono + FREEZE_MAX)
     };
+    by_primary.retain(|primary, _| !coverage.omitted.contains(primary));
     if by_primary.contains_key(&GroupId::RING) {
         // The ring is not frozen, so it could commit the schema change between two snapshots.
         basalt_runtime::sometimes!("statement: global snapshot meets a prepared schema change");
@@ -228,10 +274,14 @@ async fn sleep_until(instance: &InstanceHandle, time: Mono) {
     }
 }
 
-/// Blocks commits to `tables`, or to all tables if that is empty, until the thaw or [`FREEZE_MAX`].
+/// Blocks commits to the tables of `coverage` until the thaw or [`FREEZE_MAX`].
 /// Returns once this replica set has decided the transactions that it has prepared as their primary
 /// participant. Returns early if leadership is lost or the freeze expires, and the thaw then fails.
-pub async fn freeze(instance: &InstanceHandle, transaction: TransactionId, tables: Vec<TableId>) {
+pub async fn freeze(
+    instance: &InstanceHandle,
+    transaction: TransactionId,
+    coverage: SnapshotCoverage,
+) {
     let (term, until) = {
         let state = instance.borrow();
         let (Ok(term), Some(leader)) = (state.leading_term(), state.current_leader_state()) else {
@@ -245,7 +295,7 @@ pub async fn freeze(instance: &InstanceHandle, transaction: TransactionId, table
     let undecided = {
         let state = &mut *instance.borrow_mut();
         let Some(leader) = state.leader_state_in(term) else { return };
-        let freeze = Freeze { tables: tables.into_iter().collect(), since, until };
+        let freeze = Freeze { coverage, since, until };
         leader.freezes.by_transaction.insert(transaction, freeze);
         state.prepared_by_primary().remove(&state.own_group()).unwrap_or_default()
     };
@@ -259,6 +309,24 @@ pub async fn freeze(instance: &InstanceHandle, transaction: TransactionId, table
 }
 
 impl State {
+    /// Checks that no transaction that is prepared here writes to a table of `coverage` and has a
+    /// primary participant that it omits.
+    ///
+    /// # Errors
+    /// `57P03` otherwise, because the transaction may already be visible on another replica set.
+    fn check_omitted_primaries(&self, coverage: &SnapshotCoverage) -> SqlResult<()> {
+        for (_, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
+            let written = prepared.writes.iter().map(|write| write.table);
+            let mut tables = written.chain(prepared.intents.iter().copied());
+            if coverage.omitted.contains(&prepared.primary)
+                && tables.any(|id| coverage.has_table(id))
+            {
+                return Err(no_leader(prepared.primary));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the transactions that are prepared on this replica set, grouped by their primary
     /// participant.
     fn prepared_by_primary(&self) -> BTreeMap<GroupId, Vec<TransactionId>> {

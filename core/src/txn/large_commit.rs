@@ -224,9 +224,8 @@ impl<'a> LargeCommit<'a> {
         self.next_turn().await?;
         let is_frozen = |state: &State| match self.primary {
             // Other participants must not wait, because the snapshot may wait for the primary.
-            Some(primary) => {
-                (primary == state.own_group() || primary == GroupId::RING) && state.has_freeze()
-            }
+            Some(primary) if primary == state.own_group() => state.has_freeze(),
+            Some(primary) => state.has_freeze_without(primary),
             None => self.tables.iter().any(|table| state.is_frozen(*table)),
         };
         while is_frozen(&self.instance.borrow()) {

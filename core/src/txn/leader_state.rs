@@ -6,6 +6,7 @@ use std::rc::{Rc, Weak};
 use basalt_base::{TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 
+use super::message::SnapshotCoverage;
 use crate::rebalance::state::MigrationState;
 
 /// The state of a replica set's leader for one term. It is dropped when the term ends, which wakes
@@ -98,16 +99,17 @@ pub struct CommitFreezes {
 }
 
 impl CommitFreezes {
-    pub fn tables(&self, now: Mono) -> impl Iterator<Item = &BTreeSet<TableId>> {
+    /// Returns the coverage of each freeze that is in force at `now`.
+    pub fn active(&self, now: Mono) -> impl Iterator<Item = &SnapshotCoverage> {
         let is_active = move |freeze: &&Freeze| freeze.until > now;
-        self.by_transaction.values().filter(is_active).map(|freeze| &freeze.tables)
+        self.by_transaction.values().filter(is_active).map(|freeze| &freeze.coverage)
     }
 }
 
-/// A temporary block on commits to `tables`, or to all tables if the set is empty.
+/// A temporary block on the commits that a global snapshot covers.
 #[derive(Debug)]
 pub struct Freeze {
-    pub tables: BTreeSet<TableId>,
+    pub coverage: SnapshotCoverage,
     pub since: Mono,
     pub until: Mono,
 }

@@ -110,16 +110,15 @@ pub enum ShardRequest {
     /// with a ring index that lists the replica sets to which this one has copied the global
     /// tables.
     PinBuckets { transaction: TransactionId },
-    /// Briefly blocks commits to these tables, or to all if none is given, and all commit
-    /// decisions, for a global snapshot.
-    Freeze { transaction: TransactionId, tables: Vec<TableId> },
+    /// Briefly blocks the commits that could otherwise be only partly in a global snapshot.
+    Freeze { transaction: TransactionId, coverage: SnapshotCoverage },
     /// To the primary participant: returns the subset of these transactions that have committed.
     ListCommitted { transactions: Vec<TransactionId> },
     /// Lists `transaction` if the recipient has committed it as told by `primary`, which is gone.
     RecallCommit { transaction: TransactionId, primary: GroupId },
     /// Pins the transaction's snapshot at the current time, after applying the prepared
     /// transactions that have already committed on their primary.
-    PinSnapshot { transaction: TransactionProgress },
+    PinSnapshot { transaction: TransactionProgress, coverage: SnapshotCoverage },
     /// Pins the transaction's snapshot at the global snapshot of the transaction `exporter`.
     ImportSnapshot { transaction: TransactionProgress, exporter: TransactionId },
     /// Ends a `Freeze`. Fails if the freeze expired or leadership changed in between.
@@ -145,6 +144,24 @@ pub enum ShardRequest {
         clock: Timestamp,
         retention: Option<FeedRetention>,
     },
+}
+
+/// The part of the cluster that a global snapshot includes. The default is all of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotCoverage {
+    /// The tables that can be read, or none for all.
+    pub tables: Vec<TableId>,
+    /// The replica sets that are left out because they are down.
+    pub omitted: Vec<GroupId>,
+}
+
+wire_struct!(SnapshotCoverage { tables, omitted });
+
+impl SnapshotCoverage {
+    /// Returns whether the snapshot can read `table`.
+    pub fn has_table(&self, table: TableId) -> bool {
+        self.tables.is_empty() || self.tables.contains(&table)
+    }
 }
 
 /// A key or range lookup in a table, which must be at the definition `version`.
@@ -357,13 +374,15 @@ impl Wire for ShardRequest {
             ShardRequest::DropGlobalTables => put!(w, 51),
             ShardRequest::ListWaits => put!(w, 18),
             ShardRequest::AbortWaiter { transaction, wait } => put!(w, 19, transaction, wait),
-            ShardRequest::Freeze { transaction, tables } => put!(w, 12, transaction, tables),
+            ShardRequest::Freeze { transaction, coverage } => put!(w, 12, transaction, coverage),
             ShardRequest::PinBuckets { transaction } => put!(w, 17, transaction),
             ShardRequest::RecallCommit { transaction, primary } => {
                 put!(w, 80, transaction, primary)
             }
             ShardRequest::ListCommitted { transactions } => put!(w, 13, transactions),
-            ShardRequest::PinSnapshot { transaction } => put!(w, 14, transaction),
+            ShardRequest::PinSnapshot { transaction, coverage } => {
+                put!(w, 14, transaction, coverage)
+            }
             ShardRequest::ImportSnapshot { transaction, exporter } => {
                 put!(w, 40, transaction, exporter)
             }
@@ -451,12 +470,14 @@ impl Wire for ShardRequest {
                 clock: Wire::read(r)?,
                 retention: Wire::read(r)?,
             },
-            12 => ShardRequest::Freeze { transaction: Wire::read(r)?, tables: Wire::read(r)? },
+            12 => ShardRequest::Freeze { transaction: Wire::read(r)?, coverage: Wire::read(r)? },
             80 => {
                 ShardRequest::RecallCommit { transaction: Wire::read(r)?, primary: Wire::read(r)? }
             }
             13 => ShardRequest::ListCommitted { transactions: Wire::read(r)? },
-            14 => ShardRequest::PinSnapshot { transaction: Wire::read(r)? },
+            14 => {
+                ShardRequest::PinSnapshot { transaction: Wire::read(r)?, coverage: Wire::read(r)? }
+            }
             40 => ShardRequest::ImportSnapshot {
                 transaction: Wire::read(r)?,
                 exporter: Wire::read(r)?,
@@ -502,6 +523,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
     let writes = vec![RowWrite { table: TableId(9), bucket, key, row: None }];
     let waiter = WaitingSession { pid: 7, timeout_ms: Some(100) };
     let clock = Timestamp(70);
+    let coverage = SnapshotCoverage { tables: vec![TableId(9)], omitted: vec![other] };
     let retention = Some(FeedRetention { ring_index: LogIndex(8), after: Some(clock) });
     let arrival = MigrationPart {
         from: GroupId(1),
@@ -537,11 +559,11 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::ResolveOutcome { transaction: id },
         ShardRequest::RunFragment { transaction, waiter, request: Box::default() },
         ShardRequest::ApplyWrites { transaction, waiter },
-        ShardRequest::Freeze { transaction: id, tables: vec![TableId(9)] },
+        ShardRequest::Freeze { transaction: id, coverage: coverage.clone() },
         ShardRequest::PinBuckets { transaction: id },
         ShardRequest::ListCommitted { transactions: vec![id] },
         ShardRequest::RecallCommit { transaction: id, primary: other },
-        ShardRequest::PinSnapshot { transaction },
+        ShardRequest::PinSnapshot { transaction, coverage },
         ShardRequest::ImportSnapshot { transaction, exporter: id },
         ShardRequest::Thaw { transaction: id },
         ShardRequest::MigrateBuckets { buckets: buckets.clone(), to: other },

@@ -180,8 +180,8 @@ pub async fn handle_request(
                 Err(error) => Err(error),
             }
         }
-        ShardRequest::Freeze { transaction, tables } => {
-            global_snapshot::freeze(instance, transaction, tables).await;
+        ShardRequest::Freeze { transaction, coverage } => {
+            global_snapshot::freeze(instance, transaction, coverage).await;
             Ok(None)
         }
         ShardRequest::RecallCommit { transaction, primary } => {
@@ -195,8 +195,8 @@ pub async fn handle_request(
         ShardRequest::ListCommitted { transactions } => {
             return ResponseKind::Transactions(instance.borrow().filter_committed(transactions));
         }
-        ShardRequest::PinSnapshot { transaction } => {
-            global_snapshot::pin_snapshot(instance, transaction, interrupt).await
+        ShardRequest::PinSnapshot { transaction, coverage } => {
+            global_snapshot::pin_snapshot(instance, transaction, &coverage, interrupt).await
         }
         ShardRequest::ImportSnapshot { transaction, exporter } => {
             instance.borrow_mut().import_snapshot(transaction, exporter).map(|()| None)
@@ -315,10 +315,7 @@ async fn wait_until_may_prepare(
 ) -> SqlResult<()> {
     let deadline = instance.borrow().now.mono + PREPARE_WAIT_TIMEOUT;
     let has_to_wait = |state: &State| {
-        state.is_commit_locked_out(id)
-            || state.is_log_full()
-            // A global snapshot cannot keep the ring from deciding, so it holds back the vote.
-            || primary == GroupId::RING && state.has_freeze()
+        state.is_commit_locked_out(id) || state.is_log_full() || state.has_freeze_without(primary)
     };
     let is_primary = primary == instance.borrow().own_group();
     loop {

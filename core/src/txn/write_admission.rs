@@ -141,14 +141,21 @@ impl State {
     /// Returns whether a global snapshot currently blocks commits to `table`.
     pub fn is_frozen(&self, table: TableId) -> bool {
         let Some(leader) = self.current_leader_state() else { return false };
-        let mut frozen = leader.freezes.tables(self.now.mono);
-        frozen.any(|tables| tables.is_empty() || tables.contains(&table))
+        leader.freezes.active(self.now.mono).any(|coverage| coverage.has_table(table))
     }
 
     /// Returns whether a global snapshot currently blocks commits to any table.
     pub fn has_freeze(&self) -> bool {
         self.current_leader_state()
-            .is_some_and(|leader| leader.freezes.tables(self.now.mono).next().is_some())
+            .is_some_and(|leader| leader.freezes.active(self.now.mono).next().is_some())
+    }
+
+    /// Returns whether a global snapshot is being taken that cannot keep `primary` from deciding a
+    /// transaction. The other participants then hold back their votes instead.
+    pub fn has_freeze_without(&self, primary: GroupId) -> bool {
+        let Some(leader) = self.current_leader_state() else { return false };
+        let mut freezes = leader.freezes.active(self.now.mono);
+        freezes.any(|coverage| primary == GroupId::RING || coverage.omitted.contains(&primary))
     }
 
     /// Returns whether a large prepared transaction is in doubt and its primary is being queried.

@@ -330,11 +330,13 @@ async fn run_on_global_snapshot(
     tables: Vec<TableId>,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    let (routes, deadline) = {
+    let optional = {
         let state = instance.borrow();
-        (state.bucket_map.clone(), state.leader_wait_deadline())
+        let needed = state.predict_buckets(&statement).unwrap_or_default();
+        state.bucket_map.groups() - &state.predicted_groups(&needed, &statement)
     };
-    global_snapshot::take(instance, transaction, routes.groups(), tables, deadline).await?;
+    let request = global_snapshot::SnapshotRequest { tables, optional };
+    global_snapshot::take(instance, transaction, request, interrupt).await?;
     run_once(instance, statement, transaction, interrupt, rows).await
 }
 

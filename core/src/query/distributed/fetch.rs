@@ -53,6 +53,7 @@ impl RemoteExecutor<'_> {
             Some(RpcOutcome::Response(ResponseKind::Failed(error))) => Err(error),
             Some(RpcOutcome::Response(response)) => Ok(response),
             Some(RpcOutcome::NotExecuted) => Err(errors::no_leader(group)),
+            _ if self.instance.borrow().is_down(group) => Err(errors::no_leader(group)),
             // An unknown outcome is a retryable error, because nothing takes effect before the
             // commit.
             _ => Err(transaction_lost()),
@@ -154,7 +155,10 @@ impl RemoteExecutor<'_> {
             };
             list.push((table, (bucket, Bytes::from(key))));
         }
-        for group in cache.owners.groups() {
+        // The children were searched for on the replica sets of the global snapshot.
+        for group in
+            cache.owners.groups().iter().filter(|at| self.transaction.has_participant(**at))
+        {
             self.lock_on(*group, &removed, RowLock::KeyShare).await?;
         }
         self.wait_for_locks(cache, parents, RowLock::KeyShare).await
