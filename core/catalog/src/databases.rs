@@ -90,7 +90,7 @@ struct Database {
 pub struct Databases {
     by_id: Arc<BTreeMap<DatabaseId, Database>>,
     /// The database of each table and index table, unless that is the default database.
-    homes: Arc<BTreeMap<TableId, DatabaseId>>,
+    locations: Arc<BTreeMap<TableId, DatabaseId>>,
     /// The table [`TableId::IMPORT_PROGRESS`], which is in no database. It exists once the cluster has
     /// [imported](crate::ddl::import) a catalog.
     pub(crate) import_progress: Option<TableRef>,
@@ -119,7 +119,7 @@ static NO_OBJECTS: LazyLock<Arc<DatabaseObjects>> = LazyLock::new(Arc::default);
 
 impl Databases {
     fn none() -> Databases {
-        Databases { by_id: Arc::default(), homes: Arc::default(), import_progress: None }
+        Databases { by_id: Arc::default(), locations: Arc::default(), import_progress: None }
     }
 
     pub fn get(&self, id: DatabaseId) -> Option<&DatabaseDef> {
@@ -179,7 +179,7 @@ impl Databases {
     }
 
     fn home(&self, id: TableId) -> DatabaseId {
-        self.homes.get(&id).copied().unwrap_or(DatabaseId::DEFAULT)
+        self.locations.get(&id).copied().unwrap_or(DatabaseId::DEFAULT)
     }
 
     /// Iterates over the tables, views and sequences of all databases.
@@ -218,14 +218,14 @@ impl Databases {
 
     pub(crate) fn remove(&mut self, id: DatabaseId) {
         Arc::make_mut(&mut self.by_id).remove(&id);
-        Arc::make_mut(&mut self.homes).retain(|_, home| *home != id);
+        Arc::make_mut(&mut self.locations).retain(|_, database| *database != id);
     }
 
     /// Records the table that `op` creates or drops in `database`, if any.
     pub(crate) fn track_table(&mut self, database: DatabaseId, op: &SchemaOp) {
         match op {
-            SchemaOp::DropTable(id) if self.homes.contains_key(id) => {
-                Arc::make_mut(&mut self.homes).remove(id);
+            SchemaOp::DropTable(id) if self.locations.contains_key(id) => {
+                Arc::make_mut(&mut self.locations).remove(id);
             }
             op => op.new_definition().into_iter().for_each(|new| self.set_home(new.id, database)),
         }
@@ -233,7 +233,7 @@ impl Databases {
 
     fn set_home(&mut self, table: TableId, database: DatabaseId) {
         if self.home(table) != database {
-            Arc::make_mut(&mut self.homes).insert(table, database);
+            Arc::make_mut(&mut self.locations).insert(table, database);
         }
     }
 }

@@ -41,6 +41,19 @@ impl BucketOwners {
         &rest[..rest.partition_point(|range| tier.contains(range.last))]
     }
 
+    /// Returns the parts of the ranges that lie within `buckets`, which may be a part of a tier.
+    pub fn ranges_within(&self, buckets: TierBuckets) -> impl Iterator<Item = BucketRange> {
+        let (first, last) = (buckets.first(), buckets.last());
+        let overlapping = self.0[self.position(first)..].iter();
+        overlapping.take_while(move |range| !buckets.is_empty() && range.first <= last).map(
+            move |range| BucketRange {
+                first: range.first.max(first),
+                last: range.last.min(last),
+                owner: range.owner,
+            },
+        )
+    }
+
     /// Returns the range that contains `bucket`, or `None` if the bucket is not assigned.
     pub fn range_of(&self, bucket: BucketId) -> Option<&BucketRange> {
         self.0.get(self.position(bucket)).filter(|range| range.first <= bucket)
@@ -119,6 +132,10 @@ mod tests {
                 prop_assert!(owners.ranges().is_sorted_by(|a, b| a.owner != b.owner));
                 let in_tier = owners.ranges_in(tiers[tier]).iter().map(BucketRange::count);
                 prop_assert_eq!(in_tier.sum::<u16>(), 12);
+                let part = TierBuckets::of_default_tier(3).next(5).unwrap();
+                let within = owners.ranges_within(part);
+                let within = within.flat_map(|range| vec![range.owner; range.count().into()]);
+                prop_assert!(within.eq(model[4..9].iter().flatten().copied()));
             }
         }
     }

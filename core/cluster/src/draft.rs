@@ -101,6 +101,7 @@ impl RingState {
         let resolver = |requester| Resolver {
             catalog: &self.catalog,
             tiers: &self.tiers,
+            uses_homes: self.uses_homes(),
             requester,
             version,
             next_oid: first_oid,

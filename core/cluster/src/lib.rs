@@ -22,6 +22,7 @@
 //! | [`feed_position`] | the positions in the change feed that clients see |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
+//! | [`homes`] | the buckets that keep the tables of a database together |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
@@ -49,6 +50,7 @@ pub mod draft;
 pub mod draft_registry;
 pub mod feed_position;
 pub mod governor;
+pub mod homes;
 pub mod parameters;
 pub mod password;
 pub mod placement;

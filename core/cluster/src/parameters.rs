@@ -13,6 +13,8 @@ pub enum ValueKind {
     Number(u64, u64),
     /// A number of milliseconds, which may be written with a unit, or -1 for none.
     Milliseconds,
+    /// One of the given words.
+    Choice(&'static [&'static str]),
 }
 
 /// The definition of a configuration parameter.
@@ -38,6 +40,8 @@ pub const CATCH_UP_LAG_MAX: &str = "governor_catch_up_lag_max";
 pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
+/// The placement of new tables that declare none: `sharded`, or in their database's `home`.
+pub const DEFAULT_PLACEMENT: &str = "default_placement";
 /// Whether a replica set with a witness accepts writes while it cannot store them twice.
 pub const DEGRADED_WRITES: &str = "degraded_writes";
 /// The megabytes of changes that a replica set keeps for replication slots before it invalidates
@@ -67,7 +71,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 17] = [
+pub static PARAMETERS: [Parameter; 18] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -109,6 +113,12 @@ pub static PARAMETERS: [Parameter; 17] = [
         ValueKind::Number(0, 1_000),
         "8",
         "Minimum length of a new password, in characters.",
+    ),
+    parameter(
+        DEFAULT_PLACEMENT,
+        ValueKind::Choice(&["sharded", "home"]),
+        "sharded",
+        "Places new tables that declare no distribution on all replica sets, or together in the home of their database.",
     ),
     parameter(
         DEGRADED_WRITES,
@@ -210,6 +220,7 @@ impl Parameter {
                 _ => None,
             },
             ValueKind::Milliseconds => milliseconds(&text).map(|ms| ms.to_string()),
+            ValueKind::Choice(words) => words.contains(&text.as_str()).then_some(text),
         };
         checked.ok_or_else(|| {
             SqlError::new(
@@ -218,6 +229,7 @@ impl Parameter {
             )
             .with_hint(match self.kind {
                 ValueKind::Bool => "Use true or false.".to_owned(),
+                ValueKind::Choice(words) => format!("Use {}.", words.join(" or ")),
                 ValueKind::Milliseconds => {
                     "Use a duration such as '250ms' or '2s', or -1.".to_owned()
                 }

@@ -91,6 +91,10 @@ impl KeyFinder<'_> {
     /// Records an access to `table`. `param_of` returns the parameter that equals a column.
     fn add(&mut self, table: &TableDef, param_of: impl Fn(usize) -> Option<usize>) -> Option<()> {
         let Distribution::Sharded { columns, tier } = &table.distribution else { return Some(()) };
+        if tier.is_home {
+            // A driver would hash the key over all buckets of the tier.
+            return None;
+        }
         let key_param = |column: usize| {
             let (index, ty) = (param_of(column)?, table.columns[column].ty.hashed_as()?);
             (self.params.get(index)?.hashed_as()? == ty).then_some(KeyParam { index, ty })

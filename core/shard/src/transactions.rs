@@ -153,8 +153,8 @@ pub struct BucketUser {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AlsoAffected {
     None,
-    /// The serializable ones, which read without a global snapshot because this is the cluster's
-    /// only replica set.
+    /// The serializable ones, which read without a global snapshot if this replica set has all rows
+    /// of their database.
     Serializable,
     /// All, because the replica set is about to leave the cluster.
     All,

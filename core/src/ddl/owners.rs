@@ -35,7 +35,8 @@ use crate::wait::{self, unless_interrupted};
 pub struct Placement {
     /// Whether these include all replica sets with a copy of the global tables.
     is_global: bool,
-    /// The tiers whose replica sets these include.
+    /// The tiers whose replica sets these include. A home stands for its whole tier, because only
+    /// the bucket counts of all its replica sets show that no bucket is in transit.
     tiers: BTreeSet<TierBuckets>,
 }
 
@@ -55,7 +56,7 @@ impl Placement {
 
     fn includes(&self, map: &BucketMap, group: GroupId) -> bool {
         self.is_global && map.global_copies().contains(&group)
-            || self.tiers.iter().any(|tier| map.groups_in(*tier).contains(&group))
+            || self.tiers.iter().any(|tier| map.groups_in(map.tier_of(*tier)).contains(&group))
     }
 }
 
@@ -196,7 +197,7 @@ impl Owners<'_> {
                 statuses.get(group).is_some_and(|status| usize::from(status.buckets) == *count)
             };
             let is_complete = |tier: &TierBuckets| {
-                let counts = map.bucket_counts(*tier);
+                let counts = map.bucket_counts(map.tier_of(*tier));
                 !counts.is_empty() && counts.iter().all(has_its_share)
             };
             has_global && placement.tiers.iter().all(is_complete)

@@ -10,6 +10,7 @@ use basalt_catalog::access::{
 use basalt_catalog::ddl::Namespace;
 use basalt_catalog::ddl::namespaces;
 use basalt_catalog::roles::{PUBLIC_NAME, Verifier};
+use basalt_cluster::homes::{REPLICASETS_SETTING, parse_replica_sets};
 use basalt_cluster::password::check_password;
 use basalt_cluster::{RingEntry, RingState};
 use basalt_parser::{
@@ -169,7 +170,16 @@ impl Translator<'_> {
         let role = stmt.role.as_ref().map(|role| self.name(role));
         let setting = stmt.setting.as_ref().map(|(name, value)| self.setting(name, value));
         let (name, value) = setting.transpose()?.unzip();
-        Ok(DefaultChange { role, database, name, value: value.flatten() })
+        let value = value.flatten();
+        if let (Some(REPLICASETS_SETTING), Some(value)) = (name.as_deref(), &value) {
+            parse_replica_sets(value)?;
+            if role.is_some() || database.is_none() {
+                let message =
+                    format!("parameter \"{REPLICASETS_SETTING}\" can only be set for a database");
+                return Err(SqlError::new(SqlState::CantChangeRuntimeParam, message));
+            }
+        }
+        Ok(DefaultChange { role, database, name, value })
     }
 
     /// Validates `SET name = value` by applying it to scratch session settings. Returns the

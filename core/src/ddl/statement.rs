@@ -8,7 +8,9 @@ use basalt_base::{CatalogVersion, DatabaseId, GroupId, SqlError, SqlResult, SqlS
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::ImportRequest;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
-use basalt_catalog::ddl::{DdlRequest, SchemaOp, TableAlteration, descendants};
+use basalt_catalog::ddl::{
+    CreateTableRequest, DdlRequest, DistributionRequest, SchemaOp, TableAlteration, descendants,
+};
 use basalt_cluster::RingEntry;
 use basalt_cluster::draft::{Change, Draft, Resolution};
 use basalt_cluster::draft_registry::DraftEntry;
@@ -531,6 +533,17 @@ async fn fill_global_indexes(
 }
 
 impl State {
+    /// Names the default tier in the request for a `table` that names an engine. Picodata shards such a
+    /// table, so it must not go to the home of its database.
+    fn keep_declared_engine_sharded(&self, table: &mut CreateTableRequest) {
+        if let DistributionRequest::Sharded { tier: tier @ None, .. } = &mut table.distribution
+            && table.engine.is_some()
+        {
+            let mut tiers = self.ring.iter().flat_map(|ring| ring.state.tiers.values());
+            *tier = tiers.find(|tier| tier.is_default).map(|tier| tier.name.clone());
+        }
+    }
+
     /// Resolves the statement of `call` against the catalog that `transaction` sees.
     fn resolve_change(
         &mut self,
@@ -545,6 +558,7 @@ impl State {
                 if let DdlRequest::CreateTable(table)
                 | DdlRequest::CreateMaterializedView { table, .. } = &mut *request
                 {
+                    self.keep_declared_engine_sharded(table);
                     table.engine = table.engine.or(call.context.settings.borrow().default_engine());
                 }
                 Change::Schema { requester: call.context.user, request }

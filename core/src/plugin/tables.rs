@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Host;
 use basalt_exec::point_query::{self, KeyBuffer};
 use basalt_plan::{Plan, Prepared};
@@ -151,8 +151,7 @@ pub fn locate(
     let bucket =
         bucket.ok_or_else(|| SqlError::new(SqlState::NullValueNotAllowed, "the key is null"))?;
     let is_local = state.is_shard_leader() && state.bucket_map.owner(bucket) == state.own_group();
-    let number = point.table.buckets().number(bucket).unwrap_or(BucketId::GLOBAL.0);
-    Ok(Reply::Location { bucket: number, is_local })
+    Ok(Reply::Location { bucket: state.bucket_map.number(bucket), is_local })
 }
 
 fn handle(module: &Module, number: u32) -> SqlResult<Rc<OpenTable>> {

@@ -45,8 +45,8 @@ impl State {
             values.push((column.ty, value));
         }
         let typed: Vec<_> = values.iter().map(|(ty, value)| (*ty, value)).collect();
-        let number = table.buckets().number(bucket::bucket_of(&typed, table.buckets())?);
-        Ok(number.map_or(Datum::Null, |number| Datum::Int4(number.into())))
+        let number = self.bucket_map.number(bucket::bucket_of(&typed, table.buckets())?);
+        Ok(Datum::Int4(number.into()))
     }
 }
 

@@ -45,7 +45,7 @@ impl State {
         let ring =
             RingView::of(self.ring.as_ref(), context.database, context.transaction.as_deref())?;
         let store = self.shard.as_ref().map(|shard| &shard.store);
-        let is_distributed = self.bucket_map.groups().len() > 1;
+        let is_distributed = self.sole_owner(context.database).is_none();
         let session_user = &*context.values.session_user;
         let owned_buckets = self.owned_bucket_count();
         let is_replica_session = context.settings.borrow().is_replica_session();

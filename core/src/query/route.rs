@@ -3,19 +3,21 @@
 //! The bucket map is only a hint, because buckets migrate. Each replica set knows which buckets it
 //! owns, and a misrouted statement fails there without side effects.
 //!
-//! If one replica set owns all data, routing is trivial. Otherwise the statement is dry-run against
-//! an empty database that records the buckets accessed. The result is a lower bound, because real
-//! rows can lead to further buckets, and because the dry run stops at the first function call that
-//! has a side effect. `nextval` has none if its values were [prefetched](super::sequence_prefetch).
+//! If one replica set owns all data of the database, routing is trivial. Otherwise the statement is
+//! dry-run against an empty database that records the buckets accessed. The result is a lower bound,
+//! because real rows can lead to further buckets, and because the dry run stops at the first function
+//! call that has a side effect. `nextval` has none if its values were
+//! [prefetched](super::sequence_prefetch).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use basalt_base::{BucketId, GroupId, SqlResult, TableId, TierBuckets};
+use basalt_base::{BucketId, DatabaseId, GroupId, SqlResult, TableId, TierBuckets};
 use basalt_exec::{
     Execution, Memory, NullSink, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
 };
 use basalt_plan::catalog::VirtualTable;
+use basalt_session::follower_reads::ReadPreference;
 use basalt_types::Datum;
 use basalt_types::schema::{Deferral, TableDef};
 use bytes::Bytes;
@@ -102,6 +104,9 @@ impl State {
             // deferred checks.
             return Route::Several;
         }
+        if let Some(only) = self.owner_of_home(statement.context.database) {
+            return Route::One(only);
+        }
         if self.needs_all_copies(&prepared.access) || lacks_sequence_values(statement) {
             return Route::Several;
         }
@@ -122,10 +127,27 @@ impl State {
             let listed_at = self.bucket_map.ring_index();
             self.shard.as_ref().is_some_and(|shard| shard.ledger.copied_at() > listed_at)
         };
+        // Followers serve a transaction only from a copy of its global snapshot.
+        let is_on_one_leader = || {
+            statement.context.settings.borrow().read_preference() == ReadPreference::Leader
+                && self.owner_of_home(statement.context.database).is_some()
+        };
         statement.context.settings.borrow().requires_snapshot()
             && super::distributed::coordinator::may_take_snapshot(statement)
             && !reads_ring_only(statement.prepared)
             && (self.bucket_map.sole_owner().is_none() || has_unlisted_copy())
+            && !is_on_one_leader()
+    }
+
+    /// Returns the replica set that owns all data of `database`, or `None` if there are several.
+    pub fn sole_owner(&self, database: DatabaseId) -> Option<GroupId> {
+        self.bucket_map.sole_owner().or_else(|| self.owner_of_home(database))
+    }
+
+    /// Returns the replica set that owns the whole home of `database`, if all its tables are there.
+    fn owner_of_home(&self, database: DatabaseId) -> Option<GroupId> {
+        let home = self.ring.as_ref()?.homes().get(&database)?;
+        self.bucket_map.sole_owner_of(home.buckets).filter(|_| home.has_all_tables)
     }
 
     /// Returns whether the child or the parent of any deferrable foreign key is a cold table.

@@ -27,7 +27,7 @@ impl State {
         let group = match route {
             Route::One(group) => Some(group),
             // Some statements need the coordinator even if there is only one replica set.
-            Route::Several => self.bucket_map.sole_owner(),
+            Route::Several => self.sole_owner(call.context.database),
         };
         let detail = match group {
             None => "The statement may need several replica sets.".to_owned(),

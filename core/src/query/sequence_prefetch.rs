@@ -55,7 +55,7 @@ impl State {
     fn certain_nextval_calls(&self, statement: Statement<'_>) -> BTreeMap<TableId, usize> {
         let has_draft = statement.context.transaction.as_ref().is_some_and(|own| own.has_draft());
         let is_packed = statement.prepared.access.has_packed_rows;
-        if has_draft || is_packed || self.bucket_map.sole_owner().is_some() {
+        if has_draft || is_packed || self.sole_owner(statement.context.database).is_some() {
             return BTreeMap::new();
         }
         let (time, slice) = (self.now.wall.since_2000(), Slice::new(self.config.limits.slice_rows));

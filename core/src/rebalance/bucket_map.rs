@@ -17,6 +17,8 @@ pub struct BucketMap {
     groups: BTreeSet<GroupId>,
     /// The members of `groups` in each tier whose buckets are assigned.
     tiers: BTreeMap<TierBuckets, BTreeSet<GroupId>>,
+    /// The owners of each range that can be a home.
+    homes: BTreeMap<TierBuckets, BTreeSet<GroupId>>,
     /// The ring index that the map reflects.
     ring_index: LogIndex,
 }
@@ -24,8 +26,8 @@ pub struct BucketMap {
 impl Default for BucketMap {
     fn default() -> BucketMap {
         let (global, groups) = (vec![GroupId::FIRST], BTreeSet::from([GroupId::FIRST]));
-        let (ranges, tiers) = Default::default();
-        BucketMap { ranges, global, groups, tiers, ring_index: LogIndex(0) }
+        let (ranges, tiers, homes) = Default::default();
+        BucketMap { ranges, global, groups, tiers, homes, ring_index: LogIndex(0) }
     }
 }
 
@@ -56,6 +58,11 @@ impl BucketMap {
             let of_tier = groups.iter().filter(|group| ring.buckets_in_tier_of(**group) == tier);
             map.tiers.entry(tier).or_insert_with(|| of_tier.copied().collect());
         }
+        for home in ring.tiers.values().flat_map(|tier| tier.homes()) {
+            let owners = map.homes.entry(home).or_default();
+            owners.clear();
+            owners.extend(ring.buckets.ranges_within(home).map(|range| range.owner));
+        }
         map.groups = groups;
     }
 
@@ -74,9 +81,9 @@ impl BucketMap {
         range.map_or(&[GroupId::FIRST], |range| std::slice::from_ref(&range.owner))
     }
 
-    /// Returns the last bucket and the owner of each range of `tier`, in order.
+    /// Returns the last bucket and the owner of each range of `tier` or of a home, in order.
     pub fn ranges(&self, tier: TierBuckets) -> impl Iterator<Item = (BucketId, GroupId)> {
-        self.ranges.ranges_in(tier).iter().map(|range| (range.last, range.owner))
+        self.ranges.ranges_within(tier).map(|range| (range.last, range.owner))
     }
 
     /// Returns the tiers whose buckets are assigned.
@@ -84,10 +91,17 @@ impl BucketMap {
         self.tiers.keys().copied()
     }
 
-    /// Returns the replica sets of `tier` that own buckets or global tables. If the map is too old
-    /// to have the tier, returns those of all tiers, which reject the request.
+    /// Returns the replica sets of `tier` that own buckets or global tables, or the owners of a
+    /// home. If the map is too old to have the tier, returns those of all tiers, which reject the
+    /// request.
     pub fn groups_in(&self, tier: TierBuckets) -> &BTreeSet<GroupId> {
-        self.tiers.get(&tier).unwrap_or(&self.groups)
+        let of_home = || self.homes.get(&tier).filter(|owners| !owners.is_empty());
+        self.tiers.get(&tier).or_else(of_home).unwrap_or(&self.groups)
+    }
+
+    /// Returns the tier that contains `buckets`, or `buckets` if the map is too old to have it.
+    pub fn tier_of(&self, buckets: TierBuckets) -> TierBuckets {
+        self.tiers().find(|tier| tier.contains(buckets.first())).unwrap_or(buckets)
     }
 
     /// Returns the number by which users know `bucket`, which counts from 1 in each tier.
@@ -118,7 +132,7 @@ impl BucketMap {
     /// Returns the number of buckets of `tier` that each of their owners has.
     pub fn bucket_counts(&self, tier: TierBuckets) -> BTreeMap<GroupId, usize> {
         let mut counts = BTreeMap::new();
-        for range in self.ranges.ranges_in(tier) {
+        for range in self.ranges.ranges_within(tier) {
             *counts.entry(range.owner).or_default() += usize::from(range.count());
         }
         counts
@@ -127,8 +141,12 @@ impl BucketMap {
     /// Returns the replica set that owns all data, or `None` if the data is distributed over
     /// several.
     pub fn sole_owner(&self) -> Option<GroupId> {
-        let mut groups = self.groups.iter();
-        groups.next().copied().filter(|_| groups.next().is_none())
+        self.groups.first().copied().filter(|_| self.groups.len() == 1)
+    }
+
+    /// Returns the replica set that owns all buckets of `home`, or `None` if it is spread.
+    pub fn sole_owner_of(&self, home: TierBuckets) -> Option<GroupId> {
+        self.homes.get(&home).filter(|owners| owners.len() == 1)?.first().copied()
     }
 }
 
@@ -157,6 +175,7 @@ mod tests {
             global: vec![first],
             groups: BTreeSet::from([first, second]),
             tiers: BTreeMap::new(),
+            homes: BTreeMap::new(),
             ring_index,
         };
         let owners = [0, 1, 10, 11, 20, 21, 30, 31].map(|bucket| map.owner(BucketId(bucket)).0);

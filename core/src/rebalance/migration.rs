@@ -419,7 +419,7 @@ impl State {
         };
         let also = match outbound.progress.destination {
             None => AlsoAffected::All,
-            Some(_) if self.bucket_map.sole_owner().is_some() => AlsoAffected::Serializable,
+            Some(_) if self.splits_database(&outbound.buckets) => AlsoAffected::Serializable,
             Some(_) => AlsoAffected::None,
         };
         let mut users = self.transactions.users_of(shard, &outbound.buckets, also);
@@ -428,14 +428,27 @@ impl State {
         Ok(users)
     }
 
+    /// Returns whether moving `buckets` takes rows from a database that has all of them on this
+    /// replica set. Its transactions read without a global snapshot.
+    fn splits_database(&self, buckets: &BTreeSet<BucketId>) -> bool {
+        let mut homes = self.ring.iter().flat_map(|ring| ring.homes().values());
+        self.bucket_map.sole_owner().is_some()
+            || homes.any(|home| {
+                self.bucket_map.sole_owner_of(home.buckets).is_some()
+                    && buckets.range(home.buckets.first()..=home.buckets.last()).next().is_some()
+            })
+    }
+
     fn freeze_buckets(&mut self, term: Term) -> SqlResult<()> {
         // An attempt that had to restart can leave a sequence's advance for a later turn to log.
         self.log_sequences().map_err(|_| transaction_lost())?;
         // Transactions on the only replica set take no global snapshot, which would wait for the
         // handover. The gate makes them wait instead, because its end would invalidate their scans.
-        let drain = match self.bucket_map.sole_owner() {
-            Some(_) => Drain::closed(self.now.mono, self.gate_timeout()),
-            None => Drain::default(),
+        let is_splitting =
+            self.outbound_migration().is_some_and(|of| self.splits_database(&of.buckets));
+        let drain = match is_splitting {
+            true => Drain::closed(self.now.mono, self.gate_timeout()),
+            false => Drain::default(),
         };
         let outbound = self.outbound_in(term)?;
         let overdue = std::mem::replace(&mut outbound.drain, drain).overdue_count() as u64;

@@ -123,13 +123,13 @@ impl State {
         table: basalt_base::TableId,
         local_bytes: impl FnOnce(&basalt_storage::Store) -> u64,
     ) -> u64 {
-        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return 0 };
+        let Some(shard) = &self.shard else { return 0 };
         let bytes = local_bytes(&shard.store);
-        if shard.store.table(table).is_none_or(|def| def.is_global()) {
+        let Some(def) = shard.store.table(table).filter(|def| !def.is_global()) else {
             return bytes;
-        }
-        let all = ring.state.buckets_in_tier_of(shard.group.id()).count();
-        bytes.saturating_mul(u64::from(all)) / self.owned_bucket_count().max(1) as u64
+        };
+        let owned = shard.ledger.owned_count(def.buckets()).max(1);
+        bytes.saturating_mul(u64::from(def.buckets().count())) / owned as u64
     }
 
     /// Returns the name of this instance's tier.

@@ -7,11 +7,12 @@
 //! A proposer learns the outcome of its entry even if leadership is lost, because the next leader's
 //! log shows whether the entry survived. Replica sets use the same mechanism ([`CommitWaiters`]).
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use basalt_base::{DatabaseId, GroupId, LogIndex, Term};
+use basalt_cluster::homes::Home;
 use basalt_cluster::{Applied, ApplyOutcome, RingEntry, RingState};
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
@@ -59,6 +60,8 @@ pub struct RingReplica {
     pub state: RingState,
     /// The views of `state` that sessions have asked for since it last changed.
     views: RefCell<BTreeMap<DatabaseId, Rc<RingState>>>,
+    /// The homes in `state`, if they have been asked for since it last changed.
+    homes: OnceCell<BTreeMap<DatabaseId, Home>>,
     /// The index of the last entry applied to `state`.
     pub applied: LogIndex,
     /// The tasks waiting for the outcomes of their proposals.
@@ -82,6 +85,7 @@ impl RingReplica {
             group,
             state,
             views: RefCell::default(),
+            homes: OnceCell::new(),
             applied,
             proposers: CommitWaiters::default(),
             outcomes: OutcomeSlot::default(),
@@ -96,6 +100,16 @@ impl RingReplica {
     pub fn in_database(&self, database: DatabaseId) -> Rc<RingState> {
         let new = || Rc::new(self.state.in_database(database));
         self.views.borrow_mut().entry(database).or_insert_with(new).clone()
+    }
+
+    /// Returns the homes that contain tables, by database.
+    pub fn homes(&self) -> &BTreeMap<DatabaseId, Home> {
+        self.homes.get_or_init(|| self.state.homes())
+    }
+
+    fn forget_derived_state(&mut self) {
+        self.views.get_mut().clear();
+        self.homes.take();
     }
 
     /// Proposes `entry` and returns a completion for its outcome, or `None` if this replica cannot
@@ -161,7 +175,7 @@ impl RingReplica {
                     if let RingEntry::SetReplicasetMaster { id, .. } = decoded {
                         self.changed_leaders.push(id);
                     }
-                    self.views.get_mut().clear();
+                    self.forget_derived_state();
                     self.state.apply(entry.index, &decoded)
                 }
                 Err(error) => {
@@ -183,7 +197,7 @@ impl RingReplica {
     pub fn restore(&mut self, state: RingState, index: LogIndex) {
         self.changed_leaders = state.replicasets.keys().copied().collect();
         self.state = state;
-        self.views.get_mut().clear();
+        self.forget_derived_state();
         self.advance_applied(index);
         self.proposers.snapshot_installed(index);
     }

@@ -16,7 +16,7 @@ const B: ConnId = ConnId(3);
 
 impl World {
     /// Connects to `database` as the superuser, and runs the cluster for one second.
-    fn connect_to(&mut self, at: usize, conn: ConnId, database: &str) {
+    pub(super) fn connect_to(&mut self, at: usize, conn: ConnId, database: &str) {
         let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
         self.push(at, 0, NodeInput::Event(Box::new(accepted)));
         let mut startup = BytesMut::new();

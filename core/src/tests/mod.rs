@@ -34,6 +34,7 @@ mod follower_reads;
 mod forwarding;
 mod global_tables;
 mod golden;
+mod homes;
 mod hot_rows;
 mod idle_turns;
 mod isolation;

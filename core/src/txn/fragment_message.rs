@@ -34,7 +34,7 @@ pub struct FragmentInput {
 /// The outcome of a fragment whose reads have been added to the transaction's read set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FragmentResponse {
-    /// The number of buckets that the replica set owns.
+    /// The number of the receivers' buckets that the replica set owns.
     pub buckets: u16,
     /// The error that the rows have caused, if any.
     pub error: Option<SqlError>,

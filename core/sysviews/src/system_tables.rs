@@ -358,7 +358,10 @@ fn distribution(table: &TableDef) -> Value {
         Distribution::Sharded { columns, tier } => {
             let names: Vec<&str> =
                 columns.iter().map(|&k| table.columns[usize::from(k)].name.as_str()).collect();
-            json!({"ShardedImplicitly": [names, "murmur3", tier.name]})
+            match tier.is_home {
+                true => json!({"Home": [names, tier.buckets.first().0, tier.buckets.last().0]}),
+                false => json!({"ShardedImplicitly": [names, "murmur3", tier.name]}),
+            }
         }
     }
 }

@@ -206,14 +206,17 @@ pub enum Distribution {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TierRef {
     pub name: String,
-    /// Never empty.
+    /// The buckets over which the rows are hashed. Never empty.
     pub buckets: TierBuckets,
+    /// Whether `buckets` are not the whole tier, but the home of the table's database.
+    pub is_home: bool,
 }
 
 impl TierRef {
     /// Returns a reference to the tier `default`, which has `count` buckets.
     pub fn default_tier(count: u16) -> TierRef {
-        TierRef { name: "default".into(), buckets: TierBuckets::of_default_tier(count) }
+        let buckets = TierBuckets::of_default_tier(count);
+        TierRef { name: "default".into(), buckets, is_home: false }
     }
 }
 
@@ -774,5 +777,10 @@ impl TableDef {
             Distribution::Global => TierBuckets::default(),
             Distribution::Sharded { tier, .. } => tier.buckets,
         }
+    }
+
+    /// Returns whether the table is stored in the home of its database.
+    pub fn is_at_home(&self) -> bool {
+        matches!(&self.distribution, Distribution::Sharded { tier, .. } if tier.is_home)
     }
 }

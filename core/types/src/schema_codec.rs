@@ -4,7 +4,7 @@
 //! Fields are encoded in the order listed below. Counts and ids are varints, and `typmod` is four
 //! bytes.
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::{ConstraintId, TableId, wire_struct, wire_tags};
 
@@ -193,9 +193,11 @@ impl Wire for TierRef {
     fn write(&self, w: &mut Writer) {
         self.name.write(w);
         self.buckets.write(w);
+        w.field_since(FormatVersion(2), &self.is_home);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        let tier = TierRef { name: Wire::read(r)?, buckets: Wire::read(r)? };
+        let (name, buckets) = Wire::read(r)?;
+        let tier = TierRef { name, buckets, is_home: r.field_since(FormatVersion(2))? };
         if tier.buckets.is_empty() { r.invalid("tier without buckets") } else { Ok(tier) }
     }
 }

@@ -58,6 +58,7 @@ fn render() -> String {
         let values = match parameter.kind {
             ValueKind::Bool => "Boolean".to_owned(),
             ValueKind::Milliseconds => "Milliseconds, or a duration such as `'2s'`".to_owned(),
+            ValueKind::Choice(words) => format!("`{}`", words.join("` or `")),
             ValueKind::Number(min, max) => format!("{min} to {max}"),
         };
         let (name, default) = (parameter.name, parameter.default);

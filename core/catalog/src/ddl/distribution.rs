@@ -29,11 +29,12 @@ impl Resolver<'_> {
             DistributionRequest::Sharded { columns, tier } => {
                 check_positions(columns, &table.columns)?;
                 include_in_primary_key(table, columns)?;
+                let tier = self.placement(columns, tier.as_deref())?;
                 let columns = match columns.is_empty() {
                     true => default_distribution_key(&table.primary_key, &table.columns),
                     false => columns.clone(),
                 };
-                Distribution::Sharded { columns, tier: self.tier(tier.as_deref())? }
+                Distribution::Sharded { columns, tier }
             }
         };
         table.has_default_distribution_key = request.has_default_key();

@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, Wire, wire_struct};
+use basalt_base::{
+    CatalogVersion, DatabaseId, SqlError, SqlResult, SqlState, TableId, Wire, wire_struct,
+};
 use basalt_types::SqlType;
 use basalt_types::global_index::GlobalIndex;
 use basalt_types::schema::{ColumnDef, Distribution, TableDef, TableRef, TierRef};
@@ -80,6 +82,7 @@ impl Catalog {
                 let resolver = Resolver {
                     catalog: &portable,
                     tiers: &BTreeMap::new(),
+                    uses_homes: false,
                     requester: ADMIN,
                     version: self.version,
                     next_oid: self.next_oid,
@@ -152,7 +155,11 @@ impl Catalog {
 }
 
 /// Returns `table` with `version`, and in `tier` if that is given and the table is sharded.
-fn redefined(table: &TableDef, version: CatalogVersion, tier: Option<&TierRef>) -> TableDef {
+pub(super) fn redefined(
+    table: &TableDef,
+    version: CatalogVersion,
+    tier: Option<&TierRef>,
+) -> TableDef {
     let mut table = TableDef { version, ..table.clone() };
     if let (Distribution::Sharded { tier: own, .. }, Some(tier)) = (&mut table.distribution, tier) {
         own.clone_from(tier);
@@ -241,11 +248,15 @@ impl Resolver<'_> {
     }
 
     /// Returns the source's `table` with a version and a tier of this cluster. That is the tier of the
-    /// same name if it can store rows, and otherwise the default tier.
+    /// same name if it can store rows, and otherwise the default tier. A table at home stays there.
     fn localized(&self, table: &TableDef, request: &ImportRequest) -> SqlResult<TableDef> {
         let kept = self.kept(table.id, request);
         let tier = match (kept.and_then(|kept| tier_of(kept)), tier_of(table)) {
             (Some(tier), _) => Some(tier.clone()),
+            (None, Some(TierRef { is_home: true, .. })) => {
+                let database = request.catalog.databases.database_of(table.id);
+                Some(self.home(database.unwrap_or(DatabaseId::DEFAULT))?)
+            }
             (None, Some(TierRef { name, .. })) => {
                 let exists = self.tiers.get(name).is_some_and(|tier| !tier.buckets.is_empty());
                 Some(self.tier(exists.then_some(name))?)

@@ -362,7 +362,7 @@ pub struct ForeignKeyRequest {
 pub enum DistributionRequest {
     Global,
     /// A sharded table. Empty `columns` shards by the primary key, and a `tier` of `None` selects
-    /// the default tier.
+    /// the default tier. With neither, the table gets the default placement.
     Sharded {
         columns: Vec<ColumnIndex>,
         tier: Option<String>,

@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::limits::TABLE_COLUMNS_MAX;
-use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{
+    CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId,
+};
 use basalt_expr::{Expr, function};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
@@ -44,6 +46,8 @@ const RESERVED_PREFIX: &str = "_pico_";
 pub struct Resolver<'a> {
     pub catalog: &'a Catalog,
     pub tiers: &'a BTreeMap<String, Tier>,
+    /// Whether relations that declare no placement go to the home of their database.
+    pub uses_homes: bool,
     /// The user that issued the request, whose privileges are checked.
     pub requester: UserId,
     /// The catalog version assigned to the changed definitions.
@@ -245,7 +249,7 @@ impl Resolver<'_> {
             }
             DistributionRequest::Sharded { columns: distribution_key, tier } => {
                 check_positions(distribution_key, columns)?;
-                Some((distribution_key, self.tier(tier.as_deref())?))
+                Some((distribution_key, self.placement(distribution_key, tier.as_deref())?))
             }
         };
         let mut primary_key = request.primary_key.clone();
@@ -298,7 +302,23 @@ impl Resolver<'_> {
                  governor_move_buckets is on.",
             ));
         }
-        Ok(TierRef { name: found.name.clone(), buckets: found.buckets })
+        Ok(TierRef { name: found.name.clone(), buckets: found.buckets, is_home: false })
+    }
+
+    /// Returns the place of a relation that declares the distribution `key` and the `tier`, either
+    /// of which may be absent. Fails as [`Resolver::tier`] does.
+    pub(super) fn placement(&self, key: &[ColumnIndex], tier: Option<&str>) -> SqlResult<TierRef> {
+        match self.uses_homes && key.is_empty() && tier.is_none() {
+            true => self.home(self.catalog.database_id()),
+            false => self.tier(tier),
+        }
+    }
+
+    /// Returns the home of `database`. Fails as [`Resolver::tier`] does.
+    pub(super) fn home(&self, database: DatabaseId) -> SqlResult<TierRef> {
+        let tier = self.tier(None)?;
+        let buckets = self.tiers[&tier.name].home_of(database).expect("the default tier has homes");
+        Ok(TierRef { buckets, is_home: true, ..tier })
     }
 
     pub(super) fn unique_constraint(

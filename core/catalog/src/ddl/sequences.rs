@@ -112,7 +112,7 @@ impl Resolver<'_> {
             columns: COLUMNS.into_iter().map(column).collect(),
             primary_key: key.clone(),
             primary_key_id: IndexId(self.allocate_oid()),
-            distribution: Distribution::Sharded { columns: key, tier: self.tier(None)? },
+            distribution: Distribution::Sharded { columns: key, tier: self.placement(&[], None)? },
             has_default_distribution_key: true,
             replica_identity: Default::default(),
             global_indexes: Vec::new(),

@@ -19,6 +19,7 @@ use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, stored_name};
 use bytes::Bytes;
 
+use super::import::redefined;
 use super::namespaces::TEMPORARY_PREFIX;
 use super::{DdlRequest, DropRequest, NewDatabase, ObjectName, PG_SUBSCRIPTION, Resolver};
 use crate::catalog::Catalog;
@@ -73,7 +74,12 @@ impl Resolver<'_> {
         let sources = source.tables.stored().map(|table| (TableId(oids.oid(table.id.0)), table.id));
         let sources = sources.collect();
         let objects = Copier(oids).objects(encoded);
-        let objects = objects.map_err(|error: CodecError| SqlError::internal(error.to_string()))?;
+        let mut objects =
+            objects.map_err(|error: CodecError| SqlError::internal(error.to_string()))?;
+        for table in Vec::from_iter(objects.tables.iter().filter(|of| of.is_at_home()).cloned()) {
+            let moved = redefined(&table, table.version, Some(&self.home(def.id)?));
+            objects.tables.put(Arc::new(moved));
+        }
         Ok(NewDatabase { def, objects: Arc::new(objects), sources })
     }
 

@@ -40,8 +40,10 @@ impl Resolver<'_> {
             }
             let key = add_hidden_key(&mut columns)?;
             let primary_key = vec![key];
-            let distribution =
-                Distribution::Sharded { columns: primary_key.clone(), tier: self.tier(None)? };
+            let distribution = Distribution::Sharded {
+                columns: primary_key.clone(),
+                tier: self.placement(&[], None)?,
+            };
             let view = TableDef { kind, columns, primary_key, distribution, ..planned };
             return Ok(Some(SchemaOp::AlterTable(Arc::new(view))));
         }
@@ -62,7 +64,10 @@ impl Resolver<'_> {
             columns,
             primary_key: primary_key.clone(),
             primary_key_id: IndexId(self.allocate_oid()),
-            distribution: Distribution::Sharded { columns: primary_key, tier: self.tier(None)? },
+            distribution: Distribution::Sharded {
+                columns: primary_key,
+                tier: self.placement(&[], None)?,
+            },
             has_default_distribution_key: true,
             replica_identity: Default::default(),
             global_indexes: Vec::new(),

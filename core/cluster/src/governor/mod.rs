@@ -25,6 +25,7 @@
 
 pub mod cluster_view;
 mod global_copies;
+mod home_placement;
 mod leader_balancing;
 mod membership;
 mod rebalance;

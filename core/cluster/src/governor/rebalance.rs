@@ -9,16 +9,21 @@
 //! Every replica set with a surplus moves buckets at the same time, one step each. A replica set
 //! whose leader is nearly out of memory, or of which any replica lacks the disk space for another
 //! bucket, keeps its buckets but receives no more. The others share the rest.
+//!
+//! The buckets of a [home](crate::homes) count toward their owner's share, but move only as
+//! [`home_placement`] decides.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use basalt_base::GroupId;
+use basalt_base::{BucketId, GroupId, TierBuckets};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::memory::MemoryUse;
 
 use super::Step;
 use super::cluster_view::{DiskUse, GovernorView};
+use super::home_placement::{self, Candidate, Transfer};
+use crate::bucket_owners::BucketRange;
 use crate::topology::ReplicasetState;
 use crate::{RingEntry, RingState, parameters};
 
@@ -77,32 +82,123 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
     let senders = shares.values().filter(|share| share.owned > 0).count() as u64;
     // Each source may send one bucket, however small the steps are meant to be.
     let needed = shares.iter().map(bucket_files).max().unwrap_or(0) * senders * STEP_DISK_DIVISOR;
+    let is_full = |set| is_nearly_full(view, set) || available_disk(view, set) < needed;
+    let homes = if tier.is_default { homes_in_use(ring) } else { Homes::new() };
+    let mut moves = plan_homes(view, &homes, &shares, is_full);
     // Excluding a full replica set raises the others' quotas, which can make another full replica
     // set a destination. Repeat until no destination is full.
     loop {
         assign_quotas(&mut shares, u32::from(tier.buckets.count()));
-        let is_full_destination = |(set, share): &(&GroupId, &Share)| {
-            share.owned < share.quota
-                && (is_nearly_full(view, **set) || available_disk(view, **set) < needed)
-        };
+        let is_full_destination =
+            |(set, share): &(&GroupId, &Share)| share.owned < share.quota && is_full(**set);
         let Some((&excluded, _)) = shares.iter().find(is_full_destination) else { break };
         shares.remove(&excluded);
     }
-    let transfers = pair_transfers(&shares);
-    for Transfer { from, to, buckets } in transfers.iter().copied() {
-        let Some(range) = ranges.iter().rfind(|range| range.owner == from) else { continue };
-        let senders = transfers.iter().filter(|other| other.to == to).count() as u64;
+    for transfer in pair_transfers(&shares) {
+        let mut own = ranges.iter().rev().filter(|range| range.owner == transfer.from);
+        if let Some(range) = own.find_map(|range| last_part_outside(*range, &homes)) {
+            let spread_over = shares[&transfer.from].owned;
+            moves.entry(transfer.from).or_insert(Move { transfer, range, spread_over });
+        }
+    }
+    for Move { transfer: Transfer { from, to, buckets }, range, spread_over } in
+        moves.values().copied()
+    {
+        let senders = moves.values().filter(|other| other.transfer.to == to).count() as u64;
         let capacity = leader_memory(view, to).map_or(0, |memory| memory.limit);
         let bytes = STEP_BYTES_MAX.min(capacity / STEP_MEMORY_DIVISOR / senders);
-        let owned = shares[&from].owned;
         let file_bytes = STEP_BYTES_MAX.min(available_disk(view, to) / STEP_DISK_DIVISOR / senders);
-        let fitting = file_bytes.checked_div(bucket_file_bytes(view, from, owned));
-        let count = step_buckets(view, from, owned, bytes)
+        let fitting = file_bytes.checked_div(bucket_file_bytes(view, from, spread_over));
+        let count = step_buckets(view, from, spread_over, bytes)
             .min(fitting.map_or(u32::MAX, |count| count as u32))
             .clamp(1, buckets.min(at_once)) as u16;
         let (first, last) = (range.last.0 - (count.min(range.count()) - 1), range.last.0);
         steps.push(Step::MoveBuckets { from, to, first, last });
     }
+}
+
+/// A transfer, with the buckets from whose end its next step is taken.
+#[derive(Clone, Copy, Debug)]
+struct Move {
+    transfer: Transfer,
+    range: BucketRange,
+    /// The number of buckets over which the source's data is assumed to be spread.
+    spread_over: u32,
+}
+
+/// The homes that contain tables, each with the number of owners that its databases ask for.
+type Homes = BTreeMap<TierBuckets, Option<u16>>;
+
+fn homes_in_use(ring: &RingState) -> Homes {
+    let mut homes = Homes::new();
+    for home in ring.homes().into_values() {
+        let wanted = homes.entry(home.buckets).or_default();
+        *wanted = home.replica_sets.max(*wanted);
+    }
+    homes
+}
+
+/// Returns the moves that `homes` need, by source. `is_full` tells whether a replica set can receive
+/// no more buckets.
+fn plan_homes(
+    view: &GovernorView<'_>,
+    homes: &Homes,
+    shares: &Shares,
+    is_full: impl Fn(GroupId) -> bool,
+) -> BTreeMap<GroupId, Move> {
+    let ranges = |home: &TierBuckets| view.ring.buckets.ranges_within(*home);
+    let mut in_homes = BTreeMap::<GroupId, u32>::new();
+    for range in homes.keys().flat_map(ranges) {
+        *in_homes.entry(range.owner).or_default() += u32::from(range.count());
+    }
+    let (mut moves, mut replacements) = (BTreeMap::new(), Vec::new());
+    for (home, wanted) in homes {
+        if !ranges(home).all(|range| shares.contains_key(&range.owner)) {
+            continue;
+        }
+        let owned_by = |set: GroupId| ranges(home).filter(move |range| range.owner == set);
+        let owned = |set: GroupId| owned_by(set).map(|range| u32::from(range.count())).sum();
+        let candidate = |(set, share): (&GroupId, &Share)| Candidate {
+            set: *set,
+            owned: owned(*set),
+            owned_elsewhere: in_homes.get(set).copied().unwrap_or(0) - owned(*set),
+            is_leaving: share.weight == 0,
+            is_full: is_full(*set),
+            memory: leader_memory(view, *set).unwrap_or_default(),
+        };
+        let candidates: Vec<Candidate> = shares.iter().map(candidate).collect();
+        let to_move = |transfer: Transfer| Move {
+            transfer,
+            range: owned_by(transfer.from).last().expect("the source owns buckets"),
+            // All of the source's data may be in this home.
+            spread_over: owned(transfer.from),
+        };
+        let is_draining = candidates.iter().any(|set| set.is_leaving && set.owned > 0);
+        let replacement = home_placement::next_replacement(&candidates);
+        if let Some(transfer) = replacement.filter(|_| wanted.is_none() && !is_draining) {
+            replacements.push((owned(transfer.to) == 0, to_move(transfer)));
+        } else if let Some(transfer) = home_placement::next_transfer(&candidates, *wanted) {
+            moves.entry(transfer.from).or_insert(to_move(transfer));
+        }
+    }
+    // A replacement that has begun is finished first.
+    if let Some((_, next)) = replacements.into_iter().min_by_key(|(is_new, _)| *is_new) {
+        moves.entry(next.transfer.from).or_insert(next);
+    }
+    moves
+}
+
+/// Returns the last run of buckets in `range` that are in none of `homes`, if there is one.
+fn last_part_outside(mut range: BucketRange, homes: &Homes) -> Option<BucketRange> {
+    for home in homes.keys().rev() {
+        if home.contains(range.last) {
+            range.last = BucketId(home.first().0 - 1);
+        } else if home.last() < range.last {
+            range.first = range.first.max(BucketId(home.last().0 + 1));
+            break;
+        }
+    }
+    (range.first <= range.last).then_some(range)
 }
 
 /// The weight of a replica set, the number of buckets that it owns, and the number that it should.
@@ -129,14 +225,6 @@ fn assign_quotas(shares: &mut Shares, all: u32) {
     let mut ranked: Vec<&mut Share> = shares.values_mut().collect();
     ranked.sort_by_key(|share| Reverse((scaled(share) % weights, share.owned > share.quota)));
     ranked.into_iter().take(left as usize).for_each(|share| share.quota += 1);
-}
-
-/// A number of buckets that one replica set should send to another.
-#[derive(Clone, Copy, Debug)]
-struct Transfer {
-    from: GroupId,
-    to: GroupId,
-    buckets: u32,
 }
 
 /// Returns the next transfer of each replica set that has a surplus.
@@ -217,6 +305,20 @@ mod tests {
             assert!(shares.values().all(|share| (floor..=floor + 1).contains(&share.quota)));
             assert_eq!(shares.values().map(|share| share.quota).sum::<u32>(), 3_000);
         }
+    }
+
+    #[test]
+    fn shared_buckets_are_taken_around_homes() {
+        let home = |before| (TierBuckets::of_default_tier(before).next(10).unwrap(), None);
+        let homes = Homes::from([home(0), home(20), home(30)]);
+        let part = |first, last| {
+            let range =
+                BucketRange { first: BucketId(first), last: BucketId(last), owner: GroupId(1) };
+            last_part_outside(range, &homes).map(|part| (part.first.0, part.last.0))
+        };
+        assert_eq!([part(1, 50), part(45, 50)], [Some((41, 50)), Some((45, 50))]);
+        assert_eq!([part(1, 35), part(15, 40)], [Some((11, 20)), Some((15, 20))]);
+        assert_eq!([part(1, 10), part(25, 35)], [None, None]);
     }
 
     #[test]

@@ -72,7 +72,7 @@ fn current(table: &TableDef) -> DistributionRequest {
         Distribution::Global => DistributionRequest::Global,
         Distribution::Sharded { tier, .. } => DistributionRequest::Sharded {
             columns: table.declared_distribution_key().to_vec(),
-            tier: Some(tier.name.clone()),
+            tier: (!tier.is_home).then(|| tier.name.clone()),
         },
     }
 }

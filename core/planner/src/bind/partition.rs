@@ -291,7 +291,9 @@ pub(super) fn inherit_distribution(
             Distribution::Sharded { tier: inherited, .. },
             DistributionRequest::Sharded { columns, tier },
         ) => {
-            tier.get_or_insert_with(|| inherited.name.clone());
+            if !inherited.is_home {
+                tier.get_or_insert_with(|| inherited.name.clone());
+            }
             if columns.is_empty() {
                 let visible = |at: &ColumnIndex| {
                     parent.columns[..usize::from(*at)].iter().filter(|of| !of.hidden).count()

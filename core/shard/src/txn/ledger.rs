@@ -46,6 +46,7 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     BucketId, GroupId, LogIndex, TableId, TierBuckets, Timestamp, TransactionId, Wire, wire_struct,
 };
+use basalt_cluster::homes::HOME_BUCKETS;
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use xxhash_rust::xxh3::xxh3_64;
@@ -431,8 +432,11 @@ impl Ledger {
         self.owned_count(tier) == usize::from(tier.count())
     }
 
-    /// Returns how many buckets of `tier` this replica set owns.
+    /// Returns how many buckets of `tier`, which may also be a home, this replica set owns.
     pub fn owned_count(&self, tier: TierBuckets) -> usize {
+        if tier.count() <= HOME_BUCKETS && !self.owns_all() {
+            return tier.ids().filter(|bucket| self.owns(*bucket)).count();
+        }
         // All sharded buckets of a replica set are in one tier, so any of them identifies it.
         let is_founder = self.initial.contains(tier.first());
         let has_received = self.buckets.last_key_value().is_some_and(|(at, _)| tier.contains(*at));

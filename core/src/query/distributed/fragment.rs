@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::task::Poll;
 
 use basalt_base::{
-    LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp, TransactionId,
+    LogIndex, SqlError, SqlResult, SqlState, TableId, Term, TierBuckets, Timestamp, TransactionId,
     TransactionProgress, UserId,
 };
 use basalt_exec::motion::{BlockSource, MotionSender, MotionSink};
@@ -211,7 +211,8 @@ impl FragmentRunner<'_> {
             ((table, (bucket, Bytes::copy_from_slice(key.as_slice()))), mode)
         };
         response.error_locks = error_locks.into_iter().map(locator).collect();
-        response.buckets = instance.borrow().covered_buckets(snapshot)?;
+        response.buckets =
+            instance.borrow().covered_buckets(snapshot, request.receivers.buckets)?;
         let (is_gathered, reads) = (matches!(fragment.output, MotionKind::Gather), reads.take());
         Ok(FinishedFragment { response, sender, is_gathered, outcome, reads, observed })
     }
@@ -399,9 +400,10 @@ impl State {
         Ok(shard)
     }
 
-    fn covered_buckets(&self, snapshot: &FragmentSnapshot) -> SqlResult<u16> {
-        self.checked_shard(snapshot)?;
-        Ok(u16::try_from(self.owned_bucket_count()).unwrap_or(u16::MAX))
+    /// Returns how many of `buckets`, over which a fragment's tables are hashed, it has scanned.
+    fn covered_buckets(&self, snapshot: &FragmentSnapshot, buckets: TierBuckets) -> SqlResult<u16> {
+        let owned = self.checked_shard(snapshot)?.ledger.owned_count(buckets);
+        Ok(u16::try_from(owned).unwrap_or(u16::MAX))
     }
 
     /// Returns a prepared transaction that may change the rows of `reads` or of the transaction's

@@ -386,7 +386,10 @@ fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum
                 let names: Vec<_> = key.map(|column| quote_identifier(&column.name)).collect();
                 parameters.push(format!("distributed_by={}", names.join(", ")));
             }
-            if view.ring.tiers.get(&tier.name).is_some_and(|tier| !tier.is_default) {
+            // Without a key or a tier, a restored table would go to the home of its database.
+            let would_move =
+                !tier.is_home && table.has_default_distribution_key && view.ring.uses_homes();
+            if would_move || view.ring.tiers.get(&tier.name).is_some_and(|tier| !tier.is_default) {
                 parameters.push(format!("tier={}", tier.name));
             }
         }

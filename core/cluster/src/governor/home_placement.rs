@@ -1,0 +1,200 @@
+//! The choice of the replica sets that own the buckets of a [home](crate::homes).
+//!
+//! Unless a database sets their number, memory use decides it:
+//!
+//! | condition | result |
+//! |---|---|
+//! | a replica set with room has fewer other homes than an owner | it replaces that owner |
+//! | an owner is at [`SPREAD_PERCENT`] of its limit, and another replica set has room | one more owner |
+//! | all owners together use at most [`GATHER_PERCENT`] of one's limit | one owner |
+//! | otherwise | the owners stay |
+
+use std::cmp::Reverse;
+
+use basalt_base::GroupId;
+use basalt_runtime::memory::MemoryUse;
+
+/// The share of its memory limit at which a replica set starts to give away buckets of a home.
+const SPREAD_PERCENT: u64 = 60;
+/// The share of one memory limit up to which a home is brought together. It is far below
+/// [`SPREAD_PERCENT`], so that the buckets do not move back and forth.
+const GATHER_PERCENT: u64 = 25;
+/// The share of its memory limit below which a replica set can become an owner of a home.
+const ROOM_PERCENT: u64 = SPREAD_PERCENT / 2;
+/// The share up to which it goes on replacing another owner. It is below [`SPREAD_PERCENT`], so that
+/// it does not take back what it has just given away.
+const REPLACE_PERCENT: u64 = 50;
+
+/// A replica set that can take part in rebalancing, as one home sees it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    pub set: GroupId,
+    /// The number of the home's buckets that it owns.
+    pub owned: u32,
+    /// The number of buckets that it owns in other homes.
+    pub owned_elsewhere: u32,
+    /// Whether it is being drained.
+    pub is_leaving: bool,
+    /// Whether it lacks the memory or disk space for further buckets.
+    pub is_full: bool,
+    /// The memory use of its leader.
+    pub memory: MemoryUse,
+}
+
+impl Candidate {
+    fn memory_percent(&self) -> u64 {
+        (self.memory.counted * 100).checked_div(self.memory.limit).unwrap_or(0)
+    }
+}
+
+/// A number of buckets that one replica set should send to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Transfer {
+    pub from: GroupId,
+    pub to: GroupId,
+    pub buckets: u32,
+}
+
+/// Returns the transfer that takes a home away from a replica set that has more than its share of
+/// homes, if there is one. The numbers converge if one home moves at a time.
+pub(super) fn next_replacement(candidates: &[Candidate]) -> Option<Transfer> {
+    let has_room = |set: &&Candidate| {
+        let limit = if set.owned > 0 { REPLACE_PERCENT } else { ROOM_PERCENT };
+        !set.is_leaving && !set.is_full && set.memory_percent() < limit
+    };
+    let rank = |set: &&Candidate| (set.owned_elsewhere, Reverse(set.owned));
+    let to = candidates.iter().filter(has_room).min_by_key(rank)?;
+    let from = candidates.iter().filter(|set| set.owned > 0).max_by_key(rank)?;
+    (to.owned_elsewhere < from.owned_elsewhere).then_some(Transfer {
+        from: from.set,
+        to: to.set,
+        buckets: from.owned,
+    })
+}
+
+/// Returns the next transfer that a home needs, if any. `candidates` must own all of its buckets.
+/// `wanted` is the number of owners that its database has set.
+pub(super) fn next_transfer(candidates: &[Candidate], wanted: Option<u16>) -> Option<Transfer> {
+    let mut targets: Vec<&Candidate> = candidates
+        .iter()
+        .filter(|set| !set.is_leaving && (set.owned > 0 || !set.is_full))
+        .collect();
+    // The order does not depend on memory use, so that a step in progress keeps its destination.
+    targets.sort_by_key(|set| (Reverse(set.owned), set.owned_elsewhere, set.set));
+    let count = match wanted {
+        Some(count) => usize::from(count),
+        None => automatic_owner_count(candidates, &mut targets)?,
+    };
+    let buckets: u32 = candidates.iter().map(|set| set.owned).sum();
+    targets.truncate(count.min(buckets as usize));
+    let owners = targets.len() as u32;
+    let quota = |set: &Candidate| {
+        let rank = targets.iter().position(|target| target.set == set.set);
+        rank.map_or(0, |rank| buckets / owners + u32::from((rank as u32) < buckets % owners))
+    };
+    let to = targets.iter().find(|set| set.owned < quota(set) && !set.is_full)?;
+    let from = candidates.iter().find(|set| set.owned > quota(set))?;
+    let buckets = (from.owned - quota(from)).min(quota(to) - to.owned);
+    Some(Transfer { from: from.set, to: to.set, buckets })
+}
+
+/// Returns how many of `targets` should own a home whose database has no setting, or `None` if its
+/// buckets should stay. To relieve an owner, removes the other targets that are short of memory too.
+fn automatic_owner_count(candidates: &[Candidate], targets: &mut Vec<&Candidate>) -> Option<usize> {
+    let owners = || candidates.iter().filter(|set| set.owned > 0);
+    let used: u64 = owners().map(|set| set.memory.counted).sum();
+    if used * 100 <= targets.first()?.memory.limit * GATHER_PERCENT {
+        return Some(1);
+    }
+    let has_room = |set: &Candidate| set.memory_percent() < ROOM_PERCENT;
+    if owners().any(|set| set.memory_percent() >= SPREAD_PERCENT)
+        && targets.iter().any(|set| has_room(set))
+    {
+        targets.retain(|set| set.owned > 0 || has_room(set));
+        return Some(owners().count() + 1);
+    }
+    // A leaving owner is replaced by one replica set, which may have received its first step.
+    let staying = owners().filter(|set| !set.is_leaving).count();
+    owners().any(|set| set.is_leaving).then_some(staying.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Moves the buckets of a home that takes `percent` of one replica set's memory, eight at a time,
+    /// until none has to move. Returns how many each replica set then owns.
+    fn settle(owned: &[u32], percent: u64, wanted: Option<u16>, leaving: usize) -> Vec<u32> {
+        let mut owned = owned.to_vec();
+        for _ in 0..100 {
+            let candidate = |(at, owned): (usize, &u32)| Candidate {
+                set: GroupId(at as u64),
+                owned: *owned,
+                owned_elsewhere: 0,
+                is_leaving: at < leaving,
+                is_full: false,
+                memory: MemoryUse {
+                    limit: 6_400,
+                    counted: percent * u64::from(*owned),
+                    ..MemoryUse::default()
+                },
+            };
+            let candidates: Vec<_> = owned.iter().enumerate().map(candidate).collect();
+            let Some(Transfer { from, to, buckets }) = next_transfer(&candidates, wanted) else {
+                return owned;
+            };
+            owned[from.0 as usize] -= buckets.min(8);
+            owned[to.0 as usize] += buckets.min(8);
+        }
+        panic!("the buckets keep moving: {owned:?}");
+    }
+
+    #[test]
+    fn a_setting_fixes_the_number_of_owners() {
+        assert_eq!(settle(&[64, 0, 0], 1, Some(2), 0), [32, 32, 0]);
+        assert_eq!(settle(&[64, 0, 0], 1, Some(u16::MAX), 0), [22, 21, 21]);
+        assert_eq!(settle(&[20, 24, 20], 70, Some(1), 0), [0, 64, 0]);
+        assert_eq!(settle(&[2, 0, 0], 1, Some(u16::MAX), 0), [1, 1, 0]);
+        assert_eq!(settle(&[32, 32, 0], 1, Some(2), 1), [0, 32, 32]);
+    }
+
+    #[test]
+    fn memory_use_spreads_and_gathers_a_home() {
+        assert_eq!(settle(&[64, 0, 0], 59, None, 0), [64, 0, 0]);
+        assert_eq!(settle(&[64, 0, 0], 70, None, 0), [48, 16, 0]);
+        assert_eq!(settle(&[48, 16, 0], 26, None, 0), [48, 16, 0]);
+        assert_eq!(settle(&[48, 16, 0], 25, None, 0), [64, 0, 0]);
+        assert_eq!(settle(&[32, 32, 0], 150, None, 0), [22, 21, 21]);
+        assert_eq!(settle(&[32, 32], 150, None, 0), [32, 32]);
+    }
+
+    #[test]
+    fn a_replica_set_with_fewer_homes_and_room_replaces_an_owner() {
+        // Each replica set is given as (buckets of this home, of other homes, percent of memory).
+        let destination = |sets: &[(u32, u32, u64)]| {
+            let candidate = |(at, set): (usize, &(u32, u32, u64))| Candidate {
+                set: GroupId(at as u64),
+                owned: set.0,
+                owned_elsewhere: set.1,
+                is_leaving: false,
+                is_full: false,
+                memory: MemoryUse { limit: 100, counted: set.2, ..MemoryUse::default() },
+            };
+            let candidates: Vec<_> = sets.iter().enumerate().map(candidate).collect();
+            next_replacement(&candidates).map(|transfer| transfer.to.0)
+        };
+        assert_eq!(destination(&[(64, 128, 40), (0, 64, 0), (0, 0, 0)]), Some(2));
+        assert_eq!(destination(&[(64, 128, 40), (0, 64, 0), (0, 0, 30)]), Some(1));
+        assert_eq!(destination(&[(56, 128, 40), (0, 0, 0), (8, 0, 49)]), Some(2));
+        assert_eq!(destination(&[(64, 64, 40), (0, 64, 0)]), None);
+        assert_eq!(destination(&[(16, 64, 20), (48, 0, 55)]), None);
+    }
+
+    #[test]
+    fn a_home_leaves_a_drained_replica_set_in_one_piece() {
+        for percent in [1, 50] {
+            assert_eq!(settle(&[64, 0, 0, 0], percent, None, 1), [0, 64, 0, 0]);
+        }
+        assert_eq!(settle(&[64], 50, None, 1), [64]);
+    }
+}

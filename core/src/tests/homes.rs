@@ -1,0 +1,192 @@
+//! Tests of databases whose tables are kept together in a home.
+
+use basalt_base::{DatabaseId, TierBuckets};
+
+use super::commit_cost::requests;
+use super::distributed::{replica_sets, served_buckets};
+use super::*;
+
+const A: ConnId = ConnId(1);
+const B: ConnId = ConnId(2);
+
+/// A serial key, a global index, a foreign key, a secondary index, partitions and a trigger.
+const SCHEMA: &str = "
+    create table team (id serial primary key, size int default 0);
+    create table member (id serial primary key, team int references team, email text unique);
+    create index on member (team);
+    create table log (team int, email text) partition by hash (team);
+    create table log_0 partition of log for values with (modulus 1, remainder 0);
+    create function audit() returns trigger language plpgsql as
+      'begin insert into log values (new.team, new.email); return new; end';
+    create trigger audit after insert on member for each row execute function audit();
+    insert into team select from generate_series(1, 20);
+    insert into member (team, email) select 1 + g % 20, 'm' || g from generate_series(1, 400) g";
+
+const TOTALS: &str = "select '<' || count(*) || ' ' || count(distinct t.id) || ' ' || \
+    (select count(*) from log) || '>' from member m join team t on t.id = m.team";
+
+/// Returns three replica sets whose default database has only the tables of [`SCHEMA`], at home.
+fn cluster() -> World {
+    let mut world = replica_sets(3);
+    let enable = "alter system set default_placement = home";
+    world.expect(
+        0,
+        A,
+        &[("drop table account", "DROP"), (enable, "ALTER"), (SCHEMA, "INSERT 0 400")],
+    );
+    world
+}
+
+fn home_of(world: &World, database: &str) -> TierBuckets {
+    world.state(0, |state| {
+        let ring = state.ring.as_ref().unwrap();
+        ring.homes()[&ring.state.catalog.databases.by_name(database).unwrap().id].buckets
+    })
+}
+
+/// Runs the cluster until the nodes own these numbers of the buckets of `home`.
+fn await_owners(world: &mut World, home: TierBuckets, expected: &[usize]) {
+    let owned = |world: &World| {
+        let count = |state: &State| state.shard.as_ref().unwrap().ledger.owned_count(home);
+        Vec::from_iter((0..expected.len()).map(|at| world.state(at, count)))
+    };
+    for _ in 0..100 {
+        if owned(world) == expected {
+            return world.run(Duration::from_secs(2));
+        }
+        world.run(Duration::from_millis(200));
+    }
+    assert_eq!(owned(world), expected);
+}
+
+#[test]
+fn statements_at_the_home_send_no_requests() {
+    let mut world = cluster();
+    for (sql, result) in [
+        ("insert into member (team, email) values (3, 'new')", "INSERT 0 1"),
+        ("select * from member where email = 'new'", "SELECT 1"),
+        ("select * from member where team = 3", "SELECT 21"),
+        ("begin; update team set size = 1; delete from member where id < 9; commit", "COMMIT"),
+        ("begin read only; select * from team; select * from member; commit", "COMMIT"),
+        (TOTALS, "<393 20 401>"),
+    ] {
+        assert_eq!(requests(&mut world, sql, result), [""; 0], "{sql}");
+    }
+}
+
+#[test]
+fn statements_elsewhere_are_forwarded_whole() {
+    let mut world = cluster();
+    // The copy's home is not on the first replica set, whose requests are counted.
+    let copy = (0..20).map(|n| format!("copy_{n}")).find(|name| {
+        let create = format!("create database {name} template basalt");
+        (1..3).for_each(|at| {
+            world.push(at, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })))
+        });
+        world.expect(0, A, &[(&create, "CREATE DATABASE")]);
+        let home = home_of(&world, name);
+        world.run(Duration::from_secs(2));
+        world.state(0, |state| !state.owns(home.first()))
+    });
+    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+    world.connect_to(0, A, &copy.unwrap());
+    for (sql, result) in [
+        ("insert into team default values returning '<' || id || '>'", "<21>"),
+        ("select * from member where email = 'm7'", "SELECT 1"),
+        ("update team set size = size + 1", "UPDATE 21"),
+        (TOTALS, "<400 20 400>"),
+    ] {
+        // The first write also learns the leader's log position.
+        requests(&mut world, "update team set size = 0 where id = 1", "UPDATE 1");
+        assert_eq!(requests(&mut world, sql, result), ["execute"], "{sql}");
+    }
+}
+
+#[test]
+fn a_home_spreads_and_gathers_while_it_is_used() {
+    let mut world = cluster();
+    let home = home_of(&world, "basalt");
+    world.connect(1, B);
+    for (round, (setting, owners)) in
+        [("all", [22, 21, 21]), ("2", [32, 32, 0]), ("default", [64, 0, 0])].iter().enumerate()
+    {
+        let (count, insert) =
+            (400 + round, format!("insert into member (team, email) values (1, '{round}')"));
+        let totals = format!("<{count} 20 {count}>");
+        world.expect(1, B, &[(&format!("begin read only; {TOTALS}"), &totals)]);
+        let alter = format!("alter database basalt set basalt.replicasets to {setting}");
+        world.expect(0, A, &[(&alter, "ALTER DATABASE"), (&insert, "INSERT 0 1")]);
+        // The handover waits for the reader.
+        world.expect(1, B, &[(TOTALS, &totals), ("commit", "COMMIT")]);
+        await_owners(&mut world, home, owners);
+        let totals = format!("<{0} 20 {0}>", count + 1);
+        for at in 0..3 {
+            world.expect(at, A, &[(TOTALS, &totals), (&insert, "23505")]);
+        }
+        assert_eq!([0, 1, 2].map(|at| served_buckets(&world, at)), [1_000; 3]);
+    }
+    world.check_stores();
+}
+
+#[test]
+fn rebalancing_keeps_a_home_whole() {
+    let mut world = replica_sets(1);
+    let enable = "alter system set default_placement = home";
+    world.expect(0, A, &[(enable, "ALTER SYSTEM")]);
+    for n in 0..6 {
+        let name = format!("tenant_{n}");
+        world.expect(0, A, &[(&format!("create database {name}"), "CREATE DATABASE")]);
+        world.connect_to(0, ConnId(10 + n), &name);
+        world.expect(0, ConnId(10 + n), &[(SCHEMA, "INSERT 0 400")]);
+    }
+    world.add(1);
+    world.add(1);
+    world.run(Duration::from_secs(20));
+    assert_eq!([0, 1, 2].map(|at| served_buckets(&world, at)), [1_000; 3]);
+    let owners = world.state(0, |state| {
+        let homes = state.ring.as_ref().unwrap().homes().values();
+        Vec::from_iter(homes.map(|home| state.bucket_map.sole_owner_of(home.buckets)))
+    });
+    assert!(owners.iter().all(Option::is_some), "{owners:?}");
+    let distinct: std::collections::BTreeSet<_> = owners.iter().collect();
+    assert_eq!(distinct.len(), 3, "{owners:?}");
+    (0..6).for_each(|n| world.expect(0, ConnId(10 + n), &[(TOTALS, "<400 20 400>")]));
+}
+
+#[test]
+fn only_tables_that_declare_no_placement_go_home() {
+    let mut world = cluster();
+    let at_home = "select '<' || string_agg(name, ' ' order by name) || '>' from _pico_table \
+        where distribution::text like '%Home%' and name like 't\\_%'";
+    let options = "select '<' || reloptions::text || '>' from pg_class where relname = 't_engine'";
+    world.expect(
+        0,
+        A,
+        &[
+            (
+                "create table t_plain (id int primary key); create table t_keyless (id int);
+                 create table t_as as select 1; create table t_engine (id int primary key) using memtx;
+                 create table t_key (id int primary key) distributed by (id);
+                 create table t_tier (id int primary key) with (tier = 'default');
+                 create table t_global (id int primary key) distributed globally;
+                 insert into t_plain select generate_series(1, 500);
+                 insert into t_key select generate_series(1, 500)",
+                "INSERT 0 500",
+            ),
+            (at_home, "<t_as t_keyless t_plain>"),
+            (options, "<{tier=default}>"),
+            ("select '<' || max(bucket_id('t_plain', id)) || '>' from t_plain", "<64>"),
+            ("select '<' || count(*) || '>' from t_plain join t_key using (id)", "<500>"),
+            ("alter table t_plain distributed by (id)", "ALTER TABLE"),
+            ("alter table t_key reset (distributed_by, tier)", "ALTER TABLE"),
+            (at_home, "<t_as t_key t_keyless>"),
+            ("select '<' || count(*) || '>' from t_plain join t_key using (id)", "<500>"),
+            ("alter system set default_placement = local", "Use sharded or home"),
+            ("alter database basalt set basalt.replicasets = 0", "22023"),
+            ("alter role admin set basalt.replicasets = 2", "can only be set for a database"),
+        ],
+    );
+    let home = world.state(0, |state| state.ring.as_ref().unwrap().homes()[&DatabaseId::DEFAULT]);
+    assert!(!home.has_all_tables);
+    world.check_stores();
+}
