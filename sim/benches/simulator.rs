@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use basalt_sim::feature::Feature;
 use basalt_sim::generator::generate;
 use basalt_sim::plan::Recipe;
-use basalt_sim::run::{SUBJECTS, run};
+use basalt_sim::run::run;
 use madsim::net::Endpoint;
 use madsim::runtime::Runtime;
 
@@ -68,7 +68,7 @@ fn events_per_second(events: impl FnOnce() -> u64) -> f64 {
 fn run_database(first: u64) -> u64 {
     let net = Recipe::only(&[Feature::Mixed, Feature::Replicated, Feature::Network]);
     let events = (first..first + PLANS_PER_ROUND).map(|seed| {
-        let verdict = run(&generate(&net, seed, SUBJECTS[0]).expect("the recipe is consistent"));
+        let verdict = run(&generate(&net, seed).expect("the recipe is consistent"));
         assert!(verdict.failure.is_none(), "seed {seed}: {:?}", verdict.failure);
         verdict.events
     });

@@ -2,10 +2,13 @@
 //!
 //! During the faults, it runs the real backup job against an object store that fails requests and
 //! loses responses, and kills the job at random. Afterward, it restores into new clusters of other
-//! topologies. The newest state must equal the source's, and every earlier one must satisfy the
-//! invariants of the workload.
+//! topologies. Each restored state must equal the [committed
+//! history](crate::workload::feed::history) at its position, and the newest must equal the
+//! source's. Its shared tables are a read like any other for their oracle.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_core::backup::archive;
@@ -19,11 +22,12 @@ use bytes::Bytes;
 use crate::feature::Feature;
 use crate::light_cluster::{Cluster, DCS};
 use crate::plan::Plan;
+use crate::workload::feed::history::SharedHistory;
 use crate::workload::feed::replica::{Replica, Tables, difference, is_tracked};
 use crate::workload::feed::{drop_slots, parse_tables, request, select_tables};
-use crate::workload::program::{Problem, ProgramClient, Session};
+use crate::workload::shared::{self, Execution};
+use crate::workload::{Client, Problem, SECOND_NS, Session, wire};
 
-const SECOND_NS: u64 = 1_000_000_000;
 const TABLE_NAMES: &str =
     "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 'feed'::regnamespace";
 /// The SQLSTATE with which a job is ended. It is one that the job does not retry.
@@ -31,14 +35,23 @@ const KILLED: SqlState = SqlState::RaiseException;
 const INCREMENTAL: Options = Options { mode: Mode::Incremental, starts_over: false };
 
 /// Returns the client if `plan` asks for it.
-pub fn client(plan: &Plan, rng: &Rng) -> Option<ProgramClient> {
-    let may_lose_slot = plan.may_lose_slots();
-    let work = move |session| run(session, may_lose_slot);
-    plan.has(Feature::Backup)
-        .then(|| ProgramClient::with_task(plan, Feature::Feed, rng.fork("backup"), work))
+pub fn client(
+    plan: &Plan,
+    feed: &SharedHistory,
+    shared: &Rc<RefCell<Vec<Execution>>>,
+    rng: &Rng,
+) -> Option<Client> {
+    let shared = plan.shared.as_ref().map(|_| shared.clone());
+    let work = |session| run(session, feed.clone(), shared, plan.may_lose_slots());
+    plan.has(Feature::Backup).then(|| Client::new(plan, Feature::Feed, rng.fork("backup"), work))
 }
 
-async fn run(session: Session, may_lose_slot: bool) -> Result<(), Problem> {
+async fn run(
+    session: Session,
+    feed: SharedHistory,
+    shared: Option<Rc<RefCell<Vec<Execution>>>>,
+    may_lose_slot: bool,
+) -> Result<(), Problem> {
     let rng = &mut session.rng.fork("jobs");
     let mut store =
         FaultyStore { objects: BTreeMap::new(), rng: rng.fork("store"), is_faulty: true };
@@ -57,6 +70,7 @@ async fn run(session: Session, may_lose_slot: bool) -> Result<(), Problem> {
         source.session.sleep(rng.below(SECOND_NS / 2)).await?;
     }
     (source.requests_left, store.is_faulty) = (u64::MAX, false);
+    let from_ns = source.session.now_ns();
     let (expected, newest) = loop {
         let before = source.tables().await?;
         let done = back_up(&mut source, &mut store, INCREMENTAL).await;
@@ -76,21 +90,25 @@ async fn run(session: Session, may_lose_slot: bool) -> Result<(), Problem> {
     {
         return Err(Problem::Feed(format!("backup {id} could not be continued: {cause}")));
     }
-    check_archive(&mut store.objects, &newest.id, &expected, rng).map_err(Problem::Feed)
+    let mut target = restore(&mut store.objects, &newest.id, None, rng).map_err(Problem::Feed)?;
+    if let Some(difference) = difference(&expected, &target.tables().map_err(Problem::Feed)?) {
+        return Err(Problem::Feed(format!("after restoring backup {}, {difference}", newest.id)));
+    }
+    if let Some(shared) = shared {
+        let read = shared::read_copy(from_ns, source.session.now_ns(), |sql| {
+            target.cluster.query(sql).map(wire::decode)
+        });
+        shared.borrow_mut().push(read.map_err(Problem::Feed)?);
+    }
+    check_archive(&mut store.objects, &feed, rng).map_err(Problem::Feed)
 }
 
-/// Checks that the backup `newest` restores `expected`, that earlier states are consistent, and that
-/// damage is noticed.
+/// Restores earlier states for the comparison with `history`, and checks that damage is noticed.
 fn check_archive(
     store: &mut BTreeMap<String, Bytes>,
-    newest: &str,
-    expected: &Tables,
+    history: &SharedHistory,
     rng: &mut Rng,
 ) -> Result<(), String> {
-    let restored = restore_tables(store, newest, None, rng)?;
-    if let Some(difference) = difference(expected, &restored) {
-        return Err(format!("after restoring backup {newest}, {difference}"));
-    }
     let mut backups = run_blocking(archive::list(store)).map_err(|error| error.to_string())?;
     backups.retain(|backup| backup.earliest.is_some());
     // The first backup was copied while the writers were busiest.
@@ -98,12 +116,26 @@ fn check_archive(
         [(&backups[0], true), (&backups[rng.below(backups.len() as u64) as usize], false)]
     {
         let (first, last) = backup.earliest.zip(backup.latest()).expect("the backup is complete");
-        let until = Timestamp(if is_earliest { first.0 } else { rng.range(first.0, last.0) });
-        let replica =
-            Replica { position: 0, tables: restore_tables(store, &backup.id, Some(until), rng)? };
+        // The other restore stops at a commit, or just before it.
+        let commits: Vec<u64> = history
+            .borrow()
+            .positions()
+            .filter(|position| (first.0 + 2..=last.0).contains(position))
+            .collect();
+        let commit = rng.choose(&commits).map_or(last.0, |position| position - rng.range(1, 2));
+        let until = Timestamp(if is_earliest { first.0 } else { commit });
+        let replica = Replica {
+            position: until.0 + 1,
+            tables: restore(store, &backup.id, Some(until), rng)?.tables()?.into(),
+        };
         replica
             .check()
             .map_err(|problem| format!("in backup {} as of {until}, {problem}", backup.id))?;
+        history.borrow_mut().restores.push((
+            format!("backup {}", backup.id),
+            replica.position,
+            replica.tables,
+        ));
     }
     let name = format!("{}/data-0000000001", backups[0].id);
     let mut damaged = store[&name].to_vec();
@@ -115,13 +147,13 @@ fn check_archive(
     }
 }
 
-/// Restores a backup into a new cluster, and returns its tables.
-fn restore_tables(
+/// Restores a backup into a new cluster.
+fn restore(
     store: &mut BTreeMap<String, Bytes>,
     backup: &str,
     until: Option<Timestamp>,
     rng: &mut Rng,
-) -> Result<Tables, String> {
+) -> Result<Target, String> {
     let buckets = *rng.choose(&[7, 64, 3_001]).expect("there are choices");
     let mut cluster = Cluster::new(rng.below(u64::MAX), buckets);
     cluster.grow_to(DCS);
@@ -133,25 +165,16 @@ fn restore_tables(
     let options = restore::Options { backup: Some(backup.to_owned()), until };
     run_blocking(restore::restore(&mut target, store, &options))
         .map_err(|error| format!("restoring backup {backup} fails: {error:?}"))?;
-    let names = target.values(TABLE_NAMES)?.concat();
-    let names: Vec<String> = names.into_iter().filter(|name| is_tracked(name)).collect();
-    let number = |text: &String| text.parse().unwrap_or(-1);
-    let row =
-        |row: Vec<String>| ((row[0].clone(), number(&row[1])), [number(&row[2]), number(&row[3])]);
-    let tables: Tables = target.values(&select_tables(&names))?.into_iter().map(row).collect();
-    for (table, id) in tables.keys().filter(|(table, _)| table == "account") {
-        if target.values(&format!("SELECT id FROM feed.{table} WHERE id = {id}"))?.len() != 1 {
-            return Err(format!(
-                "after restoring backup {backup}, row {id} of {table} is in another bucket"
-            ));
-        }
-    }
-    Ok(tables)
+    Ok(target)
 }
 
 /// Returns the statement that executes `request`, for the simple query protocol.
 fn statement(request: &[u8]) -> String {
-    let hex: String = request.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex: String = request
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect();
     format!("SELECT basalt_replicate('\\x{hex}')")
 }
 
@@ -249,6 +272,23 @@ impl Target {
             Some(error) => Err(error.into()),
             None => Ok(reply.rows().map(|row| row.iter().map(text).collect()).collect()),
         }
+    }
+
+    /// Returns the tables of the `feed` workload.
+    fn tables(&mut self) -> Result<Tables, String> {
+        let names = self.values(TABLE_NAMES)?.concat();
+        let names: Vec<String> = names.into_iter().filter(|name| is_tracked(name)).collect();
+        let number = |text: &String| text.parse().unwrap_or(-1);
+        let row = |row: Vec<String>| {
+            ((row[0].clone(), number(&row[1])), [number(&row[2]), number(&row[3])])
+        };
+        let tables: Tables = self.values(&select_tables(&names))?.into_iter().map(row).collect();
+        for (table, id) in tables.keys().filter(|(table, _)| table == "account") {
+            if self.values(&format!("SELECT id FROM feed.{table} WHERE id = {id}"))?.len() != 1 {
+                return Err(format!("after a restore, row {id} of {table} is in another bucket"));
+            }
+        }
+        Ok(tables)
     }
 
     fn values(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {

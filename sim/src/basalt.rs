@@ -1,13 +1,13 @@
 //! The adapter that runs a Basalt instance as the system under test.
 
 use std::collections::BTreeSet;
-use std::marker::PhantomData;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::TierBuckets;
-use basalt_core::base::codec::CodecResult;
+
 use basalt_core::base::format::{FormatRange, FormatVersion};
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
 use basalt_core::cluster::placement::voter_count;
@@ -21,31 +21,28 @@ use basalt_core::rpc::message::{
 };
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::session::audit::{AuditLog, AuditRecord};
-use basalt_core::storage::lsm::COLD_DIR;
-use basalt_core::storage::wal::WAL_DIR;
+
 use basalt_core::types::{Datum, SqlType, bucket};
 use basalt_core::{ColdLimits, Config, Instance, Limits, Msg, Times};
 use bytes::Bytes;
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
-    CORRUPT_BLOCKS, GOVERNOR_STEPS, GroupView, Inspectable, MIGRATIONS, Node, NodeConfig,
-    Ownership, PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
-    VoterConfig,
+    CORRUPT_BLOCKS, GOVERNOR_STEPS, GroupView, Inspectable, MIGRATIONS, NodeConfig, Ownership,
+    PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
 use crate::plan::{Limit, NodeTier};
 use crate::plugin::SimLoader;
-use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
+use crate::workload::Op;
 
-/// A Basalt instance in the simulator. `W` is the protocol that its clients use.
-pub struct Basalt<W> {
+/// A Basalt instance in the simulator.
+pub struct Basalt {
     instance: Instance,
     replication_factor: usize,
     tier: NodeTier,
     has_arbiter: bool,
     /// The size of a WAL segment, in bytes.
     wal_segment: u64,
-    wire: PhantomData<W>,
 }
 
 /// Encodes `body` as a message from an administrator's command, which carries 0 in place of the tag
@@ -56,7 +53,7 @@ fn operator_message(body: Body) -> Bytes {
     Bytes::from(bytes)
 }
 
-impl<W> Basalt<W> {
+impl Basalt {
     /// Encodes a request of the given `kind` and request `id`, addressed to this instance as if
     /// another member of the cluster had sent it.
     fn request(&self, id: u64, kind: RequestKind) -> Bytes {
@@ -67,33 +64,17 @@ impl<W> Basalt<W> {
     }
 }
 
-/// A client protocol with which [`Basalt`] can be simulated. `SUBJECT` is the name by which a plan
-/// selects that combination as the system under test.
-pub trait SubjectProtocol: ClientProtocol {
-    const SUBJECT: &'static str;
-}
-
-impl SubjectProtocol for PgWire {
-    const SUBJECT: &'static str = "basalt";
-}
-
-/// Runs without client traffic, to test only elections, membership and recovery.
-impl SubjectProtocol for NoWire {
-    const SUBJECT: &'static str = "basalt-idle";
-}
-
-impl<W: SubjectProtocol> Node for Basalt<W> {
-    type Msg = Msg;
-    type Protocol = W;
-    const SUBJECT: &'static str = W::SUBJECT;
+impl Basalt {
     /// The number of files that an idle instance keeps open: the current WAL segment and the next
     /// one.
-    const OPEN_FILES: u64 = 2;
-    const LOG_DIR: &str = WAL_DIR;
-    const SEALED_DIR: Option<&str> = Some(COLD_DIR);
-    const PEER_RESOURCES: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];
+    pub const OPEN_FILES: u64 = 2;
+    /// The [resources](Inspectable::resources) that an instance keeps on behalf of a peer. Each
+    /// peer holds at most one per Raft group that it shares with the instance.
+    pub const PEER_RESOURCES: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];
 
-    fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Basalt<W> {
+    /// Creates the state machine for a new process, configured by `identity` and with `seed` as its
+    /// source of randomness. Its first event is `Event::Boot`.
+    pub fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Basalt {
         let config = config(identity);
         let wal_segment = config.limits.wal_segment;
         let mut instance = Instance::new(config, seed).with_audit_log(Some(Rc::new(SecretCheck)));
@@ -107,55 +88,71 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
             tier: identity.tier,
             has_arbiter: identity.has_arbiter,
             wal_segment,
-            wire: PhantomData,
         }
     }
 
-    fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
+    pub fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
         self.instance.step(now, event, effects);
     }
 
-    fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
+    /// Finishes a turn after all of its events have been passed to `step`, appending any resulting
+    /// actions to `effects`.
+    pub fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
         self.instance.end_turn(now, effects);
     }
 
-    fn take_work(&mut self) -> TurnWork {
+    /// Returns the work done since the last call, which determines the simulated duration of the
+    /// turn.
+    pub fn take_work(&mut self) -> TurnWork {
         self.instance.take_work()
     }
 
-    fn expulsion(&self) -> Option<Bytes> {
+    /// Returns the encoded operator message that expels this instance, or `None` if it cannot be
+    /// expelled.
+    pub fn expulsion(&self) -> Option<Bytes> {
         Some(operator_message(Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true }))
     }
 
-    fn replicaset_expulsion(&self) -> Option<Bytes> {
+    /// Returns the encoded operator message that expels this instance's whole replica set, or
+    /// `None` if there is none.
+    pub fn replicaset_expulsion(&self) -> Option<Bytes> {
         let name = self.instance.replicaset_name()?;
         Some(operator_message(Body::ExpelReplicaset { request: 1, name }))
     }
 
-    fn recovery_step(&self) -> Option<Bytes> {
-        Some(operator_message(Body::Recover { request: 1, plan: self.instance.recovery_plan() }))
+    /// Returns the encoded operator message for the next step of a recovery from the loss of a
+    /// quorum.
+    pub fn recovery_step(&self) -> Bytes {
+        operator_message(Body::Recover { request: 1, plan: self.instance.recovery_plan() })
     }
 
-    fn finalization(&self) -> Option<Bytes> {
-        Some(operator_message(Body::FinalizeUpgrade { request: 1 }))
+    /// Returns the encoded operator message that finalizes an upgrade.
+    pub fn finalization(&self) -> Bytes {
+        operator_message(Body::FinalizeUpgrade { request: 1 })
     }
 
-    fn leadership_transfer(&self, id: u64, group: GroupId, to: InstanceId) -> Option<Bytes> {
-        Some(self.request(id, RequestKind::TransferLeadership { group, to }))
+    /// Returns an encoded request for this instance to transfer leadership of `group` to member
+    /// `to`. `id` is the request ID.
+    pub fn leadership_transfer(&self, id: u64, group: GroupId, to: InstanceId) -> Bytes {
+        self.request(id, RequestKind::TransferLeadership { group, to })
     }
 
-    fn bucket_migration(
+    /// Returns an encoded request for this instance, as the leader of `from`, to migrate `buckets`
+    /// to the replica set `to`.
+    pub fn bucket_migration(
         &self,
         id: u64,
         from: GroupId,
         to: GroupId,
         buckets: &[BucketId],
-    ) -> Option<Bytes> {
+    ) -> Bytes {
         let request = ShardRequest::MigrateBuckets { buckets: buckets.to_vec(), to };
-        Some(self.request(id, RequestKind::Shard { group: from, request }))
+        self.request(id, RequestKind::Shard { group: from, request })
     }
 
-    fn is_protocol_step(msg: &Msg) -> bool {
+    /// Returns whether the message is a step of a distributed commit or a bucket migration, and can
+    /// therefore trigger a crash point.
+    pub fn is_protocol_step(msg: &Msg) -> bool {
         use ShardRequest::{
             Decide, End, Freeze, IngestRows, PinSnapshot, Prepare, TakeOwnership, Validate,
         };
@@ -176,7 +173,13 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
         }
     }
 
-    fn rpc_message(msg: &Msg) -> Option<RpcMessage> {
+    /// Returns whether the message is a request, for whose response its sender waits.
+    pub fn is_call(msg: &Msg) -> bool {
+        matches!(msg.body, Body::Request(_))
+    }
+
+    /// Returns the role of the message in a remote call, or `None` if no step fault can aim at it.
+    pub fn rpc_message(msg: &Msg) -> Option<RpcMessage> {
         match &msg.body {
             Body::Request(Request { id, kind, .. }) => {
                 Some(RpcMessage::Request { id: *id, step: protocol_step(kind)? })
@@ -186,7 +189,9 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
         }
     }
 
-    fn bucket_of(identity: &NodeConfig, op: Op) -> Option<BucketId> {
+    /// Returns the bucket that `op` needs in a cluster configured like `identity`, or `None` unless
+    /// the operation accesses one row and never waits for a transaction.
+    pub fn bucket_of(identity: &NodeConfig, op: Op) -> Option<BucketId> {
         let (Op::Read { key } | Op::Write { key, .. }) = op else { return None };
         let key = Datum::Int8(key as i64);
         bucket::bucket_of(
@@ -194,14 +199,6 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
             TierBuckets::of_default_tier(limits(identity).buckets),
         )
         .ok()
-    }
-
-    fn encode(msg: &Msg, out: &mut Vec<u8>) {
-        msg.encode(out);
-    }
-
-    fn decode(bytes: Bytes) -> CodecResult<Msg> {
-        Msg::decode(bytes)
     }
 }
 
@@ -245,7 +242,7 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     })
 }
 
-impl<W> Inspectable for Basalt<W> {
+impl Inspectable for Basalt {
     fn groups(&self, now: Now, out: &mut Vec<GroupView>) {
         self.instance.members(now, &mut |member| {
             out.push(GroupView {

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use crate::feature::names;
 use crate::generator::generate;
 use crate::plan::Plan;
-use crate::run::{Verdict, run_recorded, subject};
+use crate::run::{Verdict, run_recorded};
 use crate::shrink::{ShrinkLimits, ShrinkResult, shrink};
 use crate::timeline::{self, escape};
 
@@ -146,7 +146,7 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
         return None;
     }
     let mut command = format!("basalt-sim run --seed {}", plan.seed);
-    let _ = write!(command, " --subject {}", plan.subject);
+    command += if plan.recipe.draws_known_bugs { " --known-bugs" } else { "" };
     let recipe = &plan.recipe;
     for (option, list) in [
         ("with", names(&recipe.with)),
@@ -165,8 +165,7 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
 
 /// Returns whether the plan's seed and recipe generate this plan, ignoring planted bugs.
 fn matches_seed(plan: &Plan) -> bool {
-    let generated = subject(&plan.subject)
-        .and_then(|capabilities| generate(&plan.recipe, plan.seed, capabilities).ok());
+    let generated = generate(&plan.recipe, plan.seed).ok();
     generated
         .is_some_and(|generated| Plan { canaries: plan.canaries.clone(), ..generated } == *plan)
 }
@@ -240,16 +239,18 @@ mod tests {
     use super::*;
     use crate::check::Check;
     use crate::run::run;
-    use crate::tests::failing_toy_plan;
+    use crate::tests::failing_plan;
 
     #[test]
     fn replay_command_reproduces_the_exact_plan() {
         let file = Path::new("somewhere/plan.json");
-        let mut plan = failing_toy_plan();
+        let mut plan = failing_plan();
         let dir = bundle_dir(Path::new("b"), &plan);
+        let (seed, without) = (plan.seed, names(&plan.recipe.without));
         let by_seed = format!(
-            "basalt-sim run --seed {} --subject toy-quorum --with disks --canary toy-ack-before-sync",
-            plan.seed
+            "basalt-sim run --seed {seed} --with {} --without {without} --canary {}",
+            names(&plan.recipe.with),
+            plan.canaries[0]
         );
         assert_eq!(replay_command(&plan, file), by_seed);
         plan.clients.pop();
@@ -259,19 +260,19 @@ mod tests {
 
     #[test]
     fn a_bundle_holds_the_smaller_plan_and_its_diagram() {
-        let plan = failing_toy_plan();
+        let plan = failing_plan();
         let verdict = run(&plan);
         let root = std::env::temp_dir().join(format!("basalt-bundle-{}", std::process::id()));
-        let bounds = ShrinkLimits { runs: 100, until: None };
+        let bounds = ShrinkLimits { runs: 12, until: None };
         let bundle = write_bundle(&root, &plan, &verdict, bounds, &mut |_, _| {}).unwrap();
         let read = |name: &str| fs::read_to_string(bundle.dir.join(name)).unwrap();
         assert_eq!(Plan::from_json(&read("plan.json")).unwrap(), plan);
         let minimal = Plan::from_json(&read("minimal.json")).unwrap();
         assert!(minimal.faults.len() < plan.faults.len());
-        assert_eq!(run(&minimal).failure.map(|f| f.check), Some(Check::Linearizability));
+        assert_eq!(run(&minimal).failure.map(|f| f.check), Some(Check::Serializability));
         let html = read("space-time.html");
-        assert!(html.contains("linearizability") && html.contains("class=\"event\""));
-        assert!(html.contains(">fault ") && html.contains(">operations of c"));
+        assert!(html.contains("serializability") && html.contains("class=\"event\""));
+        assert!(space_time(&plan).contains(">fault ") && html.contains(">operations of c"));
         // With shrinking disabled, the earlier `minimal.json` must be removed.
         let none = ShrinkLimits { runs: 0, until: None };
         write_bundle(&root, &plan, &verdict, none, &mut |_, _| {}).unwrap();

@@ -106,6 +106,7 @@ features! {
         Stalls "stalls" 5 [Sharded] "disks that stall at a step and then lose power";
         Moves "moves" 20 [Sharded] "continuous bucket migration";
         Outage "outage" 5 [] "a replica set or a minority that is down for most of the run";
+        TierOutage "tier-outage" 3 [Tiers] "snapshots of one tier while another one is down";
         CatalogOutage "catalog-outage" 25 [Paced Programs Sharded] "DDL while a replica set is down";
         QuorumLoss "quorum-loss" 5 [EvenReplicas] "the loss of half of the disks, and a recovery";
         SiteLoss "site-loss" 7 [Arbiter] "the loss of a site, with a bound on the outage";
@@ -146,6 +147,7 @@ features! {
     }
     Observers {
         FollowerReads "follower-reads" 45 [Replicated] "reads on followers";
+        ChangeOrder "change-order" 50 [Feed] "the kinds and the order of a transaction's changes";
         Backup "backup" 45 [Feed] "backups to a failing store, restored in another topology";
         Subscription "subscription" 33 [Feed] "a subscription of another database";
         Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
@@ -169,6 +171,10 @@ features! {
 /// The features that expose a known bug of the server. A run has them only if it asks for them by
 /// name. Remove a feature from this list together with its bug.
 pub const KNOWN_BUGS: &[Feature] = &[
+    // The logical stream has the net effect of a transaction on each row, in the order of the keys.
+    ChangeOrder,
+    // A global snapshot waits for every replica set, whichever tiers its tables are in.
+    TierOutage,
     // A writer that has used a definition misses a change of it that is still committing. If that
     // change has read the written rows, both commit, which is a write skew.
     Redefinitions,
@@ -209,9 +215,12 @@ impl Feature {
             _ if is_operations && self.dimension() == Dimension::Operations => true,
             (Calm, _) => is_fault,
             // The checks of these families assume that nothing else fails.
-            (CatalogOutage | QuorumLoss | SiteLoss, _) if is_fault => true,
+            (CatalogOutage | TierOutage | QuorumLoss | SiteLoss, _) if is_fault => true,
             (CatalogOutage, _) if other.is_workload() => other != Programs,
-            (SiteLoss, Buggify | SmallSlices) => true,
+            (SiteLoss | TierOutage, Buggify | SmallSlices) => true,
+            // Only the fixed tables stay out of the tier that is down, and global tables have
+            // copies in it.
+            (TierOutage, Shared | Programs | Plugin | Feed | GlobalTables) => true,
             // These are sized for the latencies and timeouts of a dense run.
             (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,
             (Paced, _) => is_operations && !matches!(other, Mixed | MillionRows),

@@ -41,7 +41,7 @@ pub mod scale;
 pub mod shrink;
 pub mod sweep;
 mod timeline;
-pub mod toy;
+
 pub mod workload;
 pub mod world;
 

@@ -13,7 +13,7 @@ use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::BytesMut;
 
 use crate::disk::{Disk, Latency};
-use crate::workload::program::wire::start_connection;
+use crate::workload::wire::start_connection;
 
 /// The duration of a disk operation, and the latency within a data center.
 const STEP_NS: u64 = 500_000;

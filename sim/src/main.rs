@@ -22,7 +22,7 @@ use basalt_sim::oracle::postgres::Postgres;
 use basalt_sim::oracle::serial;
 use basalt_sim::plan::{Plan, Recipe};
 use basalt_sim::replay::{ReplayReport, recordings};
-use basalt_sim::run::{SUBJECTS, Verdict, run, run_recorded, subject};
+use basalt_sim::run::{Verdict, run, run_recorded};
 use basalt_sim::shrink::{ShrinkLimits, ShrinkResult};
 use basalt_sim::sweep::{SweepSummary, sweep};
 use basalt_sqlgen::program::Kind;
@@ -70,7 +70,7 @@ enum CliCommand {
         #[arg(long, default_value_t = 1)]
         min_hits: u64,
         #[command(flatten)]
-        subject: PlanOptions,
+        options: PlanOptions,
         #[command(flatten)]
         leaves: BundleOptions,
     },
@@ -97,8 +97,6 @@ enum CliCommand {
         only: Vec<String>,
         #[arg(long)]
         jobs: Option<usize>,
-        #[command(flatten)]
-        subject: PlanOptions,
     },
     /// Tests a plugin. The basalt-plugin-test crate runs this command.
     Plugin {
@@ -137,7 +135,7 @@ enum CliCommand {
         /// Bundle directory, directory of recordings, or single recording.
         dir: PathBuf,
     },
-    /// Lists presets, features, faults, checks, subjects and bugs that can be planted.
+    /// Lists presets, features, faults, checks and bugs that can be planted.
     List,
     /// Runs a plan from standard input and prints its trace digest, for the determinism check.
     #[command(hide = true)]
@@ -151,9 +149,9 @@ enum CliCommand {
 
 #[derive(Args)]
 struct PlanOptions {
-    /// System under test.
-    #[arg(long, default_value = SUBJECTS[0].subject)]
-    subject: String,
+    /// Also draw the features that expose a known bug.
+    #[arg(long)]
+    known_bugs: bool,
     /// Kinds or groups of statements to leave out of generated SQL, separated by commas.
     #[arg(long, value_delimiter = ',')]
     omit_sql: Vec<String>,
@@ -190,7 +188,7 @@ struct PlanSource {
     #[arg(long)]
     plan: Option<PathBuf>,
     #[command(flatten)]
-    subject: PlanOptions,
+    options: PlanOptions,
 }
 
 /// Prints a line to standard output, ignoring errors such as a closed pipe.
@@ -238,7 +236,7 @@ fn main() -> ExitCode {
             json,
             thorough,
             min_hits,
-            subject,
+            options,
             leaves: bundle_options,
         } => {
             let out = SweepOutput {
@@ -247,13 +245,13 @@ fn main() -> ExitCode {
                 min_hits,
                 bundle_options: &bundle_options,
             };
-            run_sweep(from, to, jobs, out, &subject)
+            run_sweep(from, to, jobs, out, &options)
         }
         CliCommand::Shrink { which: source, runs, leaves: bundle_options } => {
             run_shrink(&source, runs, &bundle_options)
         }
-        CliCommand::Mutants { seeds, detections, only, jobs, subject } => {
-            run_mutants(Search { runs_max: seeds, detections }, &only, jobs, &subject)
+        CliCommand::Mutants { seeds, detections, only, jobs } => {
+            run_mutants(Search { runs_max: seeds, detections }, &only, jobs)
         }
         CliCommand::Plan { which: source } => chosen_plan(&source).map(|plan| {
             print_line!("{}", plan.to_json());
@@ -302,9 +300,7 @@ fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
     if let Some(name) = options.omit_sql.iter().find(|name| Kind::named(name).is_empty()) {
         return Err(format!("unknown statement kind {name}; see basalt-sim list"));
     }
-    let capabilities =
-        subject(&options.subject).ok_or(format!("unknown subject {}", options.subject))?;
-    let bugs = mutants(&options.subject);
+    let bugs = mutants();
     if let Some(name) = options.canary.iter().find(|name| bugs.iter().all(|bug| bug.name != *name))
     {
         return Err(format!("unknown bug {name}; see basalt-sim list"));
@@ -313,8 +309,9 @@ fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
         with: options.with.iter().chain(options.preset.features).copied().collect(),
         without: options.without.iter().copied().collect(),
         omitted_sql: options.omit_sql.clone(),
+        draws_known_bugs: options.known_bugs,
     };
-    Ok(Plan { canaries: options.canary.clone(), ..generate(&recipe, seed, capabilities)? })
+    Ok(Plan { canaries: options.canary.clone(), ..generate(&recipe, seed)? })
 }
 
 /// Runs a plan, and replays its transactions on shared tables on the PostgreSQL server at `address`.
@@ -339,10 +336,10 @@ fn compare_with_postgres(source: &PlanSource, address: &str) -> Result<u8, Strin
 fn chosen_plan(source: &PlanSource) -> Result<Plan, String> {
     let mut plan = match (&source.plan, source.seed) {
         (Some(path), _) => read_plan(path)?,
-        (None, Some(seed)) => return make_plan(&source.subject, seed),
+        (None, Some(seed)) => return make_plan(&source.options, seed),
         (None, None) => return Err("either --seed or --plan is required".to_owned()),
     };
-    plan.canaries.extend(source.subject.canary.iter().cloned());
+    plan.canaries.extend(source.options.canary.iter().cloned());
     Ok(plan)
 }
 
@@ -399,7 +396,7 @@ fn test_plugin(path: &Path, seeds: std::ops::Range<u64>, twice: bool) -> Result<
         serde_json::from_str(&text).map_err(|e| format!("{}: {e}", path.display()))?;
     for seed in seeds {
         print_line!("running seed {seed}");
-        let plan = plugin_plan(spec.clone(), seed, SUBJECTS[0]);
+        let plan = plugin_plan(spec.clone(), seed);
         let verdict = run(&plan);
         if let Some(failure) = &verdict.failure {
             print_line!("check {} failed: {}", failure.check.name(), failure.message);
@@ -615,11 +612,7 @@ fn run_sweep(
     };
     let summary = sweep(from..to, &make, jobs_or_all(jobs), Some(&echo_command), &on_result);
     progress.finish_and_clear();
-    let gaps = if source.subject.starts_with("toy-") {
-        Vec::new()
-    } else {
-        [summary.coverage_gaps(out.min_hits), summary.pair_gaps()].concat()
-    };
+    let gaps = [summary.coverage_gaps(out.min_hits), summary.pair_gaps()].concat();
     print_summary(&summary, &gaps);
     if let Some(path) = out.json {
         write(path, &summary_json(&summary))?;
@@ -760,28 +753,18 @@ fn describe_size(plan: &Plan) -> String {
     )
 }
 
-fn run_mutants(
-    search: Search,
-    only: &[String],
-    jobs: Option<usize>,
-    source: &PlanOptions,
-) -> Result<u8, String> {
-    let capabilities =
-        subject(&source.subject).ok_or(format!("unknown subject {}", source.subject))?;
-    let mut wanted = mutants(&source.subject);
+fn run_mutants(search: Search, only: &[String], jobs: Option<usize>) -> Result<u8, String> {
+    let mut wanted = mutants();
     if let Some(unknown) = only.iter().find(|name| wanted.iter().all(|m| m.name != **name)) {
         return Err(format!("unknown bug {unknown}; see basalt-sim list"));
     }
     wanted.retain(|mutant| only.is_empty() || only.iter().any(|name| name == mutant.name));
     let progress = progress_bar(wanted.len() as u64);
-    let make = |seed, recipe: &Recipe| {
-        generate(recipe, seed, capabilities).expect("the recipe is consistent")
-    };
     let on_result = |result: &MutantResult| {
         progress.suspend(|| print_line!("{}", result.describe()));
         progress.inc(1);
     };
-    let results = test_mutants(&wanted, search, jobs_or_all(jobs), &make, &on_result);
+    let results = test_mutants(&wanted, search, jobs_or_all(jobs), &on_result);
     progress.finish_and_clear();
     let fitting = results.iter().filter(|result| !result.detections.is_empty()).count();
     let is_caught =
@@ -826,9 +809,8 @@ fn list() {
     for (check, description) in Check::ALL {
         print_line!("  {:<16} {description}", check.name());
     }
-    print_line!("subjects");
-    for capabilities in SUBJECTS {
-        let bugs: Vec<&str> = mutants(capabilities.subject).iter().map(|m| m.name).collect();
-        print_line!("  {:<16} bugs: {}", capabilities.subject, bugs.join(", "));
+    print_line!("bugs that can be planted, and their checks");
+    for bug in mutants() {
+        print_line!("  {:<24} {}", bug.name, bug.expected_checks);
     }
 }

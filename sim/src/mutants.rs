@@ -10,12 +10,13 @@ use basalt_core::runtime::probe::Canary;
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
+use crate::generator::generate;
 use crate::plan::{Limit, Plan, Recipe};
 use crate::run::run_seeking;
-use crate::toy;
+
 use crate::workload::Op;
 
-/// A bug that can be planted in a subject.
+/// A bug that can be planted in the database.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
     pub name: &'static str,
@@ -85,34 +86,27 @@ impl MutantResult {
     }
 }
 
-/// Returns the bugs that can be planted in `subject`.
-pub fn mutants(subject: &str) -> Vec<Mutant> {
+/// Returns the bugs that can be planted.
+pub fn mutants() -> Vec<Mutant> {
     let of = |name, expected_checks| Mutant { name, expected_checks };
-    if subject.starts_with("toy-") {
-        return toy::BUGS
-            .iter()
-            .map(|(name, expected_checks)| of(*name, *expected_checks))
-            .collect();
-    }
     Canary::ALL
         .iter()
         .map(|(canary, expected_checks)| of(canary.name(), *expected_checks))
         .collect()
 }
 
-/// Tests each of `mutants` on `jobs` threads, and calls `on_result` as each test ends. `make`
-/// builds the plan for a seed and recipe.
+/// Tests each of `mutants` on `jobs` threads, and calls `on_result` as each test ends.
 pub fn test_mutants(
     mutants: &[Mutant],
     search: Search,
     jobs: usize,
-    make: &(dyn Fn(u64, &Recipe) -> Plan + Sync),
+
     on_result: &(dyn Fn(&MutantResult) + Sync),
 ) -> Vec<MutantResult> {
     let queue = Mutex::new(mutants.iter().copied());
     let next = || queue.lock().expect("no worker panics").next();
     let work = || -> Vec<MutantResult> {
-        let results = std::iter::from_fn(next).map(|mutant| test_mutant(mutant, search, make));
+        let results = std::iter::from_fn(next).map(|mutant| test_mutant(mutant, search));
         results.inspect(on_result).collect()
     };
     std::thread::scope(|scope| {
@@ -125,15 +119,11 @@ pub fn test_mutants(
 }
 
 /// Plants the bug `mutant` and runs the plans of its recipe until `search` ends.
-fn test_mutant(
-    mutant: Mutant,
-    search: Search,
-    make: &dyn Fn(u64, &Recipe) -> Plan,
-) -> MutantResult {
+fn test_mutant(mutant: Mutant, search: Search) -> MutantResult {
     let (started, expected) = (Instant::now(), mutant.expected());
     let (mut runs, mut detections, mut unexpected) = (0, Vec::new(), None);
     let recipe = recipe_for(mutant.name);
-    let plans = (0..).map(|seed| make(seed, &recipe));
+    let plans = (0..).map(|seed| generate(&recipe, seed).expect("the recipe is consistent"));
     for mut plan in plans.filter(|plan| can_expose(plan, mutant.name)).take(search.runs_max) {
         runs += 1;
         plan.canaries = vec![mutant.name.to_owned()];
@@ -153,14 +143,15 @@ fn test_mutant(
 }
 
 /// Returns the features that the bug `name` needs. Most of their seeds expose it, so its detection
-/// does not depend on a lucky schedule.
+/// does not depend on a lucky schedule. A bug that is not listed must be found by unconstrained
+/// seeds.
 fn recipe_for(name: &str) -> Recipe {
     use Feature::*;
     Recipe::only(match name {
         "SkipReadIndex" | "ReadBeforeApplied" => &[Registers, FollowerReads],
         "IgnoreMaxStaleness" => &[Registers, FollowerReads, Outage],
         "CommitUnvalidated" => &[Lists],
-        "InventConflict" | "InventUnknownOutcome" => &[Lists, Sharded],
+
         "PresumeCommit" | "NeverResolveInDoubt" => &[Bank, Stalls, Timeouts],
         "ForgetReadRanges" | "TornSnapshot" => &[Shared, Sharded],
         "LoseLastRow" => &[Plugin, Calm],

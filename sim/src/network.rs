@@ -13,7 +13,7 @@ use basalt_core::runtime::{Lane, Rng};
 use bytes::Bytes;
 
 use crate::faults::{FaultCounts, FaultKind};
-use crate::plan::{Fault, Topology};
+use crate::plan::{Fault, ServerTimeouts, Topology};
 use crate::queue::Queue;
 use crate::world::SimEvent;
 
@@ -21,6 +21,12 @@ use crate::world::SimEvent;
 pub const CUT_TIMEOUT_NS: u64 = 1_500_000_000;
 /// How long a dial takes to fail when it gets no response, in nanoseconds.
 const DIAL_TIMEOUT_NS: u64 = 1_000_000_000;
+/// The shortest delay of a replayed message.
+const REPLAY_NS_MIN: u64 = 500_000_000;
+/// The longest delay of a replayed message, in leader wait timeouts. It exceeds the two timeouts
+/// for which an instance remembers a commit decision.
+const REPLAY_TIMEOUTS_MAX: u64 = 3;
+const REPLAY_MS_MAX: u64 = 20_000;
 const REDIAL_NS: u64 = 50_000_000;
 /// The maximum number of messages queued on a dialing or clogged link. Further messages are
 /// dropped.
@@ -60,6 +66,8 @@ struct Link {
     /// A counter that increases whenever a connection is established or lost. Events from an
     /// earlier epoch are discarded.
     epoch: u32,
+    /// Whether the process that accepted the connection has ended, so that nothing more arrives.
+    is_orphaned: bool,
     waiting: Vec<(Lane, Bytes)>,
     clogged: Vec<(Lane, Bytes)>,
     last_arrival_ns: [u64; 2],
@@ -113,6 +121,7 @@ pub struct Network {
     dc_of: Vec<u8>,
     latency_us: Vec<Vec<u64>>,
     latency_jump_ns: u64,
+    replay_ns_max: u64,
     /// The instances whose links to each other are exempt from faults.
     healed: Vec<u16>,
     pub messages: u64,
@@ -123,11 +132,12 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(topology: &Topology, root: &Rng) -> Network {
+    pub fn new(topology: &Topology, timeouts: ServerTimeouts, root: &Rng) -> Network {
         let nodes = topology.nodes.len();
         let link = |k: usize| Link {
             state: LinkState::Idle,
             epoch: 0,
+            is_orphaned: false,
             waiting: Vec::new(),
             clogged: Vec::new(),
             last_arrival_ns: [0; 2],
@@ -141,6 +151,8 @@ impl Network {
             dc_of: topology.nodes.clone(),
             latency_us: topology.latency_us.clone(),
             latency_jump_ns: 0,
+            replay_ns_max: (REPLAY_TIMEOUTS_MAX * timeouts.leader_wait_ms).min(REPLAY_MS_MAX)
+                * 1_000_000,
             healed: Vec::new(),
             messages: 0,
             last_replay_ns: 0,
@@ -260,6 +272,7 @@ impl Network {
             link.clogged.clear();
             let towards = self.index(other, node);
             if other != node && self.links[towards].state == LinkState::Up {
+                self.links[towards].is_orphaned = true;
                 let after_ns = if power { CUT_TIMEOUT_NS } else { self.base_ns(other, node) };
                 self.schedule(towards, now_ns + after_ns, LinkEvent::Reset, queue);
             }
@@ -377,7 +390,7 @@ impl Network {
             return LinkOutcome::Nothing;
         }
         let link = &mut self.links[k];
-        link.state = LinkState::Up;
+        (link.state, link.is_orphaned) = (LinkState::Up, false);
         link.last_arrival_ns = [0; 2];
         for (lane, bytes) in std::mem::take(&mut link.waiting) {
             self.transmit(k, now_ns, lane, bytes, queue);
@@ -461,7 +474,7 @@ impl Network {
         }
         if link.rng.chance(link.faults.replay_ppm) {
             coverage.record(FaultKind::NetLateReplay);
-            duplicates_ns[1] = Some(arrival_ns + link.rng.range(500_000_000, 20_000_000_000));
+            duplicates_ns[1] = Some(arrival_ns + link.rng.range(REPLAY_NS_MIN, self.replay_ns_max));
         }
         self.last_replay_ns = self.last_replay_ns.max(duplicates_ns[1].unwrap_or(0));
         let copies = duplicates_ns.into_iter().flatten().map(|at_ns| (at_ns, bytes.clone()));
@@ -487,7 +500,7 @@ impl Network {
             self.coverage.record(kind);
             return LinkOutcome::Nothing;
         }
-        if !receiver_alive {
+        if !receiver_alive || self.links[k].is_orphaned {
             return LinkOutcome::Nothing;
         }
         let Some(damage) = damage else { return LinkOutcome::Deliver { lane, bytes } };
@@ -658,7 +671,8 @@ mod tests {
     /// order.
     fn arrivals(fault: Option<Fault>, count: u8) -> Vec<u8> {
         let mut queue = Queue::default();
-        let mut network = Network::new(&topology(2), &Rng::from_u64(9));
+        let mut network =
+            Network::new(&topology(2), ServerTimeouts::of(&Default::default()), &Rng::from_u64(9));
         network.send(0, 0, 1, Lane::Fast, Bytes::from_static(&[255]), &mut queue);
         let mut seen = Vec::new();
         let mut sent = false;
@@ -685,6 +699,20 @@ mod tests {
     #[test]
     fn healthy_link_delivers_everything_in_order() {
         assert_eq!(arrivals(None, 100), (0..100).collect::<Vec<u8>>());
+    }
+
+    #[test]
+    fn message_for_an_ended_process_does_not_reach_its_successor() {
+        let (mut queue, timeouts) = (Queue::default(), ServerTimeouts::of(&Default::default()));
+        let mut network = Network::new(&topology(2), timeouts, &Rng::from_u64(9));
+        network.send(0, 0, 1, Lane::Fast, Bytes::new(), &mut queue);
+        while let Some((now_ns, SimEvent::Link { link, epoch, event })) = queue.pop() {
+            let outcome = network.handle_event(now_ns, link, epoch, event, true, &mut queue);
+            assert!(!matches!(outcome, LinkOutcome::Deliver { .. }));
+            if outcome == LinkOutcome::Up && epoch == 0 {
+                network.process_ended(now_ns, 1, true, &mut queue);
+            }
+        }
     }
 
     #[test]

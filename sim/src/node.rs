@@ -1,23 +1,18 @@
-//! The interfaces between the simulator and a system under test: [`Node`] drives the state machine,
-//! and [`Inspectable`] exposes its state to the checks.
+//! The configuration of a simulated instance, and the state that it exposes to the checks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use basalt_core::base::codec::CodecResult;
 use basalt_core::base::format::FormatVersion;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::monitor::outcome_view::TwoPhaseStep;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
-use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
+use basalt_core::runtime::{Mono, Now, PeerAddr};
 use basalt_core::storage::lsm::Archive;
-use bytes::Bytes;
 
-use crate::faults::steps::RpcMessage;
 use crate::plan::{LimitOverrides, NodeTier};
-use crate::workload::{ClientProtocol, Op};
 
 /// The configuration of an instance, equivalent to its command line and configuration file.
 #[derive(Clone, Debug)]
@@ -44,7 +39,7 @@ pub struct NodeConfig {
     /// Whether the instance runs the new release of a rolling upgrade.
     pub is_upgraded: bool,
     pub limits: LimitOverrides,
-    pub canaries: Vec<String>,
+
     /// The blocks of all cold files of the run, from which the checks read cold tables.
     pub archive: Archive,
     /// The plugin whose files the instance has.
@@ -74,105 +69,10 @@ pub const UNOWNED_ROWS: &str = "rows in buckets that are not served";
 /// intents. A partitioned member never learns the outcome of its intents.
 pub const SURPLUS_BYTES: &str = "bytes beyond the newest rows";
 
-/// The name of the resource that counts the files in [`Node::SEALED_DIR`] that the node does not use.
+/// The name of the resource that counts the cold files that the instance does not use.
 pub const ORPHANS: &str = "orphaned files";
 /// The name of the resource that counts failed reads of cold files.
 pub const CORRUPT_BLOCKS: &str = "unreadable blocks";
-
-/// A state machine under test.
-pub trait Node: Inspectable + Sized {
-    type Msg: Traced + std::fmt::Debug;
-    /// The protocol that clients use to talk to this system.
-    type Protocol: ClientProtocol;
-
-    /// The name that identifies this system in a plan.
-    const SUBJECT: &'static str;
-    /// The maximum number of files that an idle node may have open.
-    const OPEN_FILES: u64;
-    /// The directory that holds the node's WAL.
-    const LOG_DIR: &str = "";
-    /// The directory that holds the node's [immutable files](Inspectable::sealed_files), if any.
-    const SEALED_DIR: Option<&str> = None;
-    /// The names of the [`Inspectable::resources`] that this node keeps on behalf of a peer, such
-    /// as a snapshot that the peer is reading. Each peer holds at most one per Raft group shared
-    /// with this node.
-    const PEER_RESOURCES: &[&str] = &[];
-
-    /// Creates the state machine for a new process, configured by `identity` and with `seed` as its
-    /// source of randomness. Its first event is `Event::Boot`.
-    fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Self;
-    fn step(&mut self, now: Now, event: Event<Self::Msg>, effects: &mut Effects<Self::Msg>);
-    /// Finishes a turn after all of its events have been passed to `step`, appending any resulting
-    /// actions to `effects`.
-    fn end_turn(&mut self, now: Now, effects: &mut Effects<Self::Msg>);
-    /// Returns the work done since the last call, which determines the simulated duration of the
-    /// turn.
-    fn take_work(&mut self) -> TurnWork {
-        TurnWork::default()
-    }
-
-    /// Returns the encoded operator message that expels this instance, or `None` if it cannot be
-    /// expelled.
-    fn expulsion(&self) -> Option<Bytes> {
-        None
-    }
-
-    /// Returns the encoded operator message that expels this instance's whole replica set, or
-    /// `None` if there is none.
-    fn replicaset_expulsion(&self) -> Option<Bytes> {
-        None
-    }
-
-    /// Returns the encoded operator message for the next step of a recovery from the loss of a
-    /// quorum, or `None` if the system does not support that.
-    fn recovery_step(&self) -> Option<Bytes> {
-        None
-    }
-
-    /// Returns the encoded operator message that finalizes an upgrade, or `None` if the system does
-    /// not support that.
-    fn finalization(&self) -> Option<Bytes> {
-        None
-    }
-
-    /// Returns an encoded request for this instance to transfer leadership of `group` to member
-    /// `to`, or `None` if the system does not support that. `id` is the request ID.
-    fn leadership_transfer(&self, _id: u64, _group: GroupId, _to: InstanceId) -> Option<Bytes> {
-        None
-    }
-
-    /// Returns an encoded request for this instance, as the leader of `from`, to migrate `buckets`
-    /// to the replica set `to`. Returns `None` if the system has no buckets.
-    fn bucket_migration(
-        &self,
-        _id: u64,
-        _from: GroupId,
-        _to: GroupId,
-        _buckets: &[BucketId],
-    ) -> Option<Bytes> {
-        None
-    }
-
-    /// Returns whether the message is a step of a distributed commit or a bucket migration, and can
-    /// therefore trigger a crash point.
-    fn is_protocol_step(_msg: &Self::Msg) -> bool {
-        false
-    }
-
-    /// Returns the role of the message in a remote call, or `None` if no step fault can aim at it.
-    fn rpc_message(_msg: &Self::Msg) -> Option<RpcMessage> {
-        None
-    }
-
-    /// Returns the bucket that `op` needs in a cluster configured like `identity`, or `None` unless
-    /// the operation accesses one row and never waits for a transaction.
-    fn bucket_of(_identity: &NodeConfig, _op: Op) -> Option<BucketId> {
-        None
-    }
-
-    fn encode(msg: &Self::Msg, out: &mut Vec<u8>);
-    fn decode(bytes: Bytes) -> CodecResult<Self::Msg>;
-}
 
 /// The state of one member of a Raft group, as exposed to the checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -226,8 +126,8 @@ pub struct Ownership {
     pub buckets: Vec<BucketId>,
 }
 
-/// Read-only access to a node's state for the checks. The default methods report nothing, so a
-/// system without Raft groups is checked only through its client history.
+/// Read-only access to a node's state for the checks. The default methods report nothing, so that
+/// the test of a check can supply only the state that it needs.
 pub trait Inspectable {
     /// Appends a view of each Raft group that this node belongs to.
     fn groups(&self, _now: Now, _out: &mut Vec<GroupView>) {}

@@ -79,6 +79,9 @@ pub struct Recipe {
     pub without: Features,
     /// The kinds and groups of statements that generated programs leave out.
     pub omitted_sql: Vec<String>,
+    /// Whether the features that expose a known bug are drawn like all others.
+    #[serde(default)]
+    pub draws_known_bugs: bool,
 }
 
 impl Recipe {
@@ -123,8 +126,7 @@ pub struct Plan {
     pub seed: u64,
     pub recipe: Recipe,
     pub features: Features,
-    /// The system under test: `basalt` or one of the toy systems.
-    pub subject: String,
+
     /// The duration of the fault phase, which starts once the cluster is set up.
     pub chaos_ms: u64,
     /// The time that clients have to finish after the faults are healed.
@@ -203,6 +205,11 @@ impl Topology {
         (0u16..).zip(&self.nodes).filter(move |(_, its)| **its == dc).map(|(node, _)| node)
     }
 
+    /// Returns the largest one-way latency, in nanoseconds.
+    pub fn latency_ns_max(&self) -> u64 {
+        1_000 * self.latency_us.iter().flatten().max().copied().unwrap_or(0)
+    }
+
     pub fn dcs(&self) -> u8 {
         self.latency_us.len() as u8
     }
@@ -238,7 +245,7 @@ impl Topology {
 }
 
 /// One client's data center, operations and pacing.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClientPlan {
     pub dc: u8,
     /// The average think time between operations during the fault phase.
@@ -344,7 +351,10 @@ impl Plan {
             (SetupOption::Keyless, self.has(Feature::Keyless)),
             (SetupOption::ShardedItems, self.has(Feature::GlobalIndex)),
             (SetupOption::GlobalTables, self.has(Feature::GlobalTables)),
-            (SetupOption::ColdTables, self.topology.tiers.contains(&NodeTier::Cold)),
+            (
+                SetupOption::ColdTables,
+                self.topology.tiers.contains(&NodeTier::Cold) && !self.has(Feature::TierOutage),
+            ),
             (
                 SetupOption::MovingBuckets,
                 self.has(Feature::Paced)
@@ -371,7 +381,6 @@ impl Plan {
             response_timeout_ms: self.limits.get(&Limit::ClientTimeoutMs).copied(),
             may_be_canceled: self.has_op(|op| matches!(op, Op::Cancel { .. })),
             reads: self.has(Feature::FollowerReads).then(ReadOptions::default),
-            database: None,
         }
     }
 

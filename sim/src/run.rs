@@ -8,21 +8,20 @@ use basalt_core::runtime::Rng;
 use basalt_core::runtime::probe::{self, Canary};
 use basalt_sqlgen::program::Namespace;
 
-use crate::basalt::{Basalt, SubjectProtocol};
 use crate::check::{
     Check, ErrorCauses, Failure, SuccessRates, Waiver, Waivers, check_history, conflict_evidence,
     site_outage,
 };
 use crate::faults::FaultCounts;
 use crate::feature::Feature;
-use crate::generator::{Capabilities, arbitrary_plan};
-use crate::node::Node;
+use crate::generator::arbitrary_plan;
+
 use crate::oracle::{self, Reference, serial};
 use crate::plan::Plan;
-use crate::toy::{NoopNode, Quorum};
+
+use crate::workload::History;
 use crate::workload::program::ProgramHistory;
 use crate::workload::shared::{Effect, Execution};
-use crate::workload::{History, NoWire, PgWire, WorkloadMix};
 use crate::world::{Recorder, SimOutput, Span, World};
 
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
@@ -43,6 +42,8 @@ pub struct Verdict {
     pub acknowledged: u64,
     /// The outage that the loss of a site caused, if the plan measures one.
     pub outage_ns: Option<u64>,
+    /// The IDs of the workers that stayed on one instance during the faults.
+    pub pinned_clients: Vec<u16>,
     /// The number of times that each kind of fault took effect.
     pub coverage: FaultCounts,
     pub history: History,
@@ -59,39 +60,6 @@ pub struct Verdict {
     pub marks: std::collections::BTreeMap<&'static str, u64>,
 }
 
-/// The systems that can be tested.
-pub const SUBJECTS: &[Capabilities] = &[
-    Capabilities {
-        subject: <PgWire as SubjectProtocol>::SUBJECT,
-        mix: WorkloadMix::Sql,
-        survives_damage: true,
-        has_membership: true,
-    },
-    Capabilities {
-        subject: <NoWire as SubjectProtocol>::SUBJECT,
-        mix: WorkloadMix::Nothing,
-        survives_damage: true,
-        has_membership: true,
-    },
-    Capabilities {
-        subject: Quorum::SUBJECT,
-        mix: WorkloadMix::Registers,
-        survives_damage: false,
-        has_membership: false,
-    },
-    Capabilities {
-        subject: NoopNode::SUBJECT,
-        mix: WorkloadMix::Registers,
-        survives_damage: false,
-        has_membership: false,
-    },
-];
-
-/// Returns the capabilities of the subject called `name`, or `None` if there is no such subject.
-pub fn subject(name: &str) -> Option<Capabilities> {
-    SUBJECTS.iter().copied().find(|capabilities| capabilities.subject == name)
-}
-
 /// Runs a plan. A panic in the system under test is reported as a failure of the `crash` check.
 pub fn run(plan: &Plan) -> Verdict {
     run_recorded(plan, None)
@@ -99,7 +67,7 @@ pub fn run(plan: &Plan) -> Verdict {
 
 /// Runs the plan that a fuzzer's `input` selects. If a check fails, panics with the plan as JSON.
 pub fn fuzz(input: &[u8]) {
-    let Ok(plan) = arbitrary_plan(&mut arbitrary::Unstructured::new(input), SUBJECTS[0]) else {
+    let Ok(plan) = arbitrary_plan(&mut arbitrary::Unstructured::new(input)) else {
         return;
     };
     if let Some(failure) = run(&plan).failure {
@@ -108,32 +76,18 @@ pub fn fuzz(input: &[u8]) {
 }
 
 /// Runs `plan` and returns its verdict, passing every event and effect to `recorder` if one is
-/// given. Panics if the plan names an unknown system under test.
+/// given.
 pub fn run_recorded<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verdict {
-    run_subject(plan, recorder, &[])
+    run_world(plan, recorder, &[])
 }
 
 /// Runs `plan`, which has a planted bug, only as far and with as many checks as it takes to find a
 /// failure of one of the checks `sought`.
 pub fn run_seeking(plan: &Plan, sought: &[Check]) -> Verdict {
-    run_subject(plan, None, sought)
+    run_world(plan, None, sought)
 }
 
-fn run_subject<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> Verdict {
-    match plan.subject.as_str() {
-        <PgWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<PgWire>>(plan, recorder, sought),
-        <NoWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<NoWire>>(plan, recorder, sought),
-        Quorum::SUBJECT => run_node::<Quorum>(plan, recorder, sought),
-        NoopNode::SUBJECT => run_node::<NoopNode>(plan, recorder, sought),
-        other => panic!("unknown subject {other}"),
-    }
-}
-
-fn run_node<'a, N: Node>(
-    plan: &'a Plan,
-    recorder: Option<Recorder<'a>>,
-    sought: &[Check],
-) -> Verdict {
+fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> Verdict {
     let planted = plan.canaries.iter().filter_map(|name| Canary::by_name(name)).collect();
     let buggify = plan.has(Feature::Buggify).then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
@@ -144,7 +98,7 @@ fn run_node<'a, N: Node>(
         REPLAY_COMMAND
             .set(by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
     }
-    let mut world = World::<N>::new(plan, recorder);
+    let mut world = World::new(plan, recorder);
     if !sought.is_empty() {
         world.seek(sought);
     }
@@ -154,16 +108,18 @@ fn run_node<'a, N: Node>(
     if !Waivers::for_plan(plan).is_empty() {
         Waiver::UndetectableFault.record();
     }
-    // Only Basalt's errors need causes, because the toy systems may reject any request.
-    let is_basalt = plan.subject == <PgWire as SubjectProtocol>::SUBJECT;
-    let success_rates = SuccessRates::measure(plan, &finished.history, &finished.requests);
-    let causes = is_basalt.then(|| {
-        ErrorCauses::new(plan, take(&mut finished.disturbances), take(&mut finished.requests))
-    });
+    let success_rates = SuccessRates::measure(&finished.requests);
+    let causes =
+        ErrorCauses::new(plan, take(&mut finished.disturbances), take(&mut finished.requests));
     if finished.failure.is_none() {
-        finished.failure = check_history(&finished.history, &waivers, causes.as_ref());
+        finished.failure = check_history(&finished.history, &waivers, Some(&causes));
     }
-    let outage_ns = site_outage::measure(plan, &finished.history, finished.chaos_start_ns);
+    let outage_ns = site_outage::measure(
+        plan,
+        &finished.history,
+        &finished.pinned_clients,
+        finished.chaos_start_ns,
+    );
     finished.failure = finished.failure.or_else(|| outage_ns.and_then(site_outage::check));
     let mut marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
@@ -173,7 +129,7 @@ fn run_node<'a, N: Node>(
     let rejects = [Feature::TightLimit, Feature::Interruptions, Feature::Buggify]
         .iter()
         .any(|feature| plan.has(*feature));
-    if is_basalt && finished.failure.is_none() && plan.faults.is_empty() && !rejects {
+    if finished.failure.is_none() && plan.faults.is_empty() && !rejects {
         finished.failure =
             success_rates.shortfalls().next().map(|message| Failure::new(Check::Errors, message));
     }
@@ -192,6 +148,7 @@ fn run_node<'a, N: Node>(
                 .count() as u64
             + finished.programs.iter().map(ProgramHistory::committed_count).sum::<u64>(),
         outage_ns,
+        pinned_clients: finished.pinned_clients,
         coverage: finished.coverage,
         history: finished.history,
         programs: finished.programs,

@@ -1,4 +1,4 @@
-//! End-to-end tests of the simulator: correct systems pass, every planted bug is detected, and runs
+//! End-to-end tests of the simulator: the database passes, every planted bug is detected, and runs
 //! are deterministic.
 
 use std::process::Command;
@@ -10,16 +10,11 @@ use crate::feature::Feature::{self, *};
 use crate::generator::generate;
 use crate::mutants::{MutantResult, Search, mutants, test_mutants};
 use crate::plan::{Fault, Limit, Plan, Recipe};
-use crate::run::{run, subject};
+use crate::run::run;
 use crate::shrink::{ShrinkLimits, shrink};
-use crate::toy::BUGS;
+
 use crate::workload::{Entry, Op, Outcome};
 use crate::world::SERVED_DURING_FAULT;
-
-/// Returns a plan for the toy system that has at least `features`.
-pub(crate) fn toy_plan(features: &[Feature], seed: u64) -> Plan {
-    generate(&Recipe::with(features), seed, subject("toy-quorum").unwrap()).unwrap()
-}
 
 /// Returns a plan for the database that has only `features`.
 pub(crate) fn plan_of(features: &[Feature], seed: u64) -> Plan {
@@ -27,72 +22,25 @@ pub(crate) fn plan_of(features: &[Feature], seed: u64) -> Plan {
 }
 
 fn make(seed: u64, recipe: &Recipe) -> Plan {
-    generate(recipe, seed, subject("basalt").unwrap()).unwrap()
+    generate(recipe, seed).unwrap()
 }
 
-/// Returns a plan in which a planted bug of the toy system violates linearizability.
-pub(crate) fn failing_toy_plan() -> Plan {
-    let mut plans = (0..200).map(|seed| Plan {
-        canaries: vec!["toy-ack-before-sync".to_owned()],
-        ..toy_plan(&[Disks], seed)
-    });
-    plans
-        .find(|plan| {
-            plan.topology.nodes.len() == 1
-                && plan.faults.len() > 3
-                && run(plan).failure.is_some_and(|failure| failure.check == Check::Linearizability)
-        })
-        .unwrap()
-}
-
-#[test]
-fn correct_toy_passes() {
-    let mut acknowledged = 0;
-    for seed in 0..300 {
-        let verdict = run(&toy_plan(&[], seed));
-        assert_eq!(verdict.failure, None, "seed {seed}\n{}", verdict.event_log.join("\n"));
-        acknowledged += verdict.acknowledged;
-    }
-    assert!(acknowledged > 10_000, "{acknowledged} operations acknowledged in total");
-}
-
-#[test]
-fn the_same_plan_gives_the_same_trace() {
-    for seed in 0..8 {
-        let plan = toy_plan(&[], seed);
-        let (a, b) = (run(&plan), run(&plan));
-        assert_eq!(a.trace_hash, b.trace_hash);
-        assert_eq!(a.checkpoints, b.checkpoints);
-        assert_ne!(a.trace_hash, run(&toy_plan(&[], seed + 100)).trace_hash);
-    }
-}
-
-#[test]
-fn each_toy_bug_is_detected_by_an_expected_check() {
-    for (bug, expected) in BUGS {
-        let mut found = Vec::new();
-        for seed in 0..60 {
-            for family in [Processes, Disks, Network] {
-                let mut plan = toy_plan(&[family, Replicated], seed);
-                plan.canaries = vec![(*bug).to_owned()];
-                found.extend(run(&plan).failure.map(|failure| failure.check));
-            }
-            if found.len() >= 2 {
-                break;
-            }
-        }
-        let names: Vec<_> = found.iter().map(|check: &Check| check.name()).collect();
-        let is_found = expected.split(' ').any(|name| names.contains(&name));
-        assert!(is_found, "{bug}: expected {expected}, found {names:?}");
-    }
+/// Returns a plan with several faults on one instance, in which a planted bug violates
+/// serializability whatever the faults.
+pub(crate) fn failing_plan() -> Plan {
+    let canaries = vec!["CommitUnvalidated".to_owned()];
+    let mut plans =
+        (0..200).map(|seed| Plan { canaries: canaries.clone(), ..plan_of(&[Lists, Clocks], seed) });
+    let fails = |plan: &Plan| {
+        run(plan).failure.is_some_and(|failure| failure.check == Check::Serializability)
+    };
+    plans.find(|plan| plan.faults.len() > 3 && fails(plan)).unwrap()
 }
 
 #[test]
 fn each_database_bug_is_detected_by_its_check() {
     let search = Search { runs_max: 100, detections: 1 };
-    let results = test_mutants(&mutants("basalt"), search, 2, &make, &|result| {
-        println!("{}", result.describe())
-    });
+    let results = test_mutants(&mutants(), search, 2, &|result| println!("{}", result.describe()));
     let missed = results.iter().filter(|result| result.detections.is_empty());
     let missed: Vec<String> = missed.map(MutantResult::describe).collect();
     assert!(missed.is_empty(), "{}", missed.join("\n"));
@@ -163,6 +111,31 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
     for (mark, features) in REGRESSIONS {
         assert_reaches(features, mark, |verdict| verdict.marks.contains_key(mark));
     }
+}
+
+/// Remove a case together with its bug.
+#[test]
+fn features_that_are_off_still_expose_their_bugs() {
+    let cases: [(&[Feature], Check); 2] =
+        [(&[ChangeOrder, Calm], Check::Feed), (&[TierOutage, Bank], Check::ResponseTime)];
+    for (features, check) in cases {
+        let failure = (0..5).find_map(|seed| run(&plan_of(features, seed)).failure);
+        assert_eq!(failure.as_ref().map(|failure| failure.check), Some(check), "{failure:?}");
+    }
+}
+
+/// The installer of a schema takes a client ID, and an arbiter refuses logins with a password.
+#[test]
+fn site_loss_is_measured_by_its_probes_and_audited_on_the_arbiter() {
+    let plans = (0..).map(|seed| plan_of(&[SiteLoss, Shared, Passwords], seed));
+    let plan = plans.into_iter().find(|plan| !plan.clients.is_empty()).unwrap();
+    let verdict = run(&plan);
+    assert_eq!(verdict.failure, None);
+    let ids = verdict.history.entries.iter().take(20).map(|entry| entry.client);
+    assert_eq!(
+        ids.collect::<std::collections::BTreeSet<_>>(),
+        verdict.pinned_clients.iter().copied().collect()
+    );
 }
 
 #[test]
@@ -353,23 +326,22 @@ fn repeats_a_plan_when_asked_to() {
 
 #[test]
 fn determinism_check_passes_or_reports_the_divergence() {
-    for seed in 0..3 {
-        let plan = toy_plan(&[], seed);
-        compare(&plan, &run(&plan), &child_command).unwrap();
-    }
-    let mut plan = toy_plan(&[Network], 1);
+    let mut plan = plan_of(&[Registers, Processes], 1);
+    let verdict = run(&plan);
+    compare(&plan, &verdict, &child_command).unwrap();
+    assert_ne!(verdict.trace_hash, run(&plan_of(&[Registers, Processes], 2)).trace_hash);
     plan.canaries = vec!["test-other-process-differs".to_owned()];
-    let difference = compare(&plan, &run(&plan), &child_command).unwrap_err();
+    let difference = compare(&plan, &verdict, &child_command).unwrap_err();
     assert!(difference.contains("first divergent event is number"), "{difference}");
 }
 
 #[test]
 fn failing_plan_shrinks_to_a_few_faults_and_operations() {
-    let plan = failing_toy_plan();
-    let bounds = ShrinkLimits { runs: 300, until: None };
+    let plan = failing_plan();
+    let bounds = ShrinkLimits { runs: 100, until: None };
     let shrunk = shrink(&plan, &run(&plan), bounds, &mut |_, _| {}).expect("the plan fails");
     let ops: usize = shrunk.plan.clients.iter().map(|client| client.ops.len()).sum();
-    assert!(shrunk.plan.faults.len() <= 3, "{:?}", shrunk.plan.faults);
-    assert!(ops <= 10, "{ops} operations");
-    assert_eq!(shrunk.verdict.failure.map(|f| f.check), Some(Check::Linearizability));
+    assert!(shrunk.plan.faults.is_empty(), "{:?}", shrunk.plan.faults);
+    assert!(ops <= 40, "{ops} operations");
+    assert_eq!(shrunk.verdict.failure.map(|f| f.check), Some(Check::Serializability));
 }

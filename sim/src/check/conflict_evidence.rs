@@ -45,11 +45,14 @@ pub fn check(history: &[Execution]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the table that `error` names, without the suffix of a partition, and the row's `id` if
+/// Returns the table that `error` names, without the suffix of a partition, and the row's key if
 /// it gives one.
 pub(super) fn named_row(error: &str) -> Option<(&str, Option<&str>)> {
     let (subject, rest) = error.split_once(" of relation \"")?;
-    let values = subject.split_once("Key (id").and_then(|(_, key)| key.split_once("=("));
+    let values = subject
+        .split_once("Key (id")
+        .or(subject.split_once("Key (k"))
+        .and_then(|(_, key)| key.split_once("=("));
     Some((
         rest.split(['"', '_']).next()?,
         values.and_then(|(_, values)| values.split([',', ')']).next()),

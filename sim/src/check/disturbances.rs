@@ -6,10 +6,11 @@
 //!        └─────────── disturbance ─────────┘           └ the fault excuses nothing any more
 //! ```
 //!
-//! The log lets one check find the cause of each error, and another one require service from the
-//! instances that the faults spare.
+//! The log also records which instances each disturbance touches, and which instances call each
+//! other. It lets one check find the cause of each error among the participants of its request, and
+//! another one require service from the instances that the faults spare.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::faults::{FaultArea, FaultKind};
 use crate::plan::Fault;
@@ -56,8 +57,14 @@ pub struct Disturbances {
     pub migrations: Vec<Period>,
     /// The first time at which a fault may have corrupted a file of a cold table, if any.
     pub cold_damage_ns: Option<u64>,
-    /// The first time at which a disk has been full, and at which one has failed, by SQLSTATE.
-    pub disk_errors: BTreeMap<&'static str, u64>,
+    /// The periods in which each fault was active, with the leader that it targeted.
+    active_faults: Vec<(Period, Fault, Option<u16>)>,
+    /// The periods in which each instance was not steady.
+    touches: Vec<(Period, u16)>,
+    /// The time, caller and callee of each request between instances, in order.
+    calls: Vec<(u64, u16, u16)>,
+    /// The pairs of instances that have been in the same replica set.
+    replicas: BTreeSet<(u16, u16)>,
     /// The faults that may still have an effect, each with the leader that it targeted.
     recent_faults: Vec<(Fault, Option<u16>)>,
     /// The instances that have stopped, paused or lost a lease, and may still show the effects.
@@ -69,31 +76,103 @@ pub struct Disturbances {
 }
 
 impl Disturbances {
-    /// Records that `fault` is active at `now_ns`. `leader` is the leader that it targets.
-    pub fn fault_is_active(&mut self, now_ns: u64, fault: &Fault, leader: Option<u16>) {
-        if !fault.kind.may_cause_errors() {
-            return;
-        }
-        let state = match fault.kind {
-            FaultKind::DiskFull => Some("53100"),
-            FaultKind::DiskReadError | FaultKind::DiskWriteError | FaultKind::DiskSyncError => {
-                Some("58030")
+    /// Records that exactly `faults` are active at `now_ns`, each with the leader that it targets.
+    pub fn faults_are_active<'a>(
+        &mut self,
+        now_ns: u64,
+        faults: impl Iterator<Item = (&'a Fault, Option<u16>)>,
+    ) {
+        let mut started: Vec<_> =
+            faults.filter(|(fault, _)| fault.kind.may_cause_errors()).collect();
+        for (period, known, of) in
+            self.active_faults.iter_mut().filter(|(period, ..)| period.until_ns == u64::MAX)
+        {
+            match started.iter().position(|active| *active == (&*known, *of)) {
+                Some(at) => drop(started.remove(at)),
+                None => period.until_ns = now_ns,
             }
-            _ => None,
-        };
-        if let Some(state) = state {
-            self.disk_errors.entry(state).or_insert(now_ns);
         }
-        self.instance_is_disturbed(now_ns, None);
-        if !self.recent_faults.iter().any(|(known, of)| known == fault && *of == leader) {
+        for (fault, leader) in started {
+            self.instance_is_disturbed(now_ns, None);
+            self.active_faults.push((
+                Period { from_ns: now_ns, until_ns: u64::MAX },
+                fault.clone(),
+                leader,
+            ));
             self.recent_faults.push((fault.clone(), leader));
         }
+    }
+
+    /// Records that `host` is not steady from `from_ns` on, until
+    /// [`Disturbances::hosts_are_steady`] says otherwise.
+    pub fn touch(&mut self, from_ns: u64, host: u16) {
+        if self
+            .touches
+            .iter()
+            .rfind(|(_, of)| *of == host)
+            .is_none_or(|(last, _)| last.until_ns != u64::MAX)
+        {
+            self.touches.push((Period { from_ns, until_ns: u64::MAX }, host));
+        }
+    }
+
+    /// Records that all instances but `unsteady` are steady at `now_ns`.
+    pub fn hosts_are_steady(&mut self, now_ns: u64, unsteady: &BTreeSet<u16>) {
+        for (period, _) in self.touches.iter_mut().filter(|(_, host)| !unsteady.contains(host)) {
+            period.until_ns = period.until_ns.min(now_ns);
+        }
+    }
+
+    pub fn record_call(&mut self, now_ns: u64, caller: u16, callee: u16) {
+        self.calls.push((now_ns, caller, callee));
+    }
+
+    /// Records that `members` form a replica set.
+    pub fn record_replica_set(&mut self, members: &[u16]) {
+        self.replicas
+            .extend(members.iter().flat_map(|one| members.iter().map(|other| (*one, *other))));
+    }
+
+    /// Returns the instances on which a request to one of `hosts` may have depended `during` its
+    /// transaction: these, the ones that they called directly or indirectly, and their replicas.
+    pub fn participants(&self, mut hosts: BTreeSet<u16>, during: Period) -> Vec<u16> {
+        let first = self.calls.partition_point(|(at_ns, ..)| *at_ns < during.from_ns);
+        for (_, caller, callee) in
+            self.calls[first..].iter().take_while(|(at_ns, ..)| *at_ns <= during.until_ns)
+        {
+            hosts.extend(hosts.contains(caller).then_some(*callee));
+        }
+        let replicas = self.replicas.iter().filter(|(one, _)| hosts.contains(one));
+        replicas.map(|(_, other)| *other).chain(hosts.iter().copied()).collect()
+    }
+
+    /// Returns the time until which faults have touched `hosts` or the links between them, as far
+    /// as they began by `until_ns`, or `None` if none did.
+    pub fn touched_until(&self, hosts: &[u16], until_ns: u64) -> Option<u64> {
+        let touches =
+            self.touches.iter().filter(|(_, host)| hosts.contains(host)).map(|(period, _)| period);
+        let faults = self
+            .active_faults
+            .iter()
+            .filter(|(_, fault, leader)| may_affect(fault, *leader, hosts));
+        let periods = touches.chain(faults.map(|(period, ..)| period));
+        periods.filter(|period| period.from_ns <= until_ns).map(|period| period.until_ns).max()
+    }
+
+    /// Returns whether a fault of one of `kinds` has struck one of `hosts` by `until_ns`.
+    pub fn has_struck(&self, kinds: &[FaultKind], hosts: &[u16], until_ns: u64) -> bool {
+        self.active_faults.iter().any(|(period, fault, leader)| {
+            kinds.contains(&fault.kind)
+                && period.from_ns <= until_ns
+                && may_affect(fault, *leader, hosts)
+        })
     }
 
     /// Records that `host` does not serve at `now_ns`. Given `None`, only records that the cluster
     /// is not steady.
     pub fn instance_is_disturbed(&mut self, now_ns: u64, host: Option<u16>) {
         self.recent_instances.extend(host);
+        host.into_iter().for_each(|host| self.touch(now_ns, host));
         if self.faults.last().is_none_or(|last| last.until_ns != u64::MAX) {
             self.faults.push(Period { from_ns: now_ns, until_ns: u64::MAX });
         }
@@ -102,6 +181,7 @@ impl Disturbances {
     /// Records that the cluster is fully healthy at `now_ns`, which ends a disturbance.
     pub fn cluster_is_steady(&mut self, now_ns: u64) {
         self.steady_ns = now_ns;
+        self.hosts_are_steady(now_ns, &BTreeSet::new());
         let Some(last) = self.faults.last_mut() else { return };
         last.until_ns = last.until_ns.min(now_ns);
         if now_ns > last.with_grace().until_ns && self.forgotten_ns < last.until_ns {
@@ -168,7 +248,7 @@ mod tests {
     fn fault_spares_the_instances_and_links_that_it_does_not_name() {
         let spares = |fault: Fault, hosts: &[u16]| {
             let mut log = Disturbances::default();
-            log.fault_is_active(1, &fault, None);
+            log.faults_are_active(1, [(&fault, None)].into_iter());
             log.spares(hosts)
         };
         let halves = || fault(FaultKind::NetHalves, &[0, 1], &[2, 3]);
@@ -184,7 +264,7 @@ mod tests {
     #[test]
     fn disturbance_lasts_until_the_cluster_is_steady_and_is_forgotten_later() {
         let mut log = Disturbances::default();
-        log.fault_is_active(5, &fault(FaultKind::NetDuplicate, &[0], &[1]), None);
+        log.faults_are_active(5, [(&fault(FaultKind::NetDuplicate, &[0], &[1]), None)].into_iter());
         assert!(log.faults.is_empty() && !log.is_outage_since(5), "duplicates are harmless");
         log.instance_is_disturbed(10, Some(1));
         log.instance_is_disturbed(15, None);

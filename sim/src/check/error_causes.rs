@@ -6,20 +6,25 @@
 //!
 //! | cause | explains |
 //! |---|---|
-//! | a fault or a change of leader | any other error and any unknown outcome |
-//! | a full or failing disk | 53100 or 58030, which nothing else explains |
+//! | a fault or a change of leader that touched a participant | any other error and any unknown outcome |
+//! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
 //! | earlier damage to the files of a cold table | XX001, which nothing else explains |
 //! | an earlier fault | the disconnection of a listener |
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a forced `DROP DATABASE` | the termination of a session in that database |
-//! | a concurrent write to the same table | 40001 and 40P01, if the operation can conflict |
+//! | a concurrent write to the named row, or else to the same table | 40001 and 40P01, if the operation can conflict |
 //! | a concurrent write that may have been flushed | a 40001 that says so |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
 //! | a low resource limit or a cancellation | their own errors |
 //!
-//! A conflict explains the failure of a `COMMIT` only if the error names the row. Faults of wall
-//! clocks explain nothing. The requests of all workloads are judged by the same rules.
+//! The participants of a request are the instance that received it, the instances that this one has
+//! called during the transaction, directly or indirectly, and their replicas. A request that has
+//! waited long may have been queued after another one, and inherits its participants.
+//!
+//! No fault explains the claim of a conflict: a row that an error names needs a writer, and a
+//! failed `COMMIT` must name a row unless buckets have moved. Faults of wall clocks explain
+//! nothing. The requests of all workloads are judged by the same rules.
 //!
 //! Errors that depend on the rows or the schema are accepted, because other checks verify them.
 
@@ -28,14 +33,15 @@ use std::collections::BTreeSet;
 use basalt_core::base::SqlError;
 
 use super::conflict_evidence::named_row;
-use super::disturbances::{Disturbances, Period};
+use super::disturbances::{Disturbances, GRACE_NS, Period};
 use super::waivers::Waiver;
+use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::{Limit, Plan, ServerTimeouts};
-use crate::workload::program::RequestRecord;
-use crate::workload::program::wire::AT_COMMIT;
+use crate::workload::RequestRecord;
+use crate::workload::wire::AT_COMMIT;
 use crate::workload::{
-    DatabaseAction, Ending, History, Op, Operation, Outcome, Step, TIMED_OUT, TightLimit,
+    DatabaseAction, Ending, History, Op, Operation, Step, TIMED_OUT, TightLimit,
 };
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
@@ -51,6 +57,14 @@ const COLD_READ_ERROR: &str = "could not read rows from disk";
 const UNNAMED_CONFLICT: &str = "data that it read was changed by another transaction";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
 const LEADER_WAIT_DIVISOR: u64 = 5;
+
+/// How long after a participant has become steady a request may still get an unknown outcome. It
+/// covers the time in which the other instances learn of a new leader.
+const UNKNOWN_GRACE_NS: u64 = 500_000_000;
+/// How long after its reply a small transaction may still hold its rows if there is no fault:
+/// `RELEASE_NS` plus `RELEASE_HOPS` times the largest latency.
+const RELEASE_NS: u64 = 500_000_000;
+const RELEASE_HOPS: u64 = 20;
 
 /// The properties of a run that determine which errors are legitimate.
 #[derive(Clone, Debug, Default)]
@@ -68,9 +82,11 @@ pub struct ErrorCauses {
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     has_impatient_moves: bool,
     has_cold_tables: bool,
-    /// Whether buckets may move while the clients run, which invalidates reads without any write.
-    may_move_buckets: bool,
-    /// The requests of the workloads that have no operations.
+    /// Whether a recovery from the loss of a quorum may invalidate reads without any write.
+    has_recovery: bool,
+    /// Whether a client sets a statement timeout in order to probe a replica set that is down.
+    has_catalog_outage: bool,
+    latency_ns: u64,
     requests: Vec<RequestRecord>,
 }
 
@@ -92,23 +108,6 @@ enum Table {
     Other,
 }
 
-/// The circumstances of one failure.
-struct Context {
-    during: Period,
-    /// The period in which a fault may have caused the failure.
-    exposure: Period,
-    /// Whether a concurrent write may make the transaction fail.
-    can_conflict: bool,
-    /// Whether the server cannot retry the transaction, or only a bounded number of times.
-    can_abort: bool,
-    may_see_keys: bool,
-    overlaps_write: bool,
-    overlaps_schema_change: bool,
-    /// Whether a resource limit of the plan explains the error.
-    is_at_limit: bool,
-    is_interrupted: bool,
-}
-
 impl ErrorCauses {
     pub fn new(
         plan: &Plan,
@@ -126,49 +125,26 @@ impl ErrorCauses {
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
             has_cold_tables: plan.limits.contains_key(&Limit::FlushBytes)
                 || plan.has(Feature::Maintenance),
-            may_move_buckets: plan.topology.has_several_sets()
-                && [Feature::Paced, Feature::Moves, Feature::QuorumLoss]
-                    .iter()
-                    .any(|feature| plan.has(*feature)),
+            has_recovery: plan.has(Feature::QuorumLoss),
+            has_catalog_outage: plan.has(Feature::CatalogOutage),
+            latency_ns: plan.topology.latency_ns_max(),
             requests,
         }
     }
 
-    /// Checks that every error and unknown outcome in `history` has a cause, and counts the causes.
-    pub fn check(&self, history: &History) -> Result<(), String> {
-        let operations = history.operations();
-        let faults = self.fault_periods(&operations);
-        for operation in &operations {
-            let (problem, error) = match operation.outcome() {
-                Some(Outcome::Fail(error)) => ("failed", error),
-                Some(Outcome::Info(error)) => ("had an unknown outcome", error),
-                _ => continue,
-            };
-            let (op, code) = (operation.invocation.op, error.split(' ').next().unwrap_or_default());
-            if op.may_fail_with(code) && !CONFLICTS.contains(&code) {
-                continue;
-            }
-            let failed = FailedOperation { operation, code, all: &operations };
-            let Some(cause) = self.cause_of(error, &self.operation_context(&failed), &faults)
-            else {
-                let (client, at_ms) =
-                    (operation.invocation.client, period(operation).until_ns / 1_000_000);
+    /// Checks that every error and unknown outcome has a cause, and counts the causes.
+    pub fn check(&self) -> Result<(), String> {
+        let faults = self.fault_periods();
+        for request in &self.requests {
+            let RequestRecord { client, error: Some(error), .. } = request else { continue };
+            let Some(cause) = self.cause_of(request, error, &faults) else {
+                let [from_ms, until_ms] =
+                    [request.from_ns, request.until_ns].map(|ns| ns / 1_000_000);
                 return Err(format!(
-                    "c{client} {op:?} {problem} at {at_ms} ms without a cause: {error}"
+                    "c{client} {request} failed between {from_ms} and {until_ms} ms without a cause: {error}"
                 ));
             };
             cause.record();
-        }
-        for request in &self.requests {
-            let RequestRecord { client, text, error: Some(error), .. } = request else { continue };
-            let at_ms = request.until_ns / 1_000_000;
-            let cause =
-                self.cause_of(error, &self.request_context(request, error, &operations), &faults);
-            cause
-                .ok_or_else(|| {
-                    format!("c{client} {text} failed at {at_ms} ms without a cause: {error}")
-                })?
-                .record();
         }
         Ok(())
     }
@@ -177,7 +153,7 @@ impl ErrorCauses {
     /// instance may serve a stale catalog. Only schema changes and the other lookups remain.
     pub fn undisturbed_catalog_lookups(&self, history: &History) -> History {
         let operations = history.operations();
-        let faults = self.fault_periods(&operations);
+        let faults = self.fault_periods();
         let mut dropped = BTreeSet::new();
         for lookup in operations.iter().filter(|o| o.invocation.op == Op::ScratchListed) {
             if faults.iter().any(|fault| fault.overlaps(period(lookup))) {
@@ -191,147 +167,230 @@ impl ErrorCauses {
         History { entries: kept.map(|(_, entry)| entry.clone()).collect(), ..History::default() }
     }
 
-    /// Returns the periods in which a fault can explain an error. Each lasts until the operations
-    /// that the fault may have delayed have ended, because they can hold up others.
-    fn fault_periods(&self, operations: &[Operation<'_>]) -> Vec<Period> {
+    /// Returns the periods in which a fault can have an effect anywhere. Each lasts until the
+    /// requests that the fault may have delayed have ended, because they can hold up others.
+    fn fault_periods(&self) -> Vec<Period> {
         let extend = |fault: &Period| {
-            let delayed = operations
-                .iter()
-                .map(period)
-                .chain(self.requests.iter().map(request_period))
-                .filter(|other| other.overlaps(*fault));
+            let delayed =
+                self.requests.iter().map(request_period).filter(|other| other.overlaps(*fault));
             let until_ns = delayed.fold(fault.until_ns, |until, other| until.max(other.until_ns));
             Period { until_ns, ..*fault }.with_grace()
         };
         self.disturbances.faults.iter().map(extend).collect()
     }
 
-    fn operation_context(&self, failed: &FailedOperation<'_>) -> Context {
-        let op = failed.operation.invocation.op;
-        Context {
-            during: period(failed.operation),
-            exposure: failed.exposure(),
-            can_conflict: self.can_conflict(op),
-            can_abort: op.is_multi_statement()
-                || matches!(op, Op::Message { .. })
-                || self.has_several_sets,
-            may_see_keys: true,
-            overlaps_write: failed.overlaps_write(),
-            overlaps_schema_change: failed.overlaps_schema_change(),
-            is_at_limit: self.tight_limit.is_some_and(|tight| tight.explains(op, failed.code)),
-            is_interrupted: self.is_interrupted || failed.overlaps_forced_drop(),
+    /// Returns the other requests that the server may have been working on during `request`. That
+    /// work ends `lag_ns` after a reply, unless one of the `faults` delays it.
+    fn concurrent<'a>(
+        &'a self,
+        request: &'a RequestRecord,
+        lag_ns: u64,
+        faults: &'a [Period],
+    ) -> impl Iterator<Item = &'a RequestRecord> {
+        self.requests.iter().filter(move |other| {
+            let active = Period { from_ns: other.from_ns, until_ns: other.until_ns + lag_ns };
+            let is_delayed = || {
+                faults
+                    .iter()
+                    .any(|fault| fault.overlaps(active) && fault.until_ns >= request.from_ns)
+            };
+            // A session waits for its own earlier commits, unless it has reconnected after a fault.
+            let is_own = other.client == request.client && other.op.is_none();
+            !is_same_transaction(request, other)
+                && other.from_ns <= request.until_ns
+                && (other.is_abandoned
+                    || active.until_ns >= request.from_ns && !is_own
+                    || is_delayed())
+        })
+    }
+
+    /// Returns the participants of `request`, which has failed after waiting long if `is_slow`.
+    fn participants(&self, request: &RequestRecord, is_slow: bool) -> Vec<u16> {
+        let (mut hosts, mut during) = (BTreeSet::from([request.node]), request_period(request));
+        for other in self.concurrent(request, 0, &[]).filter(|_| is_slow) {
+            hosts.insert(other.node);
+            during.from_ns = during.from_ns.min(other.from_ns);
+        }
+        self.disturbances.participants(hosts, during)
+    }
+
+    /// Returns whether a fault has touched one of the `participants` of `request` in time to cause
+    /// the error `code`.
+    fn is_disturbed(&self, request: &RequestRecord, code: &str, participants: &[u16]) -> bool {
+        let has_sqlstate = code.starts_with(|first: char| first.is_ascii_digit());
+        if request.op == Some(Op::Listen) && code == "57P01" {
+            // The loss of a notification is reported only when the fault has healed.
+            return self.disturbances.faults.iter().any(|fault| fault.from_ns <= request.until_ns);
+        }
+        // A connection can break unnoticed at any time after its last reply.
+        let from_ns = if has_sqlstate {
+            request.from_ns
+        } else {
+            request.last_answered_ns.min(request.from_ns)
+        };
+        let grace_ns = if code == "08007" { UNKNOWN_GRACE_NS } else { GRACE_NS };
+        let touched_ns = self.disturbances.touched_until(participants, request.until_ns);
+        touched_ns.is_some_and(|ns| ns.saturating_add(grace_ns) >= from_ns)
+    }
+
+    /// Returns whether another transaction may have been writing or locking the row that `error`
+    /// names, or else any row of the tables of `request`.
+    fn overlaps_write(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> bool {
+        let row = named_row(error).and_then(|(table, key)| Some((table, key?.parse().ok()?)));
+        let lag_ns =
+            if row.is_some() { RELEASE_NS + RELEASE_HOPS * self.latency_ns } else { GRACE_NS };
+        self.concurrent(request, lag_ns, faults).any(|other| match (request.op, other.op) {
+            (Some(own), Some(op)) => {
+                table_of(op) == table_of(own)
+                    && writes_or_locks(op)
+                    && row.is_none_or(|(table, key)| may_write_row(op, table, key))
+            }
+            // The rows of shared tables are verified by `conflict_evidence`.
+            (None, None) => other.workload == request.workload,
+            _ => false,
+        })
+    }
+
+    fn overlaps_schema_change(&self, request: &RequestRecord, faults: &[Period]) -> bool {
+        // Workloads share nothing but the catalog.
+        let changes_catalog =
+            self.requests.iter().any(|own| is_same_transaction(request, own) && is_ddl(own));
+        self.concurrent(request, GRACE_NS, faults)
+            .any(|other| (changes_catalog || other.workload == request.workload) && is_ddl(other))
+            || changes_catalog && request.op.is_some()
+    }
+
+    /// Returns whether the session of `request` may have been canceled, timed out or terminated.
+    fn is_interrupted(&self, request: &RequestRecord, faults: &[Period]) -> bool {
+        match request.op {
+            Some(Op::Database { number, action }) if action.is_inside() => {
+                let drop = Op::Database { number, action: DatabaseAction::Drop { force: true } };
+                self.concurrent(request, GRACE_NS, faults).any(|other| other.op == Some(drop))
+            }
+            Some(_) => self.is_interrupted,
+            None => {
+                self.has_catalog_outage
+                    && faults.iter().any(|fault| fault.overlaps(request_period(request)))
+            }
         }
     }
 
-    fn request_context(
+    /// Returns the most specific cause of the `error` of `request`, or `None` if it has none.
+    fn cause_of(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> Option<Waiver> {
+        let (code, during) = (error.split(' ').next().unwrap_or_default(), request_period(request));
+        let lasted_ms = (during.until_ns - during.from_ns) / 1_000_000;
+        let is_slow =
+            self.timeouts.is_some_and(|of| lasted_ms >= of.leader_wait_ms / LEADER_WAIT_DIVISOR);
+        let participants = self.participants(request, is_slow);
+        let is_disturbed = self.is_disturbed(request, code, &participants);
+        let has_struck = |kinds| {
+            is_disturbed && self.disturbances.has_struck(kinds, &participants, during.until_ns)
+        };
+        let is_excused_by_fault = match code {
+            "XX001" => {
+                error.contains(COLD_READ_ERROR)
+                    && self.disturbances.cold_damage_ns.is_some_and(|at| at <= during.until_ns)
+            }
+            "53100" => has_struck(&[FaultKind::DiskFull]),
+            "58030" => has_struck(&[
+                FaultKind::DiskReadError,
+                FaultKind::DiskWriteError,
+                FaultKind::DiskSyncError,
+            ]),
+            _ if request
+                .op
+                .zip(self.tight_limit)
+                .is_some_and(|(op, tight)| tight.explains(op, code)) =>
+            {
+                return Some(Waiver::ResourceLimit);
+            }
+            _ if CONFLICTS.contains(&code) => {
+                return self.cause_of_conflict(request, error, is_disturbed, faults);
+            }
+            "55P03" if self.overlaps_schema_change(request, faults) => {
+                return Some(Waiver::SchemaChange);
+            }
+            _ if is_disturbed => true,
+            _ if INTERRUPTIONS.contains(&code) && self.is_interrupted(request, faults) => {
+                return Some(Waiver::Interruption);
+            }
+            _ => {
+                let has_expired = self.timeouts.is_some() && error == TIMED_OUT
+                    || is_slow && LEADER_WAIT_ERRORS.contains(&code);
+                return has_expired.then_some(Waiver::Timeout);
+            }
+        };
+        is_excused_by_fault.then_some(Waiver::Fault)
+    }
+
+    /// Returns the cause of a serialization failure or a deadlock. `is_disturbed` is whether a
+    /// fault has touched a participant.
+    fn cause_of_conflict(
         &self,
         request: &RequestRecord,
         error: &str,
-        operations: &[Operation<'_>],
-    ) -> Context {
+        is_disturbed: bool,
+        faults: &[Period],
+    ) -> Option<Waiver> {
         let during = request_period(request);
-        let is_own = |other: &RequestRecord| {
-            other.client == request.client && other.from_ns >= request.from_ns
+        let is_tenant = |own: &RequestRecord| {
+            own.client == request.client && own.text.ends_with("set role sim_tenant")
         };
-        let is_active = |other: &&RequestRecord| {
-            !is_own(other)
-                && match other.is_abandoned {
-                    true => other.from_ns <= during.until_ns,
-                    false => {
-                        other.client != request.client
-                            && request_period(other).with_grace().overlaps(during)
-                    }
-                }
-        };
-        let others = || self.requests.iter().filter(is_active);
-        // Workloads share nothing but the catalog.
-        let changes_catalog = self.requests.iter().any(|own| {
-            (own.client, own.from_ns) == (request.client, request.from_ns) && is_ddl(own)
-        });
-        let is_related = |other: &RequestRecord| other.workload == request.workload;
-        let has_sqlstate = error.starts_with(|first: char| first.is_ascii_digit());
-        Context {
-            during,
-            exposure: if has_sqlstate {
-                during
-            } else {
-                Period { from_ns: request.last_answered_ns.min(request.from_ns), ..during }
-            },
-            can_conflict: true,
-            can_abort: true,
-            may_see_keys: request.workload != Feature::Programs
-                && !self.requests.iter().any(|own| {
-                    own.client == request.client && own.text.ends_with("set role sim_tenant")
-                }),
-            overlaps_write: others().any(is_related),
-            overlaps_schema_change: others()
-                .any(|other| (changes_catalog || is_related(other)) && is_ddl(other))
-                || changes_catalog
-                    && operations.iter().any(|other| {
-                        other.invocation.op.is_ddl() && period(other).with_grace().overlaps(during)
-                    }),
-            is_at_limit: false,
-            is_interrupted: false,
-        }
-    }
-
-    /// Returns the most specific cause of `error`, or `None` if it has none.
-    fn cause_of(&self, error: &str, context: &Context, faults: &[Period]) -> Option<Waiver> {
-        let (code, during) = (error.split(' ').next().unwrap_or_default(), context.during);
-        let is_conflict = CONFLICTS.contains(&code);
-        let migrations = || self.disturbances.migrations.iter().map(|period| period.with_grace());
-        let is_misrouted = error.contains(&SqlError::bucket_not_owned().message);
+        let may_see_keys =
+            request.workload != Feature::Programs && !self.requests.iter().any(is_tenant);
         let lacks_evidence =
-            error.contains(AT_COMMIT) && context.may_see_keys && named_row(error).is_none();
+            error.contains(AT_COMMIT) && may_see_keys && named_row(error).is_none();
+        let is_misrouted = error.contains(&SqlError::bucket_not_owned().message);
+        let overlaps_write = self.overlaps_write(request, error, faults);
+        let migrations = || self.disturbances.migrations.iter();
+        // The server retries a single statement on one replica set for as long as it takes.
+        let can_abort = self.has_several_sets
+            || request
+                .op
+                .is_none_or(|op| op.is_multi_statement() || matches!(op, Op::Message { .. }));
         let is_flushed = self.has_cold_tables
             && (error.contains("flushed") || error.contains("snapshot too old"));
-        let is_disturbed = faults.iter().any(|fault| fault.overlaps(context.exposure));
-        if code == "XX001" {
-            let is_damaged =
-                self.disturbances.cold_damage_ns.is_some_and(|at| at <= during.until_ns);
-            (is_damaged && error.contains(COLD_READ_ERROR)).then_some(Waiver::Fault)
-        } else if matches!(code, "53100" | "58030") {
-            let has_failed =
-                self.disturbances.disk_errors.get(code).is_some_and(|at| *at <= during.until_ns);
-            (has_failed && is_disturbed).then_some(Waiver::Fault)
-        } else if context.is_at_limit {
-            Some(Waiver::ResourceLimit)
-        } else if is_conflict
+        // A snapshot that was taken while any schema change was committing cannot outlive a
+        // conflict.
+        let has_lost_snapshot = || {
+            overlaps_write
+                && named_row(error).is_some()
+                && self.concurrent(request, GRACE_NS, faults).any(is_ddl)
+        };
+        let is_unfounded = match named_row(error) {
+            Some(_) => !overlaps_write,
+            None => {
+                lacks_evidence
+                    && error.contains(UNNAMED_CONFLICT)
+                    && !self.has_recovery
+                    && !migrations().any(|of| of.overlaps(during))
+            }
+        };
+        if overlaps_write
             && !is_misrouted
             && !lacks_evidence
-            && context.can_conflict
-            && context.overlaps_write
+            && request.op.is_none_or(|op| self.can_conflict(op))
         {
             Some(Waiver::Conflict)
-        } else if (is_conflict || code == "55P03") && context.overlaps_schema_change {
+        } else if self.overlaps_schema_change(request, faults) || has_lost_snapshot() {
             Some(Waiver::SchemaChange)
-        } else if is_conflict
-            && self.has_impatient_moves
-            && migrations().any(|m| m.overlaps(during))
+        } else if self.has_impatient_moves
+            && migrations().any(|of| of.with_grace().overlaps(during))
         {
             Some(Waiver::Migration)
-        } else if lacks_evidence && error.contains(UNNAMED_CONFLICT) && !self.may_move_buckets {
-            // A fault or a timeout has its own errors, and cannot explain the claim of a conflict.
+        } else if is_unfounded {
             None
         } else if is_disturbed {
             Some(Waiver::Fault)
-        } else if context.is_interrupted && INTERRUPTIONS.contains(&code) {
-            Some(Waiver::Interruption)
-        } else if is_conflict
-            && context.can_abort
+        } else if can_abort
             && (self.buggify
                 || self.tight_limit == Some(TightLimit::Rows)
-                || is_flushed && context.overlaps_write)
+                || is_flushed && overlaps_write)
         {
             Some(Waiver::SnapshotTooOld)
         } else {
-            let timeouts = self.timeouts?;
             let lasted_ms = (during.until_ns - during.from_ns) / 1_000_000;
-            let expired = error == TIMED_OUT
-                || is_conflict && lasted_ms >= timeouts.in_doubt_ms
-                || LEADER_WAIT_ERRORS.contains(&code)
-                    && lasted_ms >= timeouts.leader_wait_ms / LEADER_WAIT_DIVISOR;
-            expired.then_some(Waiver::Timeout)
+            (lasted_ms >= self.timeouts?.in_doubt_ms).then_some(Waiver::Timeout)
         }
     }
 
@@ -351,70 +410,23 @@ impl ErrorCauses {
     }
 }
 
-/// An operation that failed or had an unknown outcome, with its context.
-#[derive(Clone, Copy)]
-struct FailedOperation<'a> {
-    operation: &'a Operation<'a>,
-    /// The first word of the error, which is a SQLSTATE if the server reported the error.
-    code: &'a str,
-    /// All operations of the run, in invocation order.
-    all: &'a [Operation<'a>],
+fn is_same_transaction(one: &RequestRecord, other: &RequestRecord) -> bool {
+    (one.client, one.from_ns, one.op) == (other.client, other.from_ns, other.op)
 }
 
-impl FailedOperation<'_> {
-    /// Returns the period in which a fault may have caused the failure. A connection can break
-    /// unnoticed at any time after the client's last successful operation.
-    fn exposure(&self) -> Period {
-        let during = period(self.operation);
-        // The loss of a notification is reported only when the fault has healed.
-        if self.operation.invocation.op == Op::Listen && self.code == "57P01" {
-            return Period { from_ns: 0, ..during };
-        }
-        if self.code.starts_with(|first: char| first.is_ascii_digit()) {
-            return during;
-        }
-        let client = self.operation.invocation.client;
-        let last_success = self.all.iter().rfind(|other| {
-            other.invocation.client == client
-                && other.invoked_at < self.operation.invoked_at
-                && matches!(other.outcome(), Some(Outcome::Ok(_)))
-        });
-        Period { from_ns: last_success.map_or(0, |other| other.invocation.time_ns), ..during }
-    }
-
-    /// Returns whether another operation may have been writing or locking the same table.
-    fn overlaps_write(&self) -> bool {
-        let table = table_of(self.operation.invocation.op);
-        self.overlaps(|other| {
-            let op = other.invocation.op;
-            other.invoked_at != self.operation.invoked_at
-                && table_of(op) == table
-                && writes_or_locks(op)
-        })
-    }
-
-    fn overlaps_schema_change(&self) -> bool {
-        self.overlaps(|other| other.invocation.op.is_ddl())
-    }
-
-    /// Returns whether the operation's database may have been dropped with `FORCE` meanwhile.
-    fn overlaps_forced_drop(&self) -> bool {
-        let Op::Database { number, action } = self.operation.invocation.op else { return false };
-        let drop = Op::Database { number, action: DatabaseAction::Drop { force: true } };
-        action.is_inside() && self.overlaps(|other| other.invocation.op == drop)
-    }
-
-    /// Returns whether an operation that `is_selected` accepts may have been in progress on the
-    /// server. One with an unknown outcome may be in progress at any later time.
-    fn overlaps(&self, is_selected: impl Fn(&Operation<'_>) -> bool) -> bool {
-        let during = period(self.operation);
-        self.all.iter().filter(|other| is_selected(other)).any(|other| {
-            let mut active = period(other).with_grace();
-            if matches!(other.outcome(), Some(Outcome::Info(_))) {
-                active.until_ns = u64::MAX;
-            }
-            active.overlaps(during)
-        })
+/// Returns whether `op`, which writes or locks rows, may do that to the row `key` of `table`.
+fn may_write_row(op: Op, table: &str, key: u64) -> bool {
+    match (op, table) {
+        (Op::Write { key: own, .. }, "registers") => own == key,
+        (Op::PairWrite { pair, .. }, "pairs") => pair == key / 2,
+        (Op::Transfer { from, to, .. }, "accounts") => from == key || to == key,
+        (Op::Transaction(transaction), "lists") => transaction.steps().any(|(_, step)| {
+            let (Step::Append(own) | Step::Renew(own) | Step::Lock(own)) = step else {
+                return false;
+            };
+            u64::from(own) == key
+        }),
+        _ => true,
     }
 }
 
@@ -433,7 +445,7 @@ fn table_of(op: Op) -> Table {
         Op::Write { .. } | Op::Read { .. } | Op::StaleRead { .. } => Table::Registers,
         Op::Insert { .. } | Op::Message { .. } => Table::Inserted,
         Op::PairWrite { .. } => Table::Pairs,
-        Op::Transfer { .. } => Table::Accounts,
+        Op::Transfer { .. } | Op::Snapshot | Op::ExportSnapshot { .. } => Table::Accounts,
         Op::OwnUpdate { .. } => Table::Own,
         Op::ItemInsert { .. }
         | Op::ItemUpdate { .. }
@@ -456,13 +468,14 @@ fn is_ddl(request: &RequestRecord) -> bool {
     let verbs = ["create", "alter", "drop", "truncate", "grant", "revoke", "comment", "refresh"];
     let mut first_words =
         request.text.split(';').filter_map(|statement| statement.split_whitespace().next());
-    first_words.any(|word| verbs.iter().any(|verb| word.eq_ignore_ascii_case(verb)))
+    request.op.is_some_and(Op::is_ddl)
+        || first_words.any(|word| verbs.iter().any(|verb| word.eq_ignore_ascii_case(verb)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{Entry, SchemaChange, Transaction};
+    use crate::workload::{Entry, Outcome, SchemaChange, Transaction};
 
     const SECOND_NS: u64 = 1_000_000_000;
     const WRITE: Op = Op::Write { key: 1, value: 2 };
@@ -479,7 +492,32 @@ mod tests {
     }
 
     fn accepts(causes: &ErrorCauses, operations: &[(u64, Op, Outcome)]) -> bool {
-        causes.check(&history(operations)).is_ok()
+        let mut last_answered_ns = 0;
+        let record = |(client, (second, op, outcome)): (u16, &(u64, Op, Outcome))| {
+            let from_ns = second * SECOND_NS;
+            let error = match outcome {
+                Outcome::Fail(error) | Outcome::Info(error) => Some(error.clone()),
+                _ => None,
+            };
+            last_answered_ns = if error.is_none() { from_ns } else { last_answered_ns };
+            let is_abandoned = matches!(outcome, Outcome::Info(_));
+            RequestRecord {
+                workload: Feature::Mixed,
+                client,
+                node: 0,
+                op: Some(*op),
+                text: String::new(),
+                from_ns,
+                until_ns: from_ns + 1_000_000,
+                last_answered_ns,
+                error,
+                is_abandoned,
+                ends_transaction: true,
+            }
+        };
+        ErrorCauses { requests: (0..).zip(operations).map(record).collect(), ..causes.clone() }
+            .check()
+            .is_ok()
     }
 
     fn failed(second: u64, op: Op, code: &str) -> (u64, Op, Outcome) {
@@ -496,7 +534,7 @@ mod tests {
 
     fn after_fault_at(second: u64) -> ErrorCauses {
         let mut causes = ErrorCauses::default();
-        causes.disturbances.instance_is_disturbed(second * SECOND_NS, None);
+        causes.disturbances.instance_is_disturbed(second * SECOND_NS, Some(0));
         causes.disturbances.cluster_is_steady((second + 1) * SECOND_NS);
         causes
     }
@@ -521,7 +559,6 @@ mod tests {
         assert!(!accepts(&calm, &[change(), failed(11, Op::BankRead, "57P03")]));
         assert!(!accepts(&calm, &[change(), failed(20, Op::BankRead, "40001")]));
         assert!(!accepts(&calm, &[failed(9, Op::BankRead, "40001"), change()]));
-        assert!(accepts(&calm, &[failed(0, Op::ScratchRead, "42P01")]));
     }
 
     #[test]
@@ -544,7 +581,8 @@ mod tests {
     fn fault_explains_unknown_outcomes_only_around_its_time() {
         let causes = after_fault_at(10);
         let unknown = |second, error: &str| (second, WRITE, Outcome::Info(error.to_owned()));
-        assert!(accepts(&causes, &[unknown(12, "08007 unknown")]));
+        assert!(accepts(&causes, &[unknown(11, "08007 unknown")]));
+        assert!(!accepts(&causes, &[unknown(12, "08007 unknown")]));
         assert!(!accepts(&causes, &[unknown(5, "08007 unknown")]));
         assert!(!accepts(&causes, &[unknown(20, "08007 unknown")]));
         assert!(accepts(&causes, &[done(5, WRITE), unknown(20, "connection closed")]));
@@ -552,9 +590,37 @@ mod tests {
     }
 
     #[test]
+    fn fault_explains_only_the_errors_of_its_participants() {
+        let mut causes = ErrorCauses::default();
+        causes.disturbances.instance_is_disturbed(0, Some(3));
+        let is_explained = |causes: &ErrorCauses| accepts(causes, &[failed(5, WRITE, "57P03")]);
+        causes.disturbances.record_replica_set(&[2, 3]);
+        causes.disturbances.record_call(4 * SECOND_NS, 0, 3);
+        causes.disturbances.record_call(5 * SECOND_NS, 0, 1);
+        assert!(!is_explained(&causes));
+        causes.disturbances.record_call(5 * SECOND_NS, 1, 2);
+        assert!(is_explained(&causes));
+    }
+
+    #[test]
+    fn no_fault_explains_the_claim_of_a_conflict() {
+        let (causes, append) = (after_fault_at(10), |key| block(Step::Append(key)));
+        let is_explained = |key, error: &str| {
+            accepts(&causes, &[done(10, append(key)), failed(10, append(1), error)])
+        };
+        let named = "40001 at commit. Key (id)=(1) of relation \"lists\" was changed";
+        assert!(is_explained(1, named) && !is_explained(2, named));
+        assert!(!is_explained(1, &format!("40001 at commit. {UNNAMED_CONFLICT}")));
+        assert!(is_explained(2, "40001 at commit. The leader changed"));
+    }
+
+    #[test]
     fn only_a_failing_disk_explains_disk_errors() {
         let mut causes = after_fault_at(10);
-        causes.disturbances.disk_errors.insert("53100", 10 * SECOND_NS);
+        let (kind, nodes, peers) = (FaultKind::DiskFull, vec![0], Vec::new());
+        let full = crate::plan::Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
+        causes.disturbances.faults_are_active(10 * SECOND_NS, [(&full, None)].into_iter());
+        causes.disturbances.faults_are_active(11 * SECOND_NS, std::iter::empty());
         assert!(accepts(&causes, &[failed(11, WRITE, "53100")]));
         assert!(!accepts(&causes, &[failed(11, WRITE, "58030")]));
         assert!(!accepts(&causes, &[failed(20, WRITE, "53100")]));

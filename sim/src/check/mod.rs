@@ -374,7 +374,7 @@ pub fn check_history(
     else {
         return failure;
     };
-    let failure = causes.check(history).err().map(|error| Failure::new(Check::Errors, error));
+    let failure = causes.check().err().map(|error| Failure::new(Check::Errors, error));
     failure.or_else(|| {
         let lookups = causes.undisturbed_catalog_lookups(history);
         ddl::check_catalog(&lookups).err().map(|error| Failure::new(Check::Sql, error))

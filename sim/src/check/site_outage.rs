@@ -9,8 +9,9 @@ use crate::workload::{History, Outcome};
 const OUTAGE_NS_MAX: u64 = 1_000_000_000;
 
 /// Returns the longest time from a probe's request to its next success, in nanoseconds, or `None`
-/// if `plan` has no probes. Only the fault phase counts, which began at `chaos_start_ns`.
-pub fn measure(plan: &Plan, history: &History, chaos_start_ns: u64) -> Option<u64> {
+/// if `plan` loses no site. `probes` are the IDs of the probes. Only the fault phase counts, which
+/// began at `chaos_start_ns`.
+pub fn measure(plan: &Plan, history: &History, probes: &[u16], chaos_start_ns: u64) -> Option<u64> {
     plan.features.get(&Feature::SiteLoss)?;
     let end_ns = chaos_start_ns + plan.chaos_ms * 1_000_000;
     let longest_wait = |client: u16| {
@@ -23,9 +24,7 @@ pub fn measure(plan: &Plan, history: &History, chaos_start_ns: u64) -> Option<u6
         }
         longest.max(waiting_since.map_or(0, |since| end_ns - since))
     };
-    // The setup client has the ID 0, and the clients that start first follow it.
-    let clients = (1..).zip(plan.clients.iter().filter(|client| !client.starts_last()));
-    clients.filter(|(_, client)| client.stays_on.is_some()).map(|(id, _)| longest_wait(id)).max()
+    probes.iter().copied().map(longest_wait).max()
 }
 
 /// Returns a failure if an outage of `outage_ns` is too long.

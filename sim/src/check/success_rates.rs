@@ -5,10 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::feature::{Dimension, Feature};
-use crate::plan::Plan;
-use crate::workload::program::RequestRecord;
-use crate::workload::{History, Outcome};
+use crate::feature::Feature;
+use crate::workload::RequestRecord;
 
 /// The number of transactions below which a rate says too little.
 const SAMPLE_MIN: u64 = 100;
@@ -18,24 +16,8 @@ const SAMPLE_MIN: u64 = 100;
 pub struct SuccessRates(BTreeMap<Feature, (u64, u64)>);
 
 impl SuccessRates {
-    pub fn measure(plan: &Plan, history: &History, requests: &[RequestRecord]) -> SuccessRates {
+    pub fn measure(requests: &[RequestRecord]) -> SuccessRates {
         let mut rates = SuccessRates::default();
-        if let Some(workload) =
-            plan.features.iter().find(|feature| feature.dimension() == Dimension::Operations)
-        {
-            for entry in &history.entries {
-                let is_completed = match &entry.outcome {
-                    Outcome::Invoked => continue,
-                    Outcome::Ok(_) => true,
-                    Outcome::Fail(error) => {
-                        !error.starts_with("40")
-                            && entry.op.may_fail_with(error.split(' ').next().unwrap_or_default())
-                    }
-                    Outcome::Info(_) => false,
-                };
-                rates.count(*workload, is_completed.into(), 1);
-            }
-        }
         for request in requests.iter().filter(|request| request.ends_transaction) {
             rates.count(request.workload, request.error.is_none().into(), 1);
         }

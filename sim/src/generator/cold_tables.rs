@@ -43,8 +43,9 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
     // `scratch` becomes cold through a default of the role, which the sessions would inherit.
     let is_cold = |table: &&str| rng.below(4) != 0 && !(*table == "scratch" && plan.has_sessions());
     plan.cold_tables = ENGINE_CHOICES.into_iter().filter(is_cold).map(str::to_owned).collect();
+    let buckets = plan.limits.get(&Limit::Buckets).copied().unwrap_or(BUCKETS_MAX);
     if let Some(slice_rows) = plan.limits.get_mut(&Limit::SliceRows) {
-        *slice_rows += rows.min(BUCKETS_MAX) / SEEKS_PER_SLICE_ROW;
+        *slice_rows += rows.min(buckets) / SEEKS_PER_SLICE_ROW;
     }
     for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
         let Op::Schema { change } = op else { continue };

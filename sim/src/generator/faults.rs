@@ -2,16 +2,16 @@
 
 use basalt_core::runtime::Rng;
 
+use super::arbiter;
 use super::limits::SMALL_FILES;
-use super::{Capabilities, arbiter};
 use crate::faults::budget::shuffle;
 use crate::faults::steps::{self, ProtocolStep, StepSchedule};
 use crate::faults::{
     Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::feature::Feature::*;
-use crate::plan::{ClientPlan, Fault, Limit, Plan, ServerTimeouts, Topology};
-use crate::workload::generate_probe;
+use crate::plan::{ClientPlan, Fault, Limit, NodeTier, Plan, ServerTimeouts, Topology};
+use crate::workload::{Op, generate_probe};
 
 /// The average interval between step faults.
 const STEP_GAP_MS: u64 = 350;
@@ -39,12 +39,12 @@ const NEED_SMALL_FILES: &[FaultKind] = &[
 /// The factor by which the intervals between faults are longer in a paced run.
 const PACED_GAP_FACTOR: u64 = 6;
 
-pub(super) fn add_to(plan: &mut Plan, capabilities: Capabilities, root: &Rng) {
+pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
     let budget =
         &FaultBudget::generate(&plan.topology, plan.has(BeyondBudget), &mut root.fork("budget"));
     for family in plan.features.clone() {
         let (chaos_ms, rng) = (plan.chaos_ms, &mut root.fork(family.name()));
-        let mut random = |areas| random_faults(plan, areas, capabilities, budget, rng);
+        let mut random = |areas| random_faults(plan, areas, budget, rng);
         let faults = match family {
             Network => random(&[FaultArea::Network]),
             Connections => random(&[FaultArea::Client]),
@@ -65,6 +65,7 @@ pub(super) fn add_to(plan: &mut Plan, capabilities: Capabilities, root: &Rng) {
             Stalls => stall_faults(plan, rng),
             Moves => cross_shard::migrations(gap_ms(plan, MIGRATION_GAP_MS), chaos_ms, rng),
             Outage => vec![outage(plan, rng)],
+            TierOutage => vec![tier_outage(plan)],
             CatalogOutage => {
                 let (kind, nodes, peers) =
                     (FaultKind::ProcessKill, vec![rng.below(3) as u16], Vec::new());
@@ -77,11 +78,11 @@ pub(super) fn add_to(plan: &mut Plan, capabilities: Capabilities, root: &Rng) {
         };
         plan.faults.extend(faults);
     }
-    adapt_to_faults(plan, capabilities, &mut root.fork("adaptations"));
+    adapt_to_faults(plan, &mut root.fork("adaptations"));
 }
 
 /// Makes the choices that depend on the faults of all families together.
-fn adapt_to_faults(plan: &mut Plan, capabilities: Capabilities, rng: &mut Rng) {
+fn adapt_to_faults(plan: &mut Plan, rng: &mut Rng) {
     if plan.has(PartialHealing) {
         plan.core = (0..plan.topology.nodes.len() as u16).collect();
         shuffle(&mut plan.core, rng);
@@ -98,11 +99,7 @@ fn adapt_to_faults(plan: &mut Plan, capabilities: Capabilities, rng: &mut Rng) {
     }
     let keeps_members = !plan.has(Membership)
         && plan.faults.iter().all(|fault| fault.kind.damage() == Damage::None);
-    if capabilities.has_membership
-        && plan.has(Processes)
-        && keeps_members
-        && rng.below(NEW_ADDRESS_EVERY) == 0
-    {
+    if plan.has(Processes) && keeps_members && rng.below(NEW_ADDRESS_EVERY) == 0 {
         for fault in plan.faults.iter_mut().filter(|fault| fault.kind == FaultKind::ProcessKill) {
             fault.kind = FaultKind::ProcessMoved;
         }
@@ -117,7 +114,7 @@ fn gap_ms(plan: &Plan, dense_gap_ms: u64) -> u64 {
 fn random_faults(
     plan: &Plan,
     areas: &[FaultArea],
-    capabilities: Capabilities,
+
     budget: &FaultBudget,
     rng: &mut Rng,
 ) -> Vec<Fault> {
@@ -127,10 +124,7 @@ fn random_faults(
     }
     // A damaged instance leaves a dead voter behind, for which these plans have no budget left.
     let is_budget_spent = plan.has(Permanent) || plan.has(Membership) && plan.has(Sharded);
-    allowed.retain(|kind| match kind {
-        FaultKind::ProcessStop => capabilities.has_membership,
-        _ => kind.damage() == Damage::None || capabilities.survives_damage && !is_budget_spent,
-    });
+    allowed.retain(|kind| kind.damage() == Damage::None || !is_budget_spent);
     let config = swarm::SwarmConfig {
         allowed: &allowed,
         chaos_ms: plan.chaos_ms,
@@ -288,6 +282,28 @@ fn outage(plan: &mut Plan, rng: &mut Rng) -> Fault {
     let at_ms = if rng.below(2) == 0 { 0 } else { rng.below(500) };
     let peers = if kind == FaultKind::NetHalves { spared } else { Vec::new() };
     Fault { kind, at_ms, for_ms: Some(plan.chaos_ms), nodes, peers, amount: 1 }
+}
+
+/// Generates the loss of the second tier, which has no tables, for the whole fault phase. Adds a
+/// probe that reads snapshots on the first instance.
+fn tier_outage(plan: &mut Plan) -> Fault {
+    let ops = [Op::Snapshot, Op::BankRead].repeat(10);
+    plan.clients.push(ClientPlan {
+        think_us: 100_000,
+        ops,
+        stays_on: Some(0),
+        ..ClientPlan::default()
+    });
+    let mut nodes: Vec<u16> = (0..plan.topology.nodes.len() as u16).collect();
+    nodes.retain(|node| plan.topology.tier_of(*node) == NodeTier::Cold);
+    Fault {
+        kind: FaultKind::ProcessKill,
+        at_ms: 0,
+        for_ms: Some(plan.chaos_ms),
+        nodes,
+        peers: Vec::new(),
+        amount: 1,
+    }
 }
 
 /// Generates a fault that never heals. The victims die, lose their data

@@ -2,12 +2,10 @@
 
 use basalt_core::runtime::Rng;
 
-use super::Capabilities;
 use crate::faults::budget::shuffle;
 use crate::feature::Feature::{self, *};
-use crate::feature::{Dimension, Features};
+use crate::feature::{Dimension, Features, KNOWN_BUGS};
 use crate::plan::Recipe;
-use crate::workload::WorkloadMix;
 
 /// The numbers of workloads and of fault families at which no more are drawn. More workloads would
 /// make a run slow, and more faults would let few transactions commit.
@@ -16,22 +14,6 @@ const FAULT_FAMILIES_MAX: usize = 3;
 /// One in this many seeds starts from two features that are drawn uniformly, because two rare
 /// features would otherwise hardly ever meet.
 const UNIFORM_PAIR_EVERY: u64 = 3;
-/// The features that also apply to a subject without SQL.
-const WITHOUT_SQL: &[Feature] = &[
-    Paced,
-    Calm,
-    Mixed,
-    Network,
-    Connections,
-    Disks,
-    Clocks,
-    Processes,
-    Sites,
-    Permanent,
-    Replicated,
-    EvenReplicas,
-    Distant,
-];
 
 struct Selection {
     chosen: Features,
@@ -88,20 +70,16 @@ impl Selection {
 }
 
 /// Draws features that satisfy `recipe`, or names a required feature that cannot be added.
-pub(super) fn draw(
-    recipe: &Recipe,
-    capabilities: Capabilities,
-    rng: &mut Rng,
-) -> Result<Features, String> {
-    let has_sql = capabilities.mix == WorkloadMix::Sql;
+pub(super) fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
+    let is_drawn = |feature: &Feature| {
+        feature.is_drawn() || recipe.draws_known_bugs && KNOWN_BUGS.contains(feature)
+    };
     let is_forbidden = |feature: &Feature| {
-        recipe.without.contains(feature)
-            || !feature.is_drawn() && !recipe.with.contains(feature)
-            || !has_sql && !WITHOUT_SQL.contains(feature)
+        recipe.without.contains(feature) || !is_drawn(feature) && !recipe.with.contains(feature)
     };
     let forbidden = Feature::ALL.iter().copied().filter(is_forbidden).collect();
     let mut selection = Selection { chosen: Features::new(), forbidden };
-    for feature in recipe.with.iter().copied().chain((!has_sql).then_some(Mixed)) {
+    for feature in recipe.with.iter().copied() {
         if !selection.add(feature) {
             return Err(format!("feature {} conflicts with the other options", feature.name()));
         }
@@ -139,7 +117,6 @@ pub(super) fn draw(
 mod tests {
     use super::*;
     use crate::feature::PairCoverage;
-    use crate::run::SUBJECTS;
 
     #[test]
     fn seeds_combine_every_pair_that_the_rules_allow() {
@@ -147,8 +124,7 @@ mod tests {
         while let Some(pair) = coverage.missing().first() {
             assert!(!seeds.is_empty(), "never combined: {pair:?}");
             for seed in seeds.by_ref().take(2_500) {
-                let features =
-                    draw(&Recipe::default(), SUBJECTS[0], &mut Rng::from_u64(seed)).unwrap();
+                let features = draw(&Recipe::default(), &mut Rng::from_u64(seed)).unwrap();
                 assert!(features.iter().any(|feature| feature.is_workload()), "{features:?}");
                 coverage.record(&features);
             }
@@ -158,7 +134,7 @@ mod tests {
 
     #[test]
     fn contradictory_recipe_is_refused() {
-        let is_refused = |recipe| draw(&recipe, SUBJECTS[0], &mut Rng::from_u64(0)).is_err();
+        let is_refused = |recipe| draw(&recipe, &mut Rng::from_u64(0)).is_err();
         assert!(is_refused(Recipe::with(&[Calm, Disks])));
         assert!(is_refused(Recipe { without: [Sharded].into(), ..Recipe::with(&[Moves]) }));
         assert!(Feature::ALL.iter().all(|feature| !is_refused(Recipe::only(&[*feature]))));

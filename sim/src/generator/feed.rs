@@ -56,28 +56,46 @@ const SCHEMA_CHANGES: [&str; 7] = [
     "ALTER TABLE IF EXISTS extra_1 DROP IF EXISTS note",
 ];
 
+/// The tables and the statements of the feature `change-order`, in the notation that
+/// [`check_order`](crate::workload::feed::replica::check_order) describes.
+const ORDERED_TABLES: &str = "CREATE TABLE outbox (id bigint PRIMARY KEY, version bigint); \
+    CREATE TABLE ticket (id bigint PRIMARY KEY, value bigint UNIQUE); \
+    INSERT INTO ticket VALUES (1, 1), (2, 2)";
+const ORDERED_WRITES: [&str; 4] = [
+    "INSERT INTO outbox VALUES ($0 * 4, 113); INSERT INTO outbox VALUES ($0 * 4 + 1); \
+     DELETE FROM outbox WHERE id = $0 * 4 + 1",
+    "INSERT INTO outbox VALUES ($0 * 4, 111); INSERT INTO outbox VALUES ($0 * 4 + 1); \
+     INSERT INTO outbox VALUES ($0 * 4 + 2)",
+    "INSERT INTO outbox VALUES ($0 * 4, 12); UPDATE outbox SET version = 0 WHERE id = $0 * 4",
+    "INSERT INTO outbox VALUES ($0 * 4, 122); UPDATE ticket SET value = value + 10",
+];
+
 /// Generates the tables and the writers.
 pub(super) fn writers(plan: &Plan, rng: &mut Rng) -> SimulationSpec {
     let engine = if plan.has(Feature::ColdTables) { "USING vinyl" } else { "" };
     let mut setup =
         vec!["CREATE SCHEMA feed".to_owned(), include_str!("feed.sql").replace("$ENGINE", engine)];
+    setup.extend(plan.has(Feature::ChangeOrder).then(|| ORDERED_TABLES.to_owned()));
     if plan.has(Feature::Subscription) {
         setup.push("CREATE DATABASE mirror".to_owned());
         setup.push("SELECT pg_create_logical_replication_slot('mirror', 'pgoutput')".to_owned());
     }
-    let clients = if plan.has(Feature::Clocks) && plan.has(Feature::Sharded) && rng.below(2) == 0 {
-        let (text, check) = *rng.choose(&FOCUSED).expect("not empty");
-        let own = ClientSpec { check: check.map(str::to_owned), ..client(text) };
-        vec![client(INCREMENT), client(INCREMENT), client(INCREMENT), own]
-    } else {
-        let changes_schema = rng.below(3) == 0;
-        WRITES
-            .iter()
-            .chain(SCHEMA_CHANGES.iter().filter(|_| changes_schema))
-            .copied()
-            .map(client)
-            .collect()
-    };
+    let mut clients =
+        if plan.has(Feature::Clocks) && plan.has(Feature::Sharded) && rng.below(2) == 0 {
+            let (text, check) = *rng.choose(&FOCUSED).expect("not empty");
+            let own = ClientSpec { check: check.map(str::to_owned), ..client(text) };
+            vec![client(INCREMENT), client(INCREMENT), client(INCREMENT), own]
+        } else {
+            let changes_schema = rng.below(3) == 0;
+            WRITES
+                .iter()
+                .chain(SCHEMA_CHANGES.iter().filter(|_| changes_schema))
+                .copied()
+                .map(client)
+                .collect()
+        };
+    clients
+        .extend(ORDERED_WRITES.into_iter().filter(|_| plan.has(Feature::ChangeOrder)).map(client));
     // Concurrent clients create the same table, and write to one that does not exist yet. One
     // statement divides by zero to roll its transaction back.
     let expected_errors = ["42P01", "42P07", "42701", "42703", "22012"].map(str::to_owned).into();

@@ -25,7 +25,6 @@ use basalt_core::runtime::Rng;
 use crate::feature::Feature::{self, *};
 use crate::feature::Features;
 use crate::plan::{FORMAT, Plan, Recipe};
-use crate::workload::WorkloadMix;
 
 /// A named set of features that every seed has. The seed draws all others.
 #[derive(Clone, Copy, Debug)]
@@ -44,39 +43,27 @@ pub const PRESETS: &[Preset] = &[
     Preset { name: "feed", features: &[Feed] },
 ];
 
-/// The workloads and faults that a system under test supports.
-#[derive(Clone, Copy, Debug)]
-pub struct Capabilities {
-    pub subject: &'static str,
-    pub mix: WorkloadMix,
-    /// Whether the system detects corrupted or wiped disks and recovers from them.
-    pub survives_damage: bool,
-    /// Whether the system supports membership operations: graceful shutdown, expulsion and late
-    /// joins.
-    pub has_membership: bool,
-}
-
 /// Generates the plan for `seed`.
 ///
 /// # Errors
-/// Fails if `recipe` contradicts itself or needs more than the subject's `capabilities`.
-pub fn generate(recipe: &Recipe, seed: u64, capabilities: Capabilities) -> Result<Plan, String> {
+/// Fails if `recipe` contradicts itself.
+pub fn generate(recipe: &Recipe, seed: u64) -> Result<Plan, String> {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", crate::feature::names(&recipe.with)));
-    let features = features::draw(recipe, capabilities, &mut root.fork("features"))?;
+    let features = features::draw(recipe, &mut root.fork("features"))?;
     let mut plan = Plan {
         format: FORMAT,
         seed,
         recipe: recipe.clone(),
-        subject: capabilities.subject.to_owned(),
+
         chaos_ms: chaos_ms(&features, &mut root.fork("length")),
         heal_ms: heal_ms(&features),
         topology: topology::generate(&features, &mut root.fork("topology")),
         features,
         ..Plan::default()
     };
-    workloads::add_to(&mut plan, capabilities.mix, &root.fork("workloads"));
+    workloads::add_to(&mut plan, &root.fork("workloads"));
     limits::add_to(&mut plan, &mut root.fork("limits"));
-    faults::add_to(&mut plan, capabilities, &root.fork("faults"));
+    faults::add_to(&mut plan, &root.fork("faults"));
     // These come last, because some families of faults add clients and place them.
     follower_reads::add_to(&mut plan, &mut root.fork("followers"));
     cold_tables::add_to(&mut plan, &mut root.fork("cold"));
@@ -86,7 +73,7 @@ pub fn generate(recipe: &Recipe, seed: u64, capabilities: Capabilities) -> Resul
 
 /// Generates the plan that tests the plugin of `spec` with `seed`. The plugin has the cluster to
 /// itself, and its tables may be large.
-pub fn plugin_plan(spec: SimulationSpec, seed: u64, capabilities: Capabilities) -> Plan {
+pub fn plugin_plan(spec: SimulationSpec, seed: u64) -> Plan {
     let mut recipe = Recipe::with(&[Plugin]);
     recipe
         .without
@@ -100,16 +87,13 @@ pub fn plugin_plan(spec: SimulationSpec, seed: u64, capabilities: Capabilities) 
     recipe.with.extend((!spec.has_faults).then_some(Calm));
     // Unlikely paths include spurious errors.
     recipe.without.insert(if spec.has_faults { Calm } else { Buggify });
-    let plan = generate(&recipe, seed, capabilities).expect("the recipe is consistent");
+    let plan = generate(&recipe, seed).expect("the recipe is consistent");
     Plan { plugin: Some(spec), ..plan }
 }
 
 /// Generates the plan that a fuzzer's `input` selects: a seed, some required features, and a delay
 /// for each fault. A change near the end of the input moves one fault and keeps the rest of the run.
-pub fn arbitrary_plan(
-    input: &mut Unstructured<'_>,
-    capabilities: Capabilities,
-) -> arbitrary::Result<Plan> {
+pub fn arbitrary_plan(input: &mut Unstructured<'_>) -> arbitrary::Result<Plan> {
     let (seed, mut recipe) = (input.arbitrary::<u32>()?, Recipe::default());
     for _ in 0..input.int_in_range(0..=6u8)? {
         let feature = *input.choose(Feature::ALL)?;
@@ -117,8 +101,7 @@ pub fn arbitrary_plan(
             recipe.with.insert(feature);
         }
     }
-    let mut plan = generate(&recipe, seed.into(), capabilities)
-        .map_err(|_| arbitrary::Error::IncorrectFormat)?;
+    let mut plan = generate(&recipe, seed.into()).map_err(|_| arbitrary::Error::IncorrectFormat)?;
     for fault in &mut plan.faults {
         let delayed_ms = fault.at_ms + input.int_in_range(0..=15)?;
         // The checks expect every planned join or loss to happen.
@@ -138,7 +121,7 @@ fn chaos_ms(features: &Features, rng: &mut Rng) -> u64 {
         Timeouts => 6_000,
         Stalls | Programs => 5_000,
         // Long enough for a stalled request to exceed the bound of the availability check.
-        Outage => 3_500,
+        Outage | TierOutage => 3_500,
         _ if features.contains(&Calm) => 2_000,
         _ => 3_000,
     };
@@ -160,12 +143,11 @@ fn heal_ms(features: &Features) -> u64 {
 mod tests {
     use super::*;
     use crate::faults::FaultBudget;
-    use crate::run::SUBJECTS;
 
     #[test]
     fn plans_are_deterministic_and_round_trip_through_json() {
         for preset in PRESETS {
-            let plan = || generate(&Recipe::with(preset.features), 7, SUBJECTS[0]).unwrap();
+            let plan = || generate(&Recipe::with(preset.features), 7).unwrap();
             assert_eq!(Plan::from_json(&plan().to_json()).unwrap(), plan());
         }
     }
@@ -173,11 +155,7 @@ mod tests {
     #[test]
     fn end_of_a_fuzzer_input_moves_only_a_fault() {
         let plan = |delay| {
-            arbitrary_plan(
-                &mut Unstructured::new(&[1, 0, 0, 0, 1, Moves as u8, delay]),
-                SUBJECTS[0],
-            )
-            .unwrap()
+            arbitrary_plan(&mut Unstructured::new(&[1, 0, 0, 0, 1, Moves as u8, delay])).unwrap()
         };
         let mut expected = plan(0);
         expected.faults[0].at_ms += 9;
@@ -187,7 +165,7 @@ mod tests {
     #[test]
     fn plans_have_their_topology_and_keep_to_the_fault_budget() {
         for seed in 0..1_000 {
-            let plan = generate(&Recipe::default(), seed, SUBJECTS[0]).unwrap();
+            let plan = generate(&Recipe::default(), seed).unwrap();
             assert_eq!(plan.has(Replicated), plan.topology.replica_set_size() > 1, "seed {seed}");
             assert!(!plan.has(Calm) || plan.faults.is_empty(), "seed {seed}");
             let is_survivable = FaultBudget::is_survivable(&plan.topology, &plan.faults);

@@ -10,7 +10,7 @@ use crate::feature::Feature::*;
 use crate::plan::{ClientPlan, Plan};
 use crate::plugin::bank;
 use crate::workload::program::{Markers, SqlPlan};
-use crate::workload::{self, WorkloadMix, shared};
+use crate::workload::{self, shared};
 
 const FILL_CLIENTS: u16 = 4;
 /// The maximum number of rows per bulk insert, which is several turns of work.
@@ -18,12 +18,12 @@ const BULK_ROWS: u64 = 6_000;
 /// The approximate number of requests per transaction.
 const REQUESTS_PER_TRANSACTION: u64 = 4;
 
-pub(super) fn add_to(plan: &mut Plan, mix: WorkloadMix, root: &Rng) {
+pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
     for feature in plan.features.clone() {
         let (chaos_ms, topology, rng) =
             (plan.chaos_ms, &plan.topology, &mut root.fork(feature.name()));
         match feature {
-            Mixed => plan.clients = mixed_clients(plan, mix, rng),
+            Mixed => plan.clients = mixed_clients(plan, rng),
             MillionRows => {
                 plan.clients = workload::generate_fill(FILL_CLIENTS, chaos_ms, topology, rng)
             }
@@ -42,16 +42,14 @@ pub(super) fn add_to(plan: &mut Plan, mix: WorkloadMix, root: &Rng) {
     }
 }
 
-fn mixed_clients(plan: &Plan, mix: WorkloadMix, rng: &mut Rng) -> Vec<ClientPlan> {
+fn mixed_clients(plan: &Plan, rng: &mut Rng) -> Vec<ClientPlan> {
     let (chaos_ms, topology) = (plan.chaos_ms, &plan.topology);
     // Frequent faults would keep a large workload from reaching the size boundaries.
     let is_large = plan.has(Calm) && rng.below(12) == 0;
     let (count, ops) =
         if is_large { (rng.range(8, 32), 400) } else { (rng.range(1, 8), rng.range(20, 150)) };
-    let mut clients = workload::generate_clients(mix, count as u16, ops, chaos_ms, topology, rng);
-    if mix != WorkloadMix::Sql {
-        return clients;
-    }
+    let mut clients = workload::generate_clients(count as u16, ops, chaos_ms, topology, rng);
+
     if plan.has(Interruptions) && rng.below(2) == 0 {
         clients.push(workload::generate_canceler(chaos_ms, rng));
     }

@@ -8,7 +8,7 @@ use basalt_sqlgen::program::Reply;
 use bytes::{Bytes, BytesMut};
 
 use super::serial::Database;
-use crate::workload::program::wire;
+use crate::workload::wire;
 
 /// A session in the database `basalt_sim`.
 pub struct Postgres {

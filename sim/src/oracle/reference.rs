@@ -13,10 +13,10 @@ use bytes::BytesMut;
 use crate::basalt::Basalt;
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
-use crate::node::{Inspectable, Node, NodeConfig};
+use crate::node::{Inspectable, NodeConfig};
 use crate::plan::Limit;
-use crate::workload::PgWire;
-use crate::workload::program::wire;
+
+use crate::workload::wire;
 
 const ADDRESS: &str = "reference:3301";
 /// The simulated time after which the instance is considered stuck.
@@ -28,7 +28,7 @@ const TURN_NS: u64 = 20_000;
 ///
 /// The methods return an error if the instance stops, closes a connection or does not reply.
 pub struct Reference {
-    instance: Basalt<PgWire>,
+    instance: Basalt,
     disk: Disk,
     clock: Clock,
     now_ns: u64,
@@ -61,7 +61,7 @@ impl Reference {
             is_upgraded: false,
             // The default segment would take longer to allocate than the program takes to run.
             limits: BTreeMap::from([(Limit::WalSegmentBytes, 1 << 20)]),
-            canaries: Vec::new(),
+
             archive: Default::default(),
             plugin: None,
         };

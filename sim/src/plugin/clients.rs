@@ -15,7 +15,7 @@ use basalt_sqlgen::program::{Reply, Request};
 
 use crate::feature::Feature;
 use crate::plan::Plan;
-use crate::workload::program::{Interruption, Problem, ProgramClient, SECOND_NS, Session};
+use crate::workload::{Client, Interruption, Problem, SECOND_NS, Session};
 
 const WORKERS: u64 = 4;
 /// The interval at which invariants are evaluated.
@@ -41,12 +41,12 @@ struct Tester {
 }
 
 /// Returns the client that installs and enables the plugin, and runs the setup scripts.
-pub fn installer(plan: &Plan, spec: &SimulationSpec, rng: Rng) -> ProgramClient {
+pub fn installer(plan: &Plan, spec: &SimulationSpec, rng: Rng) -> Client {
     client(plan, &Rc::new(spec.clone()), rng, Tester::install)
 }
 
 /// Returns the clients of the fault phase.
-pub fn workload(plan: &Plan, spec: &SimulationSpec, rng: &Rng) -> Vec<ProgramClient> {
+pub fn workload(plan: &Plan, spec: &SimulationSpec, rng: &Rng) -> Vec<Client> {
     let spec = &Rc::new(spec.clone());
     let worker = |number| {
         client(plan, spec, rng.fork(&format!("worker/{number}")), move |tester| tester.work(number))
@@ -64,11 +64,9 @@ fn client<F: Future<Output = Outcome> + 'static>(
     spec: &Rc<SimulationSpec>,
     rng: Rng,
     work: impl FnOnce(Tester) -> F,
-) -> ProgramClient {
+) -> Client {
     let workload = if spec.plugin.is_empty() { Feature::Feed } else { Feature::Plugin };
-    ProgramClient::with_task(plan, workload, rng, |session| {
-        work(Tester { session, spec: spec.clone() })
-    })
+    Client::new(plan, workload, rng, |session| work(Tester { session, spec: spec.clone() }))
 }
 
 /// Replaces `$0`, `$1` and so on in `text` with `arguments`.
@@ -150,7 +148,6 @@ impl Tester {
         for script in &spec.setup {
             self.run(script).await?;
         }
-        self.session.close();
         Ok(())
     }
 
@@ -174,7 +171,6 @@ impl Tester {
             }
             self.session.think().await?;
         }
-        self.session.close();
         Ok(())
     }
 
@@ -274,7 +270,6 @@ impl Tester {
             self.assert_invariants().await?;
             self.session.sleep(CHECK_INTERVAL_NS).await?;
         }
-        self.session.close();
         Ok(())
     }
 
@@ -314,7 +309,6 @@ impl Tester {
         for version in spec.upgrade_from.iter().chain([&spec.version]).filter(|of| !of.is_empty()) {
             self.alter(&format!("{version} DISABLE")).await?;
         }
-        self.session.close();
         Ok(())
     }
 }

@@ -1,126 +1,33 @@
 //! Records simulated processes in the same way as real ones, and tests that they replay exactly and
 //! that tampering is detected.
 
-use std::cell::RefCell;
 use std::io::Cursor;
 
 use basalt_core::Msg;
-use basalt_core::base::codec::CodecResult;
-use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
+
 use basalt_core::runtime::probe::{self, Canary};
 use basalt_core::runtime::{
-    DiskError, DiskErrorKind, Effects, Event, Inspect, Now, RecordingHeader, RecordingReader,
+    DiskError, DiskErrorKind, Event, Inspect, Now, RecordingHeader, RecordingReader,
     RecordingWriter,
 };
-use bytes::Bytes;
 
 use super::*;
-use crate::basalt::{Basalt, config};
+
 use crate::feature::Feature;
-use crate::node::{GroupView, Inspectable, Node, NodeConfig};
+
 use crate::tests::plan_of;
-use crate::workload::PgWire;
-use crate::world::World;
 
-thread_local! {
-    /// The machine name and recording of every process in this thread's simulation.
-    static RECORDINGS: RefCell<Vec<(String, Vec<u8>)>> = RefCell::default();
-}
-
-/// A Basalt instance that records its inputs.
-struct RecordingNode {
-    inner: Basalt<PgWire>,
-    writer: RecordingWriter,
-    /// The index of this process's recording in `RECORDINGS`.
-    index: usize,
-}
-
-impl RecordingNode {
-    fn save(&mut self) {
-        RECORDINGS
-            .with_borrow_mut(|tapes| tapes[self.index].1.extend_from_slice(self.writer.bytes()));
-        self.writer.clear();
-    }
-}
-
-impl Node for RecordingNode {
-    type Msg = Msg;
-    type Protocol = PgWire;
-    const SUBJECT: &'static str = "basalt-taped";
-    const OPEN_FILES: u64 = 2;
-
-    fn boot(identity: &NodeConfig, seed: [u8; 32]) -> RecordingNode {
-        let index = RECORDINGS.with_borrow_mut(|tapes| {
-            tapes.push((identity.name.clone(), Vec::new()));
-            tapes.len() - 1
-        });
-        let writer = config(identity).begin_recording(seed).unwrap();
-        RecordingNode { inner: Basalt::boot(identity, seed), writer, index }
-    }
-
-    fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
-        self.writer.event(now, &event).unwrap();
-        self.inner.step(now, event, effects);
-    }
-
-    fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
-        self.inner.end_turn(now, effects);
-        // `effects` holds only this turn's effects, because the simulator clears it between turns.
-        self.writer.end_turn(now, effects);
-        self.save();
-    }
-
-    fn encode(msg: &Msg, out: &mut Vec<u8>) {
-        msg.encode(out);
-    }
-
-    fn decode(bytes: Bytes) -> CodecResult<Msg> {
-        Msg::decode(bytes)
-    }
-}
-
-impl Inspectable for RecordingNode {
-    fn groups(&self, now: Now, out: &mut Vec<GroupView>) {
-        self.inner.groups(now, out);
-    }
-
-    fn voter_sets(&self, out: &mut Vec<(GroupId, Vec<InstanceId>)>) {
-        self.inner.voter_sets(out);
-    }
-
-    fn is_required(&self, group: GroupId) -> bool {
-        self.inner.is_required(group)
-    }
-
-    fn entry(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
-        self.inner.entry(group, index)
-    }
-
-    fn state_digests(
-        &self,
-        wanted: &dyn Fn(GroupId, LogIndex) -> bool,
-        out: &mut Vec<(GroupId, LogIndex, u64)>,
-    ) {
-        self.inner.state_digests(wanted, out);
-    }
-
-    fn is_formed(&self, instances: usize) -> bool {
-        self.inner.is_formed(instances)
-    }
-
-    fn is_ready(&self) -> bool {
-        self.inner.is_ready()
-    }
-}
+use crate::world::{Recordings, World};
 
 /// Runs a seed and returns the recording of every process, including those ended by kills and power
 /// failures.
 fn record_processes(family: Feature, seed: u64) -> Vec<(String, Vec<u8>)> {
     let plan = plan_of(&[Feature::Mixed, Feature::Replicated, family], seed);
-    RECORDINGS.take();
-    let finished = World::<RecordingNode>::new(&plan, None).run(&|| "a panic".to_owned());
-    assert_eq!(finished.failure, None);
-    RECORDINGS.take()
+    let (mut world, recordings) = (World::new(&plan, None), Recordings::default());
+    world.recordings = Some(recordings.clone());
+    assert_eq!(world.run(&|| "a panic".to_owned()).failure, None);
+    let recorded = recordings.take().into_iter();
+    recorded.map(|(host, writer)| (format!("n{}", host + 1), writer.bytes().to_vec())).collect()
 }
 
 fn play(bytes: &[u8]) -> Result<ReplayReport, String> {

@@ -15,31 +15,17 @@ use super::pg::OWN_ROWS;
 use super::settings::generate_settings;
 use crate::plan::{ClientPlan, Topology};
 
-/// The operations that a system under test supports.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WorkloadMix {
-    Nothing,
-    /// Register reads and writes only.
-    Registers,
-    /// All SQL operations.
-    Sql,
-}
-
-/// Generates `count` clients with about `ops` operations each, drawn from `mix` and paced to last
-/// `chaos_ms`. Some seeds add a DDL client.
+/// Generates `count` clients with about `ops` operations each, paced to last `chaos_ms`.
+/// Some seeds add a DDL client.
 pub fn generate_clients(
-    mix: WorkloadMix,
     count: u16,
     ops: u64,
     chaos_ms: u64,
     topology: &Topology,
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
-    if mix == WorkloadMix::Nothing {
-        return Vec::new();
-    }
-    let features = Features::generate(mix, rng);
-    let weights = Weights::generate(mix, features, rng);
+    let features = Features::generate(rng);
+    let weights = Weights::generate(features, rng);
     let draw = |weights: &Weights, client: u16, ops: u64, rng: &mut Rng| {
         let ops_here = rng.range(ops / 2 + 1, ops + ops / 2 + 1);
         ClientPlan {
@@ -52,7 +38,7 @@ pub fn generate_clients(
     };
     let mut clients: Vec<ClientPlan> =
         (0..count).map(|client| draw(&weights, client, ops, rng)).collect();
-    for (times, make) in features.expensive_ops(mix) {
+    for (times, make) in features.expensive_ops() {
         replace(&mut clients, rng.range(1, times), make, rng);
     }
     clients.iter_mut().for_each(|client| append_final_reads(&mut client.ops));
@@ -95,8 +81,8 @@ struct Features {
 }
 
 impl Features {
-    fn generate(mix: WorkloadMix, rng: &mut Rng) -> Features {
-        let mut one_in = |n: u64| mix == WorkloadMix::Sql && rng.below(n) == 0;
+    fn generate(rng: &mut Rng) -> Features {
+        let mut one_in = |n: u64| rng.below(n) == 0;
         let (items, long_texts) = (one_in(2), one_in(4));
         let (batches, ddl) = (one_in(4), one_in(4));
         Features { items: items || ddl, long_texts, batches, ddl }
@@ -104,10 +90,9 @@ impl Features {
 
     /// Returns the generators of the enabled expensive operations, each with its maximum count per
     /// run, regardless of the number of clients.
-    fn expensive_ops(self, mix: WorkloadMix) -> Vec<(u64, OpGenerator)> {
-        let sql = mix == WorkloadMix::Sql;
+    fn expensive_ops(self) -> Vec<(u64, OpGenerator)> {
         let all: [(bool, u64, OpGenerator); 6] = [
-            (sql, 12, read_inserted),
+            (true, 12, read_inserted),
             (self.items, 24, item_read_all),
             (self.long_texts, 4, item_long_text),
             (self.batches, 6, batch_insert),
@@ -274,16 +259,15 @@ struct Weights {
 }
 
 impl Weights {
-    fn generate(mix: WorkloadMix, features: Features, rng: &mut Rng) -> Weights {
+    fn generate(features: Features, rng: &mut Rng) -> Weights {
         let registers: [OpGenerator; 2] = [write, read];
         let sql: [OpGenerator; 7] =
             [insert, pair_write, pair_read, transfer, bank_read, own_update, own_read];
         let items: [OpGenerator; 2] = [item_write, item_read];
         let mut generators: Vec<_> = registers.iter().map(|op| (rng.range(1, 8), *op)).collect();
-        if mix == WorkloadMix::Sql {
-            generators.extend(sql.iter().map(|op| (rng.below(6), *op)));
-            generators.extend([message, settings].map(|op: OpGenerator| (rng.below(3), op)));
-        }
+
+        generators.extend(sql.iter().map(|op| (rng.below(6), *op)));
+        generators.extend([message, settings].map(|op: OpGenerator| (rng.below(3), op)));
         if features.items {
             generators.extend(items.iter().map(|op| (rng.range(2, 8), *op)));
         }

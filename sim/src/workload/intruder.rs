@@ -4,12 +4,13 @@
 //! password too. The other clients log in as the same role from other addresses, so their checks
 //! show that the lockout affects only the intruder.
 
+use basalt_core::pgwire::client::Login;
 use basalt_core::plugin::abi::protocol::{HttpResponse, decode, encode};
 use basalt_core::runtime::Rng;
 use basalt_core::security::http::{GRANTED, access_request};
 
 use super::PASSWORD;
-use super::program::{Problem, ProgramClient, SECOND_NS, Session};
+use super::{Client, Problem, SECOND_NS, Session};
 use crate::feature::Feature;
 use crate::plan::Plan;
 
@@ -19,15 +20,15 @@ const GUESSES_MAX: u32 = 20;
 /// The longest wait for the cluster to become healthy. Some plans leave it damaged.
 const RECOVERY_NS_MAX: u64 = 10 * SECOND_NS;
 
-pub fn client(plan: &Plan, rng: Rng) -> ProgramClient {
-    ProgramClient::with_task(plan, Feature::Passwords, rng, run)
+pub fn client(plan: &Plan, rng: Rng) -> Client {
+    Client::new(plan, Feature::Passwords, rng, run)
 }
 
 async fn run(mut session: Session) -> Result<(), Problem> {
     while !session.view().is_after_faults {
         let node = session.rng.choose(&session.view().reachable).copied().unwrap_or_default();
         let is_accepted = match session.rng.below(2) {
-            0 => session.try_password(node, GUESS).await? == Some(Ok(())),
+            0 => try_password(&mut session, node, GUESS).await?.is_ok(),
             _ => {
                 let credentials = format!("admin:{GUESS}").into_bytes();
                 let request = access_request(credentials, "10.0.1.1:1".to_owned());
@@ -60,13 +61,28 @@ async fn run(mut session: Session) -> Result<(), Problem> {
 /// password afterward.
 async fn escapes(session: &mut Session, node: u16) -> Result<bool, Problem> {
     for _ in 0..=GUESSES_MAX {
-        match session.try_password(node, GUESS).await? {
-            Some(Err(state)) if state == "28P01" => {}
-            Some(Err(state)) if state == "28000" => {
-                return Ok(session.try_password(node, PASSWORD).await? == Some(Ok(())));
+        match try_password(session, node, GUESS).await? {
+            Err(reason) if reason.starts_with("28P01") => {}
+            Err(reason) if reason.starts_with("28000") => {
+                return Ok(try_password(session, node, PASSWORD).await?.is_ok());
             }
-            other => return Ok(other == Some(Ok(()))),
+            other => return Ok(other.is_ok()),
         }
     }
     Ok(true)
+}
+
+/// Logs in to `node` as the superuser with `password`, and closes the connection.
+async fn try_password(
+    session: &mut Session,
+    node: u16,
+    password: &str,
+) -> Result<Result<bool, String>, Problem> {
+    if !session.dial(node, true).await {
+        return Ok(Err("no connection".to_owned()));
+    }
+    let login = Login { user: "admin", database: "basalt", password: Some(password), nonce: "n" };
+    let answer = session.log_in(login, &[]).await;
+    session.close();
+    answer
 }

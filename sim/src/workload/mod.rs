@@ -1,10 +1,8 @@
 //! Simulated clients: their operations, retry logic and history.
 //!
-//! - [`Op`]: an operation, as stored in a plan.
-//! - [`ClientProtocol`]: encodes operations and decodes responses. The database uses the PostgreSQL
-//!   protocol, and the toy systems use a line protocol.
+//! - [`Client`]: the one kind of client, whose work is an `async` function of a [`Session`].
+//! - [`operations`]: clients that run the fixed operations ([`Op`]) that a plan stores.
 //! - [`Transaction`]: a multi-statement list-append operation.
-//! - [`Client`]: connects, sends requests, times out, retries and fails over.
 //! - [`program`]: clients that run generated SQL instead of operations.
 //! - [`shared`]: clients that run generated transactions on the same tables.
 //! - [`feed`]: the consumers of logical replication.
@@ -25,36 +23,40 @@ pub mod intruder;
 mod multi_statement;
 mod notifications;
 mod op;
+pub mod operations;
 mod pg;
 pub mod program;
 mod protocol;
 mod read_committed;
+mod session;
 mod settings;
 pub mod shared;
 mod snapshot_read;
 mod statistics;
 mod transaction;
+pub mod wire;
 
 pub use batched_statements::{MESSAGE_IDS, Message};
 pub use block_ddl::{BlockDdl, COUNTER_SHIFT, Position, TableChange};
-pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role, TIMED_OUT};
+pub use client::{Client, ClientAction, ClusterView, Input, Problem, RequestRecord, Wait};
 pub use databases::{DATABASES, DUPLICATE_DATABASE, DatabaseAction, UNDEFINED_DATABASE};
 pub use generate::contended::{add_schema_changers, generate_contended, generate_probe};
 pub use generate::{
-    WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bulk,
-    generate_canceler, generate_clients, generate_fill, generate_sequence_fk_clients,
+    add_bulk_transactions, add_followers, add_truncations, generate_bulk, generate_canceler,
+    generate_clients, generate_fill, generate_sequence_fk_clients,
 };
 pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
 pub use op::{
     ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, ForeignKeyChange, ITEM_ROWS, Item, ItemChange, ItemKey,
     OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, own_row_next,
 };
-pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, SETUP_ROWS, own_keys};
+pub use operations::RESPONSE_NS_MAX;
+pub use pg::{KEYS_PER_CLIENT, PASSWORD, SETUP_ROWS, final_reads, final_writes, own_keys};
 pub use protocol::{
-    ClientProtocol, ENGINE_CHOICES, NoWire, ReadOptions, Request, Response, ServerEvent,
-    SessionOptions, SetupOption, TightLimit,
+    ENGINE_CHOICES, ReadOptions, Response, SessionOptions, SetupOption, TightLimit,
 };
 pub use read_committed::{COUNTERS, Race, RaceAction, generate_race_clients};
+pub use session::{Interruption, Retries, SECOND_NS, Session, StreamEvent, TIMED_OUT};
 pub use transaction::{
     Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions,
     generate_transactions,

@@ -20,17 +20,15 @@
 //! protocol. One of those three reuses named prepared statements and fetches each result in two
 //! parts, and another sometimes pipelines its requests.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use basalt_core::pgwire::client::{
-    self, BindRequest, Client as PgClient, ClientEvent, Login, Reply, ServerError,
-};
+use basalt_core::pgwire::client::{self, BindRequest, Reply, ServerError};
 use basalt_core::runtime::memory::MemoryDemand;
 use bytes::{Bytes, BytesMut};
 
 use super::bulk_transaction::{self, BulkScript};
-use super::databases::{self, UNDEFINED_DATABASE};
+use super::databases;
 use super::ddl::ScratchScript;
 use super::exported_snapshot::{ExportScript, ImportScript};
 use super::history::BlockReads;
@@ -42,15 +40,13 @@ use super::op::{
     ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, GROUPS, Item,
     ItemChange, ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
 };
-use super::program::wire::annotate;
-use super::protocol::{
-    ClientProtocol, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
-};
+use super::protocol::{Response, SessionOptions, SetupOption, TightLimit};
 use super::read_committed::{self, RaceScript};
 use super::settings::SettingsOp;
 use super::snapshot_read::SnapshotScript;
 use super::statistics::{self, StatisticsScript};
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
+use super::wire::annotate;
 
 /// The maximum number of clients that have private rows.
 const CLIENTS_MAX: u64 = 40;
@@ -70,22 +66,17 @@ const CATALOG_READS: usize = 4;
 const FIRST_FINAL_ELEMENT: u32 = 1_000_000;
 const ELEMENTS_PER_CLIENT: u32 = 40_000;
 
-/// The client side of one PostgreSQL protocol connection.
+/// The encoding of one connection's operations, and the interpretation of their replies.
 #[derive(Debug)]
-pub struct PgWire {
-    client: PgClient,
-    /// The requests that are awaiting a reply, each with its encoded size in bytes.
-    in_flight: VecDeque<(Request, u64)>,
+pub struct Codec {
+    /// The client's ID, which selects its private rows and its variant of the protocol.
+    client: u16,
     prepared: StatementCache,
     /// The statement that was sent last.
     last_sql: &'static str,
-    /// The client ID and the multi-statement operation in progress, which is never pipelined.
-    multi_statement: Option<(u16, Box<dyn MultiStatementOp>)>,
+    /// The multi-statement operation in progress, which is never pipelined.
+    multi_statement: Option<Box<dyn MultiStatementOp>>,
     options: SessionOptions,
-    /// Whether the server warned during the handshake that its view of the cluster may be stale. It
-    /// is `Some` only while the session's timeouts are being set, after which the connection is
-    /// reported as ready.
-    handshake_warned: Option<bool>,
 }
 
 /// The named prepared statements of one connection, keyed by SQL text.
@@ -183,175 +174,107 @@ impl From<Option<i64>> for Value {
     }
 }
 
-impl ClientProtocol for PgWire {
-    fn new(name: &str, options: SessionOptions) -> PgWire {
-        let password = options.has_password.then_some(PASSWORD);
-        let database = databases::name(options.database);
-        let login = Login { user: "admin", database, password, nonce: name };
-        PgWire {
-            client: PgClient::new(login),
-            in_flight: VecDeque::new(),
+/// Returns the statements that create and fill the fixed tables, given the plan's `extras`.
+pub fn setup_steps(extras: &[SetupOption]) -> Vec<&'static str> {
+    let needed =
+        SETUP.iter().filter(|(extra, _)| extra.is_none_or(|extra| extras.contains(&extra)));
+    needed.map(|(_, step)| step.as_str()).collect()
+}
+
+/// Returns the final reads, which cover all data that clients may have written.
+pub fn final_reads(extras: &[SetupOption]) -> Vec<Op> {
+    let pairs = (0..PAIRS).map(|pair| Op::PairRead { pair });
+    let registers = (0..REGISTERS).map(|key| Op::Read { key });
+    let groups = (0..GROUPS).flat_map(|g| [ItemKey::Group(g), ItemKey::GroupByScan(g)]);
+    let uniques = (0..UNIQUES).step_by(4).map(ItemKey::U);
+    let items = groups.chain(uniques).chain([ItemKey::All]).map(|by| Op::ItemRead { by });
+    let all = [Op::ReadInserted, Op::BankRead, Op::OwnReadAll, Op::BatchRead];
+    let catalog = std::iter::repeat_n(Op::CatalogRead, CATALOG_READS);
+    let lists = [Op::Transaction(Transaction::autocommit(0, Step::ReadAll))];
+    let some =
+        [(SetupOption::Bulk, Op::BulkReadAll), (SetupOption::SequenceAndForeignKey, Op::Orphans)];
+    let some = some.into_iter().filter(|(extra, _)| extras.contains(extra));
+    let lists = lists.into_iter().chain(some.map(|(_, op)| op));
+    registers.chain(pairs).chain(all).chain(items).chain(lists).chain(catalog).collect()
+}
+
+/// Returns the operations with which a client verifies that an instance is writable after healing,
+/// including a write of `value` to register `key`. `value` must be unique in the run, and exactly
+/// one of the clients sets `changes_schema`.
+pub fn final_writes(client: u32, key: u64, value: i64, changes_schema: bool) -> Vec<Op> {
+    let (from, to) = (key % ACCOUNTS, (key + 1) % ACCOUNTS);
+    // NULL values cannot violate a unique constraint.
+    let item = Item { u: None, g: None, t: None };
+    let append = Step::Append((key % u64::from(SETUP_LISTS)) as u8);
+    let append =
+        Transaction::autocommit(FIRST_FINAL_ELEMENT + client * ELEMENTS_PER_CLIENT, append);
+    let change = changes_schema.then_some(Op::Schema { change: SchemaChange::AlterLists });
+    let writes = [
+        Op::Write { key, value },
+        Op::PairWrite { pair: key % PAIRS, value },
+        Op::Transfer { from, to, amount: 1 },
+        Op::ItemInsert { row: 0, item },
+        Op::Transaction(append),
+        Op::Read { key },
+    ];
+    change.into_iter().chain(writes).collect()
+}
+
+impl Codec {
+    pub fn new(client: u16, options: SessionOptions) -> Codec {
+        Codec {
+            client,
             prepared: StatementCache::default(),
             last_sql: "",
             multi_statement: None,
             options,
-            handshake_warned: None,
         }
     }
 
-    fn setup_steps(extras: &[SetupOption]) -> Vec<usize> {
-        let is_needed = |step: &usize| SETUP[*step].0.is_none_or(|extra| extras.contains(&extra));
-        (0..SETUP.len()).filter(is_needed).collect()
-    }
-
-    fn final_reads(extras: &[SetupOption]) -> Vec<Op> {
-        let pairs = (0..PAIRS).map(|pair| Op::PairRead { pair });
-        let registers = (0..REGISTERS).map(|key| Op::Read { key });
-        let groups = (0..GROUPS).flat_map(|g| [ItemKey::Group(g), ItemKey::GroupByScan(g)]);
-        let uniques = (0..UNIQUES).step_by(4).map(ItemKey::U);
-        let items = groups.chain(uniques).chain([ItemKey::All]).map(|by| Op::ItemRead { by });
-        let all = [Op::ReadInserted, Op::BankRead, Op::OwnReadAll, Op::BatchRead];
-        let catalog = std::iter::repeat_n(Op::CatalogRead, CATALOG_READS);
-        let lists = [Op::Transaction(Transaction::autocommit(0, Step::ReadAll))];
-        let some = [
-            (SetupOption::Bulk, Op::BulkReadAll),
-            (SetupOption::SequenceAndForeignKey, Op::Orphans),
-        ];
-        let some = some.into_iter().filter(|(extra, _)| extras.contains(extra));
-        let lists = lists.into_iter().chain(some.map(|(_, op)| op));
-        registers.chain(pairs).chain(all).chain(items).chain(lists).chain(catalog).collect()
-    }
-
-    fn final_writes(client: u32, key: u64, value: i64, changes_schema: bool) -> Vec<Op> {
-        let (from, to) = (key % ACCOUNTS, (key + 1) % ACCOUNTS);
-        // NULL values cannot violate a unique constraint.
-        let item = Item { u: None, g: None, t: None };
-        let append = Step::Append((key % u64::from(SETUP_LISTS)) as u8);
-        let append =
-            Transaction::autocommit(FIRST_FINAL_ELEMENT + client * ELEMENTS_PER_CLIENT, append);
-        let change = changes_schema.then_some(Op::Schema { change: SchemaChange::AlterLists });
-        let writes = [
-            Op::Write { key, value },
-            Op::PairWrite { pair: key % PAIRS, value },
-            Op::Transfer { from, to, amount: 1 },
-            Op::ItemInsert { row: 0, item },
-            Op::Transaction(append),
-            Op::Read { key },
-        ];
-        change.into_iter().chain(writes).collect()
-    }
-
-    fn start_handshake(&mut self, out: &mut Vec<u8>) {
-        let mut buffer = BytesMut::new();
-        match self.options.reads {
-            None => self.client.startup(&mut buffer),
-            Some(reads) => {
-                let settings = [
-                    ("user", "admin"),
-                    ("database", databases::name(self.options.database)),
-                    ("read_preference", if reads.includes_leader { "any" } else { "replica" }),
-                    ("max_staleness", &reads.max_staleness_ms.to_string()),
-                ];
-                client::startup_packet(&mut buffer, 0, &settings);
-            }
+    /// Appends the first message of `op` to `out`.
+    pub fn encode(&mut self, op: Op, out: &mut BytesMut) {
+        if let Op::Message { first, message } = op {
+            self.last_sql = "";
+            message.encode(first, self.client.is_multiple_of(4), out);
+        } else if op.is_multi_statement() {
+            self.multi_statement = Some(start_multi_statement(self.client, op, self.options));
+            self.encode_next_statement(out);
+        } else {
+            let (sql, parameters) = statement(self.client, op);
+            self.encode_statement(Statement { sql, parameters, is_read: op.is_read() }, out);
         }
-        out.extend_from_slice(&buffer);
     }
 
-    fn send_request(&mut self, client: u16, request: Request, out: &mut Vec<u8>) {
-        let mut buffer = BytesMut::new();
-        match request {
-            Request::Setup(step) => client::query(&mut buffer, &SETUP[step].1),
-            Request::Op(Op::Message { first, message }) => {
-                self.last_sql = "";
-                message.encode(first, client.is_multiple_of(4), &mut buffer);
-            }
-            Request::Op(op) if op.is_multi_statement() => {
-                let mut operation = start_multi_statement(client, op, self.options);
-                self.encode_statement(client, operation.statement(), &mut buffer);
-                self.multi_statement = Some((client, operation));
-            }
-            Request::Op(op) => {
-                let (sql, parameters) = statement(client, op);
-                let statement = Statement { sql, parameters, is_read: op.is_read() };
-                self.encode_statement(client, statement, &mut buffer);
-            }
-        }
-        self.in_flight.push_back((request, buffer.len() as u64));
-        out.extend_from_slice(&buffer);
+    /// Appends the next statement of the multi-statement operation in progress to `out`.
+    pub fn encode_next_statement(&mut self, out: &mut BytesMut) {
+        let statement = self.multi_statement.as_mut().expect("the operation continues").statement();
+        self.encode_statement(statement, out);
     }
 
-    fn pipelines(client: u16) -> bool {
-        client % 4 == 1
+    /// Returns the reads of the open transaction block, if it has read anything.
+    pub fn block_reads(&self) -> Option<BlockReads> {
+        self.multi_statement.as_ref()?.block_reads()
     }
 
-    fn send_next_statement(&mut self, out: &mut Vec<u8>) {
-        let Some((client, operation)) = &mut self.multi_statement else { return };
-        let (client, statement) = (*client, operation.statement());
-        let mut buffer = BytesMut::new();
-        self.encode_statement(client, statement, &mut buffer);
-        out.extend_from_slice(&buffer);
+    /// Returns the average pause before the next statement, in microseconds.
+    pub fn pause_us(&self) -> u32 {
+        self.multi_statement.as_ref().map_or(0, |operation| operation.pause_us())
     }
 
-    fn block_reads(&self) -> Option<BlockReads> {
-        self.multi_statement.as_ref().and_then(|(_, operation)| operation.block_reads())
+    /// Returns whether the operation is certain to have no effect if the connection is lost now.
+    pub fn aborts_on_disconnect(&self) -> bool {
+        self.multi_statement.as_ref().is_some_and(|operation| operation.aborts_on_disconnect())
     }
 
-    fn aborts_on_disconnect(&self) -> bool {
-        self.multi_statement.as_ref().is_some_and(|(_, operation)| operation.aborts_on_disconnect())
-    }
-
-    fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Vec<ServerEvent>, String> {
-        let mut buffer = BytesMut::new();
-        self.client
-            .receive(Bytes::copy_from_slice(bytes), &mut buffer)
-            .map_err(|error| format!("protocol violation by the server: {error}"))?;
-        out.extend_from_slice(&buffer);
-        let mut events = Vec::new();
-        while let Some(event) = self.client.event() {
-            events.push(match event {
-                ClientEvent::Ready => {
-                    let warned = !self.client.startup_notices().is_empty();
-                    let Some(ms) = self.options.timeout_ms else {
-                        events.push(ServerEvent::Ready { warned });
-                        continue;
-                    };
-                    let mut buffer = BytesMut::new();
-                    client::query(&mut buffer, &set_timeouts(ms));
-                    out.extend_from_slice(&buffer);
-                    self.handshake_warned = Some(warned);
-                    continue;
-                }
-                ClientEvent::Closed(error) => {
-                    let too_long = error.code() == "08P01" && self.has_oversized_request();
-                    let refused = error.code() == UNDEFINED_DATABASE && self.in_flight.is_empty();
-                    let undone = error.code() == "40001"
-                        || refused
-                        || too_long
-                        || self.aborts_on_disconnect();
-                    let reason = format!("{} {}", error.code(), error.message());
-                    ServerEvent::Closed { reason, undone }
-                }
-                ClientEvent::Reply(mut reply) => {
-                    annotate(&mut reply, self.last_sql);
-                    self.on_reply(&reply)?
-                }
-            });
-        }
-        Ok(events)
-    }
-}
-
-impl PgWire {
     /// Encodes a statement as a simple query, an unnamed extended query or a named prepared
     /// statement. The choice depends on the client ID, so that a run exercises all three.
-    fn encode_statement(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
+    fn encode_statement(&mut self, statement: Statement, out: &mut BytesMut) {
         let Statement { sql, parameters, is_read } = statement;
         self.last_sql = sql;
         let has_literal = parameters
             .iter()
             .any(|value| matches!(value, Value::Literal(_) | Value::Identifier(_)));
-        match if has_literal { 0 } else { client % 4 } {
+        match if has_literal { 0 } else { self.client % 4 } {
             0 => client::query(out, &inline(sql, &parameters)),
             1 | 2 => {
                 let texts: Vec<_> = parameters.iter().map(Value::text).collect();
@@ -362,57 +285,31 @@ impl PgWire {
         }
     }
 
-    fn on_reply(&mut self, reply: &Reply) -> Result<ServerEvent, String> {
-        if let Some(warned) = self.handshake_warned.take() {
-            return match &reply.error {
-                None => Ok(ServerEvent::Ready { warned }),
-                Some(error) if error.code() == QUERY_CANCELED && self.options.may_be_canceled => {
-                    Ok(ServerEvent::Closed { reason: error.to_string(), undone: true })
-                }
-                Some(error) => Err(format!("could not set the timeouts: {error}")),
-            };
-        }
+    /// Returns the response to `op` that `reply` completes, or `None` if more statements follow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a correct server cannot send this reply.
+    pub fn interpret(&mut self, op: Op, mut reply: Reply) -> Result<Option<Response>, String> {
+        let SessionOptions { tight_limit, may_be_canceled, timeout_ms, .. } = self.options;
+        annotate(&mut reply, self.last_sql);
         if let Some(error) = &reply.error {
             self.prepared.on_error();
-            if error.code() == QUERY_CANCELED && !self.may_be_canceled() {
+            if error.code() == QUERY_CANCELED && !may_be_canceled && timeout_ms.is_none() {
                 return Err(format!("unexpected cancellation: {error}"));
             }
         }
-        if let Some((_, operation)) = &mut self.multi_statement {
-            let Some(answer) = operation.on_reply(reply, self.options.tight_limit)? else {
-                return Ok(ServerEvent::StatementDone { us: operation.pause_us() });
-            };
-            self.multi_statement = None;
-            self.in_flight.clear();
-            return Ok(ServerEvent::Response(answer));
-        }
-        let Some((request, _)) = self.in_flight.pop_front() else {
-            return Err(format!("reply without a request: {reply:?}"));
+        let Some(operation) = &mut self.multi_statement else {
+            return interpret_reply(op, &reply, tight_limit).map(Some);
         };
-        Ok(ServerEvent::Response(interpret_reply(request, reply, self.options.tight_limit)?))
-    }
-
-    fn may_be_canceled(&self) -> bool {
-        self.options.may_be_canceled || self.options.timeout_ms.is_some()
-    }
-
-    /// Returns whether a request in flight exceeds the message size limit. The server executes
-    /// neither that request nor any later one.
-    fn has_oversized_request(&self) -> bool {
-        let Some(TightLimit::Message { bytes }) = self.options.tight_limit else { return false };
-        self.in_flight.iter().any(|(_, requested)| *requested > bytes)
+        let response = operation.on_reply(&reply, tight_limit)?;
+        self.multi_statement.take_if(|_| response.is_some());
+        Ok(response)
     }
 }
 
 /// The SQLSTATE of a statement that was canceled or timed out.
-const QUERY_CANCELED: &str = "57014";
-
-fn set_timeouts(ms: u64) -> String {
-    format!(
-        "SET statement_timeout = {ms}; SET lock_timeout = {ms}; \
-         SET idle_in_transaction_session_timeout = {ms}"
-    )
-}
+pub const QUERY_CANCELED: &str = "57014";
 
 /// Creates the state machine that sends the statements of `op` for the client with ID `client`.
 /// Panics if `op` is a single request.
@@ -729,22 +626,17 @@ fn inline(sql: &str, parameters: &[Value]) -> String {
     text
 }
 
-fn interpret_reply(
-    request: Request,
-    reply: &Reply,
-    tight: Option<TightLimit>,
-) -> Result<Response, String> {
-    if let Request::Op(Op::Message { message, .. }) = request {
+fn interpret_reply(op: Op, reply: &Reply, tight: Option<TightLimit>) -> Result<Response, String> {
+    if let Op::Message { message, .. } = op {
         return message.interpret_reply(reply, tight);
     }
     if let Some(error) = &reply.error {
-        return classify_error(request, error, tight);
+        return classify_error(op, error, tight);
     }
-    match request {
-        Request::Setup(_) => Ok(Response::Done { rows: 0 }),
-        Request::Op(op) if op.is_read() || op == Op::TakeNumber => rows(reply).map(Response::Rows),
-        Request::Op(op) if op.is_ddl() => Ok(Response::Done { rows: 0 }),
-        Request::Op(_) => {
+    match op {
+        _ if op.is_read() || op == Op::TakeNumber => rows(reply).map(Response::Rows),
+        _ if op.is_ddl() => Ok(Response::Done { rows: 0 }),
+        _ => {
             let tag = reply.tag().unwrap_or_default();
             let count = tag.rsplit(' ').next().and_then(|word| word.parse().ok());
             count.map(|rows| Response::Done { rows }).ok_or(format!("a write ended with {tag:?}"))
@@ -787,51 +679,38 @@ fn number(value: &Option<Bytes>) -> Result<Option<i64>, String> {
     Ok(Some(number))
 }
 
-/// Returns whether `tight`, the resource limit that the plan sets low, can make `request` fail with
+/// Returns whether `tight`, the resource limit that the plan sets low, can make `op` fail with
 /// `error`.
-fn is_limit_error(request: Request, error: &ServerError, tight: TightLimit) -> bool {
-    match request {
-        // Every setup statement fits within the limits, but it may arrive while an earlier one is
-        // still replicating.
-        Request::Setup(_) => tight == TightLimit::Unreplicated && error.code() == "53200",
-        Request::Op(op) if tight == TightLimit::Rows && op.deletes() => {
+fn is_limit_error(op: Op, error: &ServerError, tight: TightLimit) -> bool {
+    match op {
+        _ if tight == TightLimit::Rows && op.deletes() => {
             let detail = error.fields.get(&b'D').map_or("", String::as_str);
             error.code() == "53200" && detail.ends_with(&MemoryDemand::Delete.detail_suffix())
         }
-        Request::Op(op) => tight.explains(op, error.code()),
+        _ => tight.explains(op, error.code()),
     }
 }
 
-/// Converts the server's `error` for `request` into a definite failure, an unknown outcome, or a
+/// Converts the server's `error` for `op` into a definite failure, an unknown outcome, or a
 /// success if an earlier attempt already did the work. `tight` is the resource limit that the plan
 /// sets low, if any. Fails if the request cannot legitimately cause this error.
 fn classify_error(
-    request: Request,
+    op: Op,
     error: &ServerError,
     tight: Option<TightLimit>,
 ) -> Result<Response, String> {
     let (code, message) = (error.code().to_owned(), error.message().to_owned());
-    let hit_limit = tight.is_some_and(|tight| is_limit_error(request, error, tight));
+    let hit_limit = tight.is_some_and(|tight| is_limit_error(op, error, tight));
     let is_transient = hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str());
     let unknown = AMBIGUOUS_SQLSTATES.contains(&code.as_str());
-    match request {
-        // An earlier attempt at this setup step already inserted the rows.
-        Request::Setup(_) if code == "23505" => Ok(Response::Done { rows: 0 }),
-        // The instances of the tier are still joining.
-        Request::Setup(_) if message.starts_with("tier \"cold\"") => {
-            Ok(Response::Failed { code, message, retry: true })
-        }
-        Request::Op(Op::Schema { change: SchemaChange::KeyInserted })
-            if code == DUPLICATE_PRIMARY_KEY =>
-        {
+    match op {
+        Op::Schema { change: SchemaChange::KeyInserted } if code == DUPLICATE_PRIMARY_KEY => {
             Ok(Response::Done { rows: 0 })
         }
-        Request::Op(op) if op.may_fail_with(&code) => {
-            Ok(Response::Failed { code, message, retry: false })
-        }
+        _ if op.may_fail_with(&code) => Ok(Response::Failed { code, message, retry: false }),
         _ if unknown => Ok(Response::Unknown { code, message }),
         _ if is_transient => Ok(Response::Failed { code, message, retry: true }),
-        _ => Err(format!("{request:?} failed: {error}")),
+        _ => Err(format!("{op:?} failed: {error}")),
     }
 }
 
@@ -853,7 +732,7 @@ mod tests {
         let error = |code: &str| {
             let mut error = ServerError::default();
             error.fields.insert(b'C', code.to_owned());
-            classify_error(Request::Op(Op::BankRead), &error, None)
+            classify_error(Op::BankRead, &error, None)
         };
         assert!(matches!(error("40001"), Ok(Response::Failed { retry: true, .. })));
         assert!(matches!(error("08007"), Ok(Response::Unknown { .. })));
@@ -871,7 +750,7 @@ mod tests {
         let read = Op::BankRead;
         let is_explained = |tight: TightLimit, code: &str, op: Op, detail: &str| {
             let fields = [(b'C', code.to_owned()), (b'D', detail.to_owned())].into();
-            let response = classify_error(Request::Op(op), &ServerError { fields }, Some(tight));
+            let response = classify_error(op, &ServerError { fields }, Some(tight));
             matches!(response, Ok(Response::Failed { retry: true, .. }))
         };
         let all = |tight, code| {
@@ -886,20 +765,5 @@ mod tests {
         assert_eq!(all(TightLimit::Statement, "53200"), [true; 4]);
         assert_eq!(all(TightLimit::Statement, "54000"), [true; 4]);
         assert_eq!(all(TightLimit::Statement, "XX000"), [false; 4]);
-    }
-
-    #[test]
-    fn only_oversized_requests_fail_definitely_on_disconnect() {
-        let undone = |tight_limit: Option<TightLimit>| {
-            let mut wire =
-                PgWire::new("c1", SessionOptions { tight_limit, ..SessionOptions::default() });
-            let mut hello = Vec::new();
-            wire.start_handshake(&mut hello);
-            wire.send_request(4, Request::Op(Op::BankRead), &mut hello);
-            wire.has_oversized_request()
-        };
-        assert!(undone(Some(TightLimit::Message { bytes: 40 })));
-        assert!(!undone(Some(TightLimit::Message { bytes: 400 })));
-        assert!(!undone(Some(TightLimit::Rows)) && !undone(None));
     }
 }

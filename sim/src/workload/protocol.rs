@@ -1,6 +1,6 @@
-//! The interface between client operations and a wire protocol.
+//! The options of the clients with fixed operations, and the responses that they get.
 
-use super::history::{BlockReads, Rows};
+use super::history::Rows;
 use super::op::Op;
 
 /// An optional table or setting that only some plans need during setup.
@@ -51,15 +51,6 @@ pub const ENGINE_CHOICES: [&str; 15] = [
     "events",
     "scratch",
 ];
-
-/// A request that a client sends.
-#[derive(Clone, Copy, Debug)]
-pub enum Request {
-    /// The setup step with this index, which creates a table or its initial rows. It is safe to
-    /// retry.
-    Setup(usize),
-    Op(Op),
-}
 
 /// The server's response to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -117,28 +108,6 @@ impl TightLimit {
     }
 }
 
-/// An event decoded from the server's bytes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ServerEvent {
-    /// The handshake is complete and requests may be sent. `warned` is whether the server warned
-    /// that its view of the cluster may be stale.
-    Ready {
-        warned: bool,
-    },
-    Response(Response),
-    /// A statement of a transaction has completed. The next one is due after a pause that averages
-    /// `us` microseconds.
-    StatementDone {
-        us: u32,
-    },
-    /// The server is closing the connection. `undone` is whether the requests in flight are known
-    /// to have had no effect.
-    Closed {
-        reason: String,
-        undone: bool,
-    },
-}
-
 /// A client's connection options, and the conditions that determine which errors it must expect.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SessionOptions {
@@ -155,8 +124,6 @@ pub struct SessionOptions {
     pub may_be_canceled: bool,
     /// How the client reads from followers, or `None` if it reads only from leaders.
     pub reads: Option<ReadOptions>,
-    /// The number of the session's database, or `None` for the default database.
-    pub database: Option<usize>,
 }
 
 /// The settings with which a client reads from followers.
@@ -169,13 +136,11 @@ pub struct ReadOptions {
 }
 
 impl ReadOptions {
-    /// Returns the options of the client `id`, which sends `requests`, in a plan with follower reads.
+    /// Returns the options of the client `id`, which runs `ops`, in a plan with follower reads.
     /// Returns `None` for one client in three, which keeps to the leaders.
-    pub fn of_client(id: u16, requests: &[Request]) -> Option<ReadOptions> {
-        let max_staleness_ms = match requests.first() {
-            Some(Request::Op(Op::StaleRead { bound_ms, .. })) => {
-                bound_ms.map_or(-1, u64::cast_signed)
-            }
+    pub fn of_client(id: u16, ops: &[Op]) -> Option<ReadOptions> {
+        let max_staleness_ms = match ops.first() {
+            Some(Op::StaleRead { bound_ms, .. }) => bound_ms.map_or(-1, u64::cast_signed),
             _ if id.is_multiple_of(3) => return None,
             _ => 0,
         };
@@ -185,72 +150,3 @@ impl ReadOptions {
 
 /// The SQLSTATEs for a statement that exceeds a resource limit.
 const LIMIT_SQLSTATES: &[&str] = &["53200", "54000"];
-
-/// A protocol that sends nothing, for runs without client traffic.
-#[derive(Debug)]
-pub struct NoWire;
-
-impl ClientProtocol for NoWire {
-    fn new(_: &str, _: SessionOptions) -> NoWire {
-        NoWire
-    }
-
-    fn setup_steps(_: &[SetupOption]) -> Vec<usize> {
-        Vec::new()
-    }
-
-    fn final_reads(_: &[SetupOption]) -> Vec<Op> {
-        Vec::new()
-    }
-
-    fn start_handshake(&mut self, _: &mut Vec<u8>) {}
-
-    fn send_request(&mut self, _: u16, _: Request, _: &mut Vec<u8>) {}
-
-    fn feed(&mut self, _: &[u8], _: &mut Vec<u8>) -> Result<Vec<ServerEvent>, String> {
-        Ok(Vec::new())
-    }
-}
-
-/// The client side of one connection's protocol. It encodes and decodes bytes but performs no I/O.
-pub trait ClientProtocol {
-    fn new(client: &str, options: SessionOptions) -> Self;
-    /// Returns the indexes of the setup steps to run for the given options.
-    fn setup_steps(extras: &[SetupOption]) -> Vec<usize>;
-    /// Returns the final reads, which cover all data that clients may have written.
-    fn final_reads(extras: &[SetupOption]) -> Vec<Op>;
-    /// Returns the operations with which a client verifies that an instance is writable after
-    /// healing, including a write of `value` to register `key`. `value` must be unique in the run,
-    /// and exactly one of the clients sets `changes_schema`.
-    fn final_writes(_client: u32, key: u64, value: i64, _changes_schema: bool) -> Vec<Op> {
-        vec![Op::Write { key, value }, Op::Read { key }]
-    }
-    /// Appends the first bytes of the handshake to `out`.
-    fn start_handshake(&mut self, out: &mut Vec<u8>);
-    /// Appends the encoding of `request` to `out`. `client` is the client ID, which selects its
-    /// private rows.
-    fn send_request(&mut self, client: u16, request: Request, out: &mut Vec<u8>);
-    /// Returns whether `client` may pipeline requests. Responses arrive in request order.
-    fn pipelines(_client: u16) -> bool {
-        false
-    }
-    /// Appends the next statement of a transaction to `out`, after a
-    /// [`ServerEvent::StatementDone`].
-    fn send_next_statement(&mut self, _out: &mut Vec<u8>) {}
-    /// Returns the reads of the open transaction block, if it has read anything.
-    fn block_reads(&self) -> Option<BlockReads> {
-        None
-    }
-    /// Returns whether the request in flight is certain to have no effect if the connection is lost
-    /// now.
-    fn aborts_on_disconnect(&self) -> bool {
-        false
-    }
-    /// Decodes `bytes` from the server, which may be split anywhere, and returns the events that
-    /// they complete. Appends any protocol replies to `out`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server violated the protocol or sent an invalid response.
-    fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Vec<ServerEvent>, String>;
-}

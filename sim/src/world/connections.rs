@@ -8,11 +8,9 @@ use bytes::Bytes;
 
 use super::host::{InboxItem, Process};
 use super::{SimEvent, World};
-use crate::check::Check;
+
 use crate::faults::FaultKind;
-use crate::node::Node;
-use crate::workload::program::Input;
-use crate::workload::{ClientAction, ClientContext, Op, Role};
+use crate::workload::{ClientAction, Input};
 
 /// One direction of a connection: the chunks in transit with their arrival times, in order.
 #[derive(Default)]
@@ -46,7 +44,7 @@ pub(super) struct Connection {
 const FLUSHED_BYTES_MIN: usize = 16 << 10;
 
 /// Queues an `Event::Flushed` for each of the process's connections that has unreported bytes.
-pub(super) fn report_flushed<N: Node>(connections: &mut [Connection], process: &mut Process<N>) {
+pub(super) fn report_flushed(connections: &mut [Connection], process: &mut Process) {
     for connection in process.unreported_connections.drain(..) {
         let state = &mut connections[connection as usize];
         let bytes = std::mem::take(&mut state.unreported_bytes);
@@ -65,104 +63,19 @@ fn connection_of(conn: ConnId) -> Option<usize> {
     usize::try_from(conn.0.checked_sub(1)?).ok()
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     pub(super) fn client_timer(&mut self, client: u16, at_ns: u64) {
-        let c = usize::from(client);
-        if self.client_wake_ns[c] != at_ns {
-            return;
+        let wake_ns = &mut self.endpoints[usize::from(client)].wake_ns;
+        if *wake_ns == at_ns {
+            *wake_ns = u64::MAX;
+            self.drive_client(client, Input::Timer);
         }
-        self.client_wake_ns[c] = u64::MAX;
-        if self.drive_program_client(client, || Input::Timer) {
-            return;
-        }
-        self.with_client(client, |client, context, history, actions| {
-            client.on_timer(context, history, actions);
-            Ok(())
-        });
-    }
-
-    /// Calls `act` with the client whose ID is `client`, its view of the simulator, the history and
-    /// a list for its actions. Then performs the actions that `act` added to the list.
-    fn with_client(
-        &mut self,
-        client: u16,
-        act: impl FnOnce(
-            &mut crate::workload::Client<N::Protocol>,
-            ClientContext<'_>,
-            &mut crate::workload::History,
-            &mut Vec<ClientAction>,
-        ) -> Result<(), String>,
-    ) {
-        let mut reachable = self.reachable();
-        if let Role::Follower { of } = self.clients[usize::from(client)].role {
-            let followed_node = self.connected_to(of);
-            reachable.retain(|node| Some(*node) == followed_node);
-        }
-        if let Some(only) = self.pinned_clients.get(&client) {
-            reachable.retain(|node| node == only);
-        }
-        let skip_think_time = self.phase.is_after_chaos();
-        let is_healthy = self.healthy_since().is_some() || self.plan.faults.is_empty();
-        let context = ClientContext {
-            now_ns: self.now_ns,
-            reachable: &reachable,
-            skip_think_time,
-            is_healthy,
-        };
-        let mut actions = Vec::new();
-        let first_entry = self.history.entries.len();
-        let target = &mut self.clients[usize::from(client)];
-        let result = act(target, context, &mut self.history, &mut actions);
-        let (is_done, has_left, started_write) =
-            (target.is_done(), target.has_left(), target.take_started_write());
-        if let Err(message) = result {
-            self.fail(Check::Sql, format!("client c{client}: {message}"));
-        }
-        self.check_spared_outcomes(client, first_entry);
-        for action in actions {
-            self.perform_action(client, action);
-        }
-        if started_write.is_some() || has_left {
-            self.notify_followers(client, started_write);
-        }
-        if is_done {
-            self.check_phase();
-        }
-    }
-
-    /// Notifies the follower clients of client `of` that it has started a write or, given `None`,
-    /// that it has finished.
-    fn notify_followers(&mut self, of: u16, started_write: Option<Op>) {
-        let followed_node = self.connected_to(of);
-        for follower in 0..self.clients.len() as u16 {
-            if self.clients[usize::from(follower)].role != (Role::Follower { of }) {
-                continue;
-            }
-            let same_instance = self.connected_to(follower) == followed_node;
-            let client = &mut self.clients[usize::from(follower)];
-            let mut actions = Vec::new();
-            match started_write {
-                Some(write) => {
-                    client.on_followed_write(self.now_ns, write, same_instance, &mut actions)
-                }
-                None => client.leave(&mut actions),
-            }
-            for action in actions {
-                self.perform_action(follower, action);
-            }
-        }
-    }
-
-    /// Returns the instance that `client` is connected to, if any.
-    fn connected_to(&self, client: u16) -> Option<u16> {
-        let connection = self.client_connection[usize::from(client)]?;
-        Some(self.connections[connection as usize].node)
     }
 
     /// Returns the instance that `client` is connected to, unless that connection broke without
     /// the client noticing.
     pub(super) fn live_connection_of(&self, client: u16) -> Option<u16> {
-        let state = &self.connections[self.client_connection[usize::from(client)]? as usize];
+        let state = &self.connections[self.endpoints[usize::from(client)].connection? as usize];
         (state.node_open && !state.is_broken).then_some(state.node)
     }
 
@@ -173,12 +86,12 @@ impl<N: Node> World<'_, N> {
                 self.client_connects(client, node, has_password)
             }
             ClientAction::Send(bytes) => {
-                if let Some(connection) = self.client_connection[c] {
-                    self.client_sends(connection, Bytes::from(bytes));
+                if let Some(connection) = self.endpoints[c].connection {
+                    self.client_sends(connection, bytes);
                 }
             }
             ClientAction::Close => {
-                if let Some(connection) = self.client_connection[c].take() {
+                if let Some(connection) = self.endpoints[c].connection.take() {
                     let latency_ns = self.connection_latency_ns(connection);
                     let state = &mut self.connections[connection as usize];
                     state.client_open = false;
@@ -190,9 +103,12 @@ impl<N: Node> World<'_, N> {
                 self.client_sends_http(client, node, number, message)
             }
             ClientAction::WakeAt(at_ns) => {
-                self.client_wake_ns[c] = at_ns;
-                self.queue.push(at_ns, SimEvent::ClientTimer { client, at_ns });
+                self.endpoints[c].wake_ns = at_ns;
+                if at_ns < u64::MAX {
+                    self.queue.push(at_ns, SimEvent::ClientTimer { client, at_ns });
+                }
             }
+            ClientAction::Notify(other) => self.drive_client(other, Input::Timer),
         }
     }
 
@@ -213,7 +129,7 @@ impl<N: Node> World<'_, N> {
             unreported_bytes: 0,
             rng,
         });
-        self.client_connection[usize::from(client)] = Some(connection);
+        self.endpoints[usize::from(client)].connection = Some(connection);
         if !self.path_is_cut(connection) {
             let at_ns = self.now_ns + self.connection_latency_ns(connection);
             self.queue.push(at_ns, SimEvent::Dial { connection });
@@ -245,14 +161,7 @@ impl<N: Node> World<'_, N> {
     pub(super) fn dialed(&mut self, connection: u32) {
         let state = &self.connections[connection as usize];
         if state.client_open {
-            let client = state.client;
-            if self.drive_program_client(client, || Input::Opened) {
-                return;
-            }
-            self.with_client(client, |client, context, history, actions| {
-                client.on_open(context.now_ns, history, actions);
-                Ok(())
-            });
+            self.drive_client(state.client, Input::Opened);
         }
     }
 
@@ -326,10 +235,8 @@ impl<N: Node> World<'_, N> {
             if node_open && self.hosts[usize::from(node)].incarnation == state.incarnation {
                 self.record_flushed(connection, bytes.len());
             }
-            if client_open && !self.drive_program_client(client, || Input::Bytes(bytes.clone())) {
-                self.with_client(client, |client, context, history, actions| {
-                    client.on_bytes(context, &bytes, history, actions)
-                });
+            if client_open {
+                self.drive_client(client, Input::Bytes(bytes));
             }
         }
     }
@@ -376,14 +283,8 @@ impl<N: Node> World<'_, N> {
             return;
         }
         let client = state.client;
-        self.client_connection[usize::from(client)] = None;
-        if self.drive_program_client(client, || Input::Closed) {
-            return;
-        }
-        self.with_client(client, |client, context, history, actions| {
-            client.on_closed(context.now_ns, history, actions);
-            Ok(())
-        });
+        self.endpoints[usize::from(client)].connection = None;
+        self.drive_client(client, Input::Closed);
     }
 
     pub(super) fn node_sees_close(&mut self, connection: u32) {
@@ -449,7 +350,7 @@ impl<N: Node> World<'_, N> {
 
     fn connection_latency_ns(&self, connection: u32) -> u64 {
         let state = &self.connections[connection as usize];
-        let from = self.clients[usize::from(state.client)].dc;
+        let from = self.endpoints[usize::from(state.client)].dc;
         let to = self.hosts[usize::from(state.node)].config.dc;
         let extra_us = self.client_fault(connection, FaultKind::ClientDelay);
         self.network.latency_ns(from, to) + u64::from(extra_us) * 1_000
@@ -458,7 +359,7 @@ impl<N: Node> World<'_, N> {
     /// Returns whether a data center partition separates the connection's client from its instance.
     fn path_is_cut(&self, connection: u32) -> bool {
         let state = &self.connections[connection as usize];
-        let from = self.clients[usize::from(state.client)].dc;
+        let from = self.endpoints[usize::from(state.client)].dc;
         let to = self.hosts[usize::from(state.node)].config.dc;
         let is_healed = self.chosen_core.is_some() && self.heals(state.node);
         from != to

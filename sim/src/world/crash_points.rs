@@ -8,7 +8,6 @@ use super::power_loss::power_loss_for;
 use super::{SimEvent, World};
 use crate::faults::FaultKind;
 use crate::faults::cross_shard::SKIPPED_STEPS_BOUND;
-use crate::node::Node;
 use crate::plan::Fault;
 
 /// A pending fault that pauses, crashes or partitions an instance just after it sends a message of
@@ -23,7 +22,7 @@ pub struct CrashPoint {
     is_triggered: bool,
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     pub(super) fn arm_crash_point(&mut self, node: u16, index: u32, fault: &Fault) {
         let steps_to_skip = fault.amount % SKIPPED_STEPS_BOUND;
         let crash_point = CrashPoint { fault: index, steps_to_skip, is_triggered: false };

@@ -1,18 +1,18 @@
 //! Observes when faults disturb the cluster, and checks that the replica sets that they spare keep
 //! serving.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::base::{GroupId, LogIndex};
 
-use super::World;
-use super::host::Host;
 use super::phases::Phase;
+use super::{SAMPLE_NS, World};
+use crate::basalt::Basalt;
 use crate::check::{Check, SERVING_NS_MAX, is_unavailability};
 use crate::feature::Feature;
-use crate::node::Node;
-use crate::plan::Limit;
-use crate::workload::{Op, Outcome};
+use crate::node::Inspectable;
+use crate::plan::{Limit, NodeTier};
+use crate::workload::{Op, Outcome, Wait};
 
 /// The coverage mark for a request that a spared replica set served during a fault.
 pub const SERVED_DURING_FAULT: &str = "availability: a spared replica set served a request";
@@ -29,20 +29,30 @@ const FREEZE_HOPS: u64 = 16;
 /// source's leader crashes.
 const FREEZE_OBSERVED_NS: u64 = 5_000_000_000;
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Records the active faults in the disturbance log.
     pub(super) fn observe_active_faults(&mut self) {
-        for (_, fault, leader) in &self.active_faults {
-            self.disturbances.fault_is_active(self.now_ns, fault, *leader);
-        }
+        let active = self.active_faults.iter().map(|(_, fault, leader)| (fault, *leader));
+        self.disturbances.faults_are_active(self.now_ns, active);
     }
 
     /// Records that `host` has stopped, paused or lost a lease. In a plan without faults this would
     /// be a bug, and must not excuse any error.
     pub(super) fn observe_disturbed(&mut self, host: Option<u16>) {
-        if self.phase != Phase::Setup && !self.plan.faults.is_empty() {
+        if self.expects_disturbances() {
             self.disturbances.instance_is_disturbed(self.now_ns, host);
         }
+    }
+
+    /// Records that requests may fail if they need `host` from `from_ns` on.
+    pub(super) fn observe_touched(&mut self, from_ns: u64, host: u16) {
+        if self.expects_disturbances() {
+            self.disturbances.touch(from_ns, host);
+        }
+    }
+
+    fn expects_disturbances(&self) -> bool {
+        self.phase != Phase::Setup && !self.plan.faults.is_empty()
     }
 
     /// Records whether `host`, which has just finished a turn, leads a group without a lease, as
@@ -53,6 +63,10 @@ impl<N: Node> World<'_, N> {
         // The ring has the lowest ID. Its elections must not keep a replica set from serving.
         if let Some(group) = leaseless.map(|view| view.group).max() {
             self.observe_disturbed((group != GroupId::RING).then_some(host));
+            // Any request may need the ring.
+            for other in (0..self.hosts.len() as u16).filter(|_| group == GroupId::RING) {
+                self.observe_touched(self.now_ns, other);
+            }
         }
     }
 
@@ -63,7 +77,17 @@ impl<N: Node> World<'_, N> {
         if is_frozen || self.monitor.has_unowned_buckets() {
             self.disturbances.buckets_are_moving(self.now_ns);
         }
-        if self.is_steady() {
+        for host in 0..self.hosts.len() {
+            let Some(group) = self.hosts[host].replica_set() else { continue };
+            self.disturbances.record_replica_set(&self.members_of(Some(group)));
+        }
+        let unsteady = self.unsteady_hosts();
+        self.disturbances.hosts_are_steady(self.now_ns, &unsteady);
+        // The trouble may have begun at any time since the last sample.
+        unsteady.iter().for_each(|host| self.observe_touched(self.now_ns - SAMPLE_NS, *host));
+        if unsteady.is_empty()
+            && self.active_faults.iter().all(|(_, fault, _)| !fault.kind.may_cause_errors())
+        {
             self.disturbances.cluster_is_steady(self.now_ns);
         } else {
             self.observe_disturbed(None);
@@ -76,21 +100,24 @@ impl<N: Node> World<'_, N> {
         self.sampled_commits = commits;
     }
 
-    /// Returns whether no fault is in effect, every instance is healthy, every group has a leader
-    /// with a lease, and every replica has applied the entries committed by the previous sample.
-    fn is_steady(&self) -> bool {
+    /// Returns the instances that are not healthy, that are in a group without a leaseholder, or
+    /// that have not applied the entries committed by the previous sample. While the network has
+    /// messages to replay, these are all instances.
+    fn unsteady_hosts(&self) -> BTreeSet<u16> {
         let views = || self.hosts.iter().flat_map(|host| &host.views);
-        let is_healthy = |host: &Host<N>| {
-            host.paused == 0
-                && host.stalled_until_ns <= self.now_ns
-                && host.process.as_ref().is_some_and(|process| process.node.is_healthy())
-        };
         let is_led = |group| views().any(|view| view.group == group && view.lease_until.is_some());
         let sampled = |group| self.sampled_commits.get(&group).copied().unwrap_or_default();
-        self.active_faults.iter().all(|(_, fault, _)| !fault.kind.may_cause_errors())
-            && self.now_ns > self.network.last_replay_ns
-            && self.hosts.iter().all(is_healthy)
-            && views().all(|view| is_led(view.group) && view.applied >= sampled(view.group))
+        let unsteady = self.hosts.iter().filter(|host| {
+            host.paused > 0
+                || host.stalled_until_ns > self.now_ns
+                || self.now_ns <= self.network.last_replay_ns
+                || host.process.as_ref().is_none_or(|process| !process.node.is_healthy())
+                || host
+                    .views
+                    .iter()
+                    .any(|view| !is_led(view.group) || view.applied < sampled(view.group))
+        });
+        unsteady.map(|host| host.config.node).collect()
     }
 
     /// Returns whether the last bucket migration ended well before the cluster was last steady, so
@@ -100,11 +127,7 @@ impl<N: Node> World<'_, N> {
     }
 
     fn settle_ns(&self) -> u64 {
-        SETTLE_NS + SETTLE_HOPS * self.latency_ns_max()
-    }
-
-    fn latency_ns_max(&self) -> u64 {
-        1_000 * self.plan.topology.latency_us.iter().flatten().max().copied().unwrap_or(0)
+        SETTLE_NS + SETTLE_HOPS * self.plan.topology.latency_ns_max()
     }
 
     /// Fails the run if a freeze that has just ended took too long although no fault was in effect.
@@ -112,7 +135,7 @@ impl<N: Node> World<'_, N> {
         for freeze in self.monitor.take_freezes() {
             let lasted_ns = freeze.until_ns - freeze.from_ns;
             let mut faults = self.disturbances.faults.iter();
-            if lasted_ns > FREEZE_NS + FREEZE_HOPS * self.latency_ns_max()
+            if lasted_ns > FREEZE_NS + FREEZE_HOPS * self.plan.topology.latency_ns_max()
                 && self.phase != Phase::Setup
                 && !faults.any(|fault| fault.with_grace().overlaps(freeze))
             {
@@ -144,11 +167,21 @@ impl<N: Node> World<'_, N> {
         {
             return false;
         }
+        if matches!(op, Op::Snapshot | Op::BankRead) {
+            // These read a table that is only in the default tier.
+            let needed = self
+                .hosts
+                .iter()
+                .filter(|other| other.config.tier == NodeTier::Default)
+                .map(|other| other.config.node);
+            return self.plan.has(Feature::TierOutage)
+                && self.disturbances.spares(&needed.chain([host]).collect::<Vec<_>>());
+        }
         let machine = &self.hosts[usize::from(host)];
         // If the bucket migrated after the request was sent, or shortly before, the request may
         // have been routed to the previous owner, which the faults need not have spared.
         let settled_ns = since_ns.saturating_sub(self.settle_ns());
-        let bucket = N::bucket_of(&machine.config, op);
+        let bucket = Basalt::bucket_of(&machine.config, op);
         let owner = bucket.and_then(|bucket| self.monitor.owner_since(bucket, settled_ns));
         owner.is_some_and(|owner| {
             let needed = [self.members_of(machine.replica_set()), self.members_of(Some(owner))];
@@ -158,18 +191,18 @@ impl<N: Node> World<'_, N> {
 
     /// Fails the run if a client has waited too long for a replica set that the faults spare.
     pub(super) fn check_spared_response_times(&mut self) {
-        let late = self.clients.iter().find(|client| {
-            let waiting = client.waiting_since().zip(client.oldest_request());
-            waiting.is_some_and(|(since_ns, op)| {
-                self.now_ns > since_ns + SERVING_NS_MAX
-                    && self
-                        .live_connection_of(client.id)
-                        .is_some_and(|host| self.must_serve(host, op, since_ns))
-            })
+        let late = self.clients().find(|(id, client)| {
+            let Some(Wait { since_ns, op: Some(op) }) = client.wait() else { return false };
+            self.now_ns > since_ns + SERVING_NS_MAX
+                && self
+                    .live_connection_of(*id)
+                    .is_some_and(|host| self.must_serve(host, op, since_ns))
         });
-        if let Some(client) = late {
-            let message =
-                format!("a replica set without a fault does not respond: {}", client.describe());
+        if let Some((id, client)) = late {
+            let message = format!(
+                "a replica set without a fault does not respond to c{id}: {}",
+                client.describe()
+            );
             self.fail(Check::ResponseTime, message);
         }
     }
@@ -177,10 +210,18 @@ impl<N: Node> World<'_, N> {
     /// Fails the run if a history entry from the index `first` on reports that a replica set that
     /// the faults spare is unavailable. `client` has just added these entries.
     pub(super) fn check_spared_outcomes(&mut self, client: u16, first: usize) {
-        for at in first..self.history.entries.len() {
-            let (earlier, entry) = (&self.history.entries[..at], &self.history.entries[at]);
+        let history = self.history.clone();
+        let entries = &history.borrow().entries;
+        for at in first..entries.len() {
+            let (earlier, entry) = (&entries[..at], &entries[at]);
             let error = match &entry.outcome {
-                _ if !matches!(entry.op, Op::Read { .. } | Op::Write { .. }) => continue,
+                _ if !matches!(
+                    entry.op,
+                    Op::Read { .. } | Op::Write { .. } | Op::Snapshot | Op::BankRead
+                ) =>
+                {
+                    continue;
+                }
                 Outcome::Ok(_) => None,
                 Outcome::Fail(error) | Outcome::Info(error) if is_unavailability(error) => {
                     Some(error)

@@ -24,7 +24,7 @@ use basalt_core::base::{GroupId, InstanceId};
 use super::World;
 use super::host::{Host, VoterSet};
 use crate::faults::{FaultArea, FaultKind};
-use crate::node::Node;
+use crate::node::Inspectable;
 use crate::plan::Fault;
 
 /// Returns whether a fault affects links, and therefore heals per link rather than per instance.
@@ -32,7 +32,7 @@ pub(super) fn affects_links(kind: FaultKind) -> bool {
     kind.area() == FaultArea::Network || kind == FaultKind::DcCut
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Returns the instances to heal if the plan asks for partial healing, or `None` to heal
     /// everything.
     pub(super) fn choose_core(&self) -> Option<Vec<u16>> {
@@ -160,9 +160,9 @@ impl<N: Node> World<'_, N> {
 
     /// Returns whether `host` is running and has two-way connectivity to a majority of each voter
     /// set that it knows for `group`.
-    fn reaches_quorum(&self, host: &Host<N>, group: GroupId) -> bool {
+    fn reaches_quorum(&self, host: &Host, group: GroupId) -> bool {
         let here = host.config.node;
-        let is_connected = |other: &Host<N>| {
+        let is_connected = |other: &Host| {
             let there = other.config.node;
             let cut = self.network.is_cut(here, there) || self.network.is_cut(there, here);
             other.is_running() && other.paused == 0 && (there == here || !cut)
@@ -183,7 +183,7 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-impl<N: Node> Host<N> {
+impl Host {
     /// Returns every voter set in which one of the instance's groups needs a majority, falling back
     /// to those known by its last process.
     pub(super) fn voter_sets(&self) -> Vec<VoterSet> {

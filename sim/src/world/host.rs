@@ -1,24 +1,26 @@
 //! A simulated machine: its configuration, disk, clocks and current process.
 
+use basalt_core::Msg;
 use basalt_core::base::{GroupId, InstanceId};
 use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
 use bytes::Bytes;
 
 use super::crash_points::CrashPoint;
 use super::power_loss::PowerTrigger;
+use crate::basalt::Basalt;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskImage};
-use crate::node::{GroupView, Node, NodeConfig, VoterConfig};
+use crate::node::{GroupView, NodeConfig, VoterConfig};
 
 /// A Raft group and one set of voters in which it needs a majority.
 pub type VoterSet = (GroupId, Vec<InstanceId>);
 
 /// A simulated machine, whose state outlives the processes that run on it.
-pub struct Host<N: Node> {
+pub struct Host {
     pub config: NodeConfig,
     pub clock: Clock,
     pub disk: Disk,
-    pub process: Option<Process<N>>,
+    pub process: Option<Process>,
     /// A counter that increases when a process starts or exits. Scheduled events carry it, so that
     /// events for an earlier process are discarded.
     pub incarnation: u32,
@@ -60,8 +62,8 @@ pub struct Host<N: Node> {
 }
 
 /// An input that is waiting for a process's next turn.
-pub enum InboxItem<M> {
-    Event(Event<M>),
+pub enum InboxItem {
+    Event(Event<Msg>),
     /// A peer message that has not been decoded yet.
     Message {
         from: PeerAddr,
@@ -70,9 +72,9 @@ pub enum InboxItem<M> {
 }
 
 /// A running process.
-pub struct Process<N: Node> {
-    pub node: N,
-    pub inbox: Vec<InboxItem<N::Msg>>,
+pub struct Process {
+    pub node: Basalt,
+    pub inbox: Vec<InboxItem>,
     pub turn_scheduled: bool,
     pub busy_until_ns: u64,
     /// The wakeup time that the process requested, on its monotonic clock.
@@ -89,8 +91,8 @@ pub struct Process<N: Node> {
     pub contract: basalt_core::runtime::host_contract::Contract,
 }
 
-impl<N: Node> Process<N> {
-    pub fn new(node: N) -> Process<N> {
+impl Process {
+    pub fn new(node: Basalt) -> Process {
         Process {
             node,
             inbox: Vec::new(),
@@ -111,8 +113,8 @@ impl<N: Node> Process<N> {
     }
 }
 
-impl<N: Node> Host<N> {
-    pub fn new(config: NodeConfig, clock: Clock, disk: Disk) -> Host<N> {
+impl Host {
+    pub fn new(config: NodeConfig, clock: Clock, disk: Disk) -> Host {
         Host {
             config,
             clock,

@@ -3,8 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use basalt_core::Msg;
 use basalt_core::base::{GroupId, Term};
 use basalt_core::runtime::{Event, PeerAddr, StopReason};
+use basalt_core::storage::lsm::COLD_DIR;
+use basalt_core::storage::wal::WAL_DIR;
 use bytes::Bytes;
 
 use super::power_loss::{is_deferred_power_failure, power_loss_for};
@@ -12,7 +15,8 @@ use super::{SimEvent, World};
 use crate::disk::DiskFaults;
 use crate::faults::cross_shard::WHOLE_SET;
 use crate::faults::{Damage, FaultArea, FaultKind};
-use crate::node::{GroupView, Node};
+use crate::node::GroupView;
+use crate::node::Inspectable;
 use crate::plan::{Fault, Limit};
 
 /// Returns whether the fault triggers at a step of a distributed commit or a bucket migration.
@@ -25,7 +29,7 @@ pub(super) const OPERATOR: &str = "operator:3301";
 /// A migration fault splits a replica set's buckets into this many equal parts and moves one.
 const BUCKET_PARTS: usize = 3;
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     pub(super) fn start_fault(&mut self, index: u32) {
         if self.phase.is_after_chaos() {
             return;
@@ -340,9 +344,9 @@ impl<N: Node> World<'_, N> {
 
     fn inject_bit_rot(&mut self, node: u16, bits: u64) {
         for _ in 0..bits {
-            if let Some(location) = self.hosts[usize::from(node)].disk.flip_random_bit(N::LOG_DIR) {
+            if let Some(location) = self.hosts[usize::from(node)].disk.flip_random_bit(WAL_DIR) {
                 self.coverage.record(FaultKind::DiskBitRot);
-                if N::SEALED_DIR.is_some_and(|dir| location.contains(&format!("{dir}/"))) {
+                if location.contains(&format!("{COLD_DIR}/")) {
                     self.disturbances.cold_damage_ns.get_or_insert(self.now_ns);
                 }
                 self.log(format!("bit rot on n{}: {location}", node + 1));
@@ -365,7 +369,7 @@ impl<N: Node> World<'_, N> {
             .filter(|host| *host != victim && self.hosts[usize::from(*host)].is_running());
         let others: Vec<u16> = others.collect();
         let Some(through) = others.get(self.samples as usize % others.len().max(1)) else { return };
-        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
+        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
         self.deliver(*through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
@@ -395,11 +399,11 @@ impl<N: Node> World<'_, N> {
         let of_group = |view: &&GroupView| led.is_some_and(|led| led.group == view.group);
         let Some(successor) = views(to).find(of_group) else { return };
         let Some(process) = &self.hosts[usize::from(leader)].process else { return };
-        let request =
+        let bytes =
             process.node.leadership_transfer(self.now_ns, successor.group, successor.member);
-        let Some(bytes) = request else { return };
+
         self.coverage.record(fault.kind);
-        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
+        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
         self.deliver(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
@@ -428,12 +432,10 @@ impl<N: Node> World<'_, N> {
         else {
             return;
         };
-        let Some(bytes) = process.node.bucket_migration(self.now_ns, group, *to, buckets) else {
-            return;
-        };
+        let bytes = process.node.bucket_migration(self.now_ns, group, *to, buckets);
         self.migration_destinations.insert(*to);
         self.coverage.record(fault.kind);
-        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
+        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
         self.deliver(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
@@ -463,8 +465,8 @@ impl<N: Node> World<'_, N> {
         };
         let through = fault.peers[0];
         let process = self.hosts[usize::from(through)].process.as_ref();
-        let Some(bytes) = process.and_then(|process| process.node.recovery_step()) else { return };
-        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
+        let Some(bytes) = process.map(|process| process.node.recovery_step()) else { return };
+        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
         self.deliver(through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 

@@ -13,6 +13,7 @@
 //! As in the production host, a process runs in turns: it handles everything in its inbox and then
 //! calls `end_turn`, all with a single clock reading. Idle time between events is skipped.
 
+mod clients;
 mod connections;
 mod crash_points;
 mod disturbances;
@@ -23,7 +24,7 @@ mod phases;
 mod plugin_clients;
 mod power_loss;
 mod processes;
-mod program_clients;
+
 mod shadow;
 mod spans;
 mod step_faults;
@@ -37,6 +38,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use basalt_core::Msg;
 use basalt_core::base::{GroupId, LogIndex, OpId};
 use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
 use basalt_core::storage::lsm::Archive;
@@ -48,12 +50,14 @@ use crate::disk::{Disk, Latency};
 use crate::faults::{FaultCounts, FaultKind};
 use crate::feature::Feature;
 use crate::network::{LinkEvent, Network};
-use crate::node::{Node, NodeConfig};
-use crate::plan::{Fault, Limit, Plan};
+use crate::node::NodeConfig;
+use crate::plan::{Fault, Limit, Plan, ServerTimeouts};
 use crate::queue::Queue;
-use crate::workload::program::{ProgramClient, ProgramHistory, RequestRecord};
+use crate::workload::feed::history::SharedHistory;
+use crate::workload::program::ProgramHistory;
 use crate::workload::shared::Execution;
-use crate::workload::{Client, History};
+use crate::workload::{History, RequestRecord};
+use clients::Endpoint;
 use connections::Connection;
 pub use disturbances::SERVED_DURING_FAULT;
 use host::Host;
@@ -169,7 +173,7 @@ impl Addresses {
 }
 
 /// A running simulation: the cluster, its clients and the active faults.
-pub struct World<'a, N: Node> {
+pub struct World<'a> {
     plan: &'a Plan,
     now_ns: u64,
     queue: Queue<SimEvent>,
@@ -180,26 +184,22 @@ pub struct World<'a, N: Node> {
     trace: Trace,
     checkpoints: Vec<u64>,
     recorder: Option<Recorder<'a>>,
-    hosts: Vec<Host<N>>,
+    hosts: Vec<Host>,
     by_address: Addresses,
     network: Network,
-    effects: Effects<N::Msg>,
+    effects: Effects<Msg>,
     encoded: Vec<u8>,
-    clients: Vec<Client<N::Protocol>>,
-    /// The wakeup time that each client requested, or `u64::MAX` if none.
-    client_wake_ns: Vec<u64>,
-    client_connection: Vec<Option<u32>>,
-    /// The clients that may connect to only one instance, mapped to that instance.
-    pinned_clients: BTreeMap<u16, u16>,
-    /// The clients that run generated SQL programs, by client ID.
-    program_clients: BTreeMap<u16, ProgramClient>,
+    endpoints: Vec<Endpoint>,
+    /// The IDs of the workers that stay on one instance during the faults.
+    pinned_clients: Vec<u16>,
     shared: Rc<RefCell<Vec<Execution>>>,
+    feed: SharedHistory,
     spans: Vec<Span>,
     upstreams: upstreams::Upstreams,
     /// The TCP ports of plugins, by host and incarnation.
     plugin_sockets: BTreeMap<(u16, u32), crate::plugin::sockets::Sockets>,
     connections: Vec<Connection>,
-    history: History,
+    history: Rc<RefCell<History>>,
     /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
     /// is not over.
     chosen_core: Option<Vec<u16>>,
@@ -229,7 +229,13 @@ pub struct World<'a, N: Node> {
     sim_events: u64,
     samples: u64,
     coverage: FaultCounts,
+    #[cfg(test)]
+    pub recordings: Option<Recordings>,
 }
+
+/// The recorded inputs of every process of a run, each with its host, in the order of their starts.
+#[cfg(test)]
+pub type Recordings = Rc<RefCell<Vec<(u16, basalt_core::runtime::RecordingWriter)>>>;
 
 /// The raw results of a simulation, before the history is checked.
 #[derive(Debug)]
@@ -254,14 +260,16 @@ pub struct SimOutput {
     pub programs: Vec<ProgramHistory>,
     pub shared: Vec<Execution>,
     pub requests: Vec<RequestRecord>,
+    /// The IDs of the workers that stayed on one instance during the faults.
+    pub pinned_clients: Vec<u16>,
     pub spans: Vec<Span>,
     pub event_log: Vec<String>,
 }
 
-impl<'a, N: Node> World<'a, N> {
-    pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> World<'a, N> {
+impl<'a> World<'a> {
+    pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> World<'a> {
         let root = Rng::from_u64(plan.seed);
-        let hosts: Vec<Host<N>> = node_configs(plan)
+        let hosts: Vec<Host> = node_configs(plan)
             .into_iter()
             .map(|config| {
                 let mut rng = root.fork(&format!("clock/{}", config.name));
@@ -283,24 +291,22 @@ impl<'a, N: Node> World<'a, N> {
             now_ns: 0,
             queue: Queue::default(),
             turn_now: None,
-            network: Network::new(&plan.topology, &root),
+            network: Network::new(&plan.topology, ServerTimeouts::of(&plan.limits), &root),
             trace: Trace::new(),
             checkpoints: Vec::new(),
             recorder,
             by_address,
             effects: Vec::new(),
             encoded: Vec::new(),
-            clients: Vec::new(),
-            client_wake_ns: Vec::new(),
-            client_connection: Vec::new(),
-            pinned_clients: BTreeMap::new(),
-            program_clients: BTreeMap::new(),
+            endpoints: Vec::new(),
+            pinned_clients: Vec::new(),
             shared: Rc::default(),
+            feed: Rc::default(),
             spans: Vec::new(),
             upstreams: BTreeMap::new(),
             plugin_sockets: BTreeMap::new(),
             connections: Vec::new(),
-            history: History::default(),
+            history: Rc::default(),
             chosen_core: None,
             migration_destinations: BTreeSet::new(),
             active_faults: Vec::new(),
@@ -321,6 +327,8 @@ impl<'a, N: Node> World<'a, N> {
             sim_events: 0,
             samples: 0,
             coverage: FaultCounts::default(),
+            #[cfg(test)]
+            recordings: None,
             hosts,
             root,
         }
@@ -447,11 +455,15 @@ impl<'a, N: Node> World<'a, N> {
     }
 
     fn finish(self) -> SimOutput {
+        let programs = self.clients().filter(|(_, client)| client.workload == Feature::Programs);
+        let programs = programs.map(|(_, client)| client.history()).collect();
+        let requests = self.clients().flat_map(|(id, client)| client.take_requests(id)).collect();
+        let history = self.history.take();
         let mut coverage = self.coverage;
         coverage.add(&self.network.coverage);
         self.hosts.iter().for_each(|host| coverage.add(&host.disk.coverage));
         let mut trace = self.trace;
-        for entry in &self.history.entries {
+        for entry in &history.entries {
             trace.number(entry.time_ns);
             entry.outcome.add_to(&mut trace);
         }
@@ -466,19 +478,11 @@ impl<'a, N: Node> World<'a, N> {
             last_migration_ns: self.monitor.last_migration_ns(),
             disturbances: self.disturbances,
             coverage,
-            history: self.history,
-            programs: self
-                .program_clients
-                .values()
-                .filter(|client| client.workload == Feature::Programs)
-                .map(ProgramClient::history)
-                .collect(),
+            history,
+            programs,
             shared: self.shared.take(),
-            requests: self
-                .program_clients
-                .iter()
-                .flat_map(|(id, client)| client.take_requests(*id))
-                .collect(),
+            requests,
+            pinned_clients: self.pinned_clients,
             spans: self.spans,
             event_log: self.event_log,
         }
@@ -504,7 +508,7 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             may_bootstrap: node == 0,
             is_upgraded: false,
             limits: plan.limits.clone(),
-            canaries: plan.canaries.clone(),
+
             archive: archive.clone(),
             plugin: plan.plugin.clone(),
         })

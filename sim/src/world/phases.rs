@@ -17,18 +17,24 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::GroupId;
+use basalt_core::storage::lsm::COLD_DIR;
 
 use super::host::Host;
 use super::{SAMPLE_NS, SimEvent, World};
+use crate::basalt::Basalt;
 use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
 use crate::feature::Feature;
+use crate::node::Inspectable;
 use crate::node::{
-    CORRUPT_BLOCKS, FILES, GOVERNOR_STEPS, GroupView, MIGRATIONS, Node, ORPHANS, PREPARED,
-    RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
+    CORRUPT_BLOCKS, FILES, GOVERNOR_STEPS, GroupView, MIGRATIONS, ORPHANS, PREPARED, RING_WAITERS,
+    SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
-use crate::workload::{Client, ClientProtocol, Op, REGISTERS, RESPONSE_NS_MAX, Request, Role};
+use crate::workload::operations::Role;
+use crate::workload::{
+    Input, ItemKey, Op, Outcome, REGISTERS, RESPONSE_NS_MAX, Wait, final_reads, final_writes,
+};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
@@ -48,9 +54,9 @@ pub(super) struct Recovery {
     /// The time at which all instances that must be live after healing were first seen fully
     /// recovered.
     pub(super) recovered_ns: Option<u64>,
-    /// Whether the clients' remaining operations were cut short, so that clients on slow links
-    /// finish in time.
-    is_workload_shortened: bool,
+    /// The number of operations that each worker may still start, once the workload has been cut
+    /// short so that clients on slow links finish in time.
+    pub(super) operations_left: Option<usize>,
 }
 
 impl Phase {
@@ -133,7 +139,7 @@ fn lock_queue_ns(plan: &Plan) -> u64 {
     queue_ns.min(TRANSACTION_QUEUE_NS_MAX).max(plan.clients.len() as u64 * statement_ns)
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Handles the instance on `host` stopping itself for `reason`. Reports a liveness failure if
     /// it must be live and the faults healed more than `STOP_GRACE_NS` ago, because it would keep
     /// stopping.
@@ -156,17 +162,13 @@ impl<N: Node> World<'_, N> {
         }
         self.queue.push(SAMPLE_NS, SimEvent::Sample);
         self.queue.push(SETUP_NS, SimEvent::PhaseCheck);
-        let steps = N::Protocol::setup_steps(&self.plan.setup_options())
-            .into_iter()
-            .map(Request::Setup)
-            .collect();
-        self.add_client(0, Role::Setup, steps, 0);
+        self.start_installer();
     }
 
     /// Advances to the next phase if the current one is complete, or reports a liveness failure if
     /// it has missed its deadline.
     pub(super) fn check_phase(&mut self) {
-        let all_done = self.clients.iter().all(Client::is_done) && self.are_programs_done();
+        let all_done = self.clients().all(|(_, client)| client.is_done());
         let chaos_ns = self.plan.chaos_ms * 1_000_000;
         let heal_ns = chaos_ns + self.plan.heal_ms * 1_000_000;
         let chaos_for_ns = self.now_ns.saturating_sub(self.chaos_start_ns);
@@ -186,14 +188,8 @@ impl<N: Node> World<'_, N> {
             Phase::Heal if chaos_for_ns >= heal_ns => {
                 self.fail_liveness("clients or instances did not finish after healing");
             }
-            Phase::Heal
-                if chaos_for_ns >= (chaos_ns + heal_ns) / 2
-                    && !self.recovery.is_workload_shortened =>
-            {
-                self.recovery.is_workload_shortened = true;
-                self.clients
-                    .iter_mut()
-                    .for_each(|client| client.limit_remaining(REQUESTS_AFTER_CUT));
+            Phase::Heal if chaos_for_ns >= (chaos_ns + heal_ns) / 2 => {
+                self.recovery.operations_left.get_or_insert(REQUESTS_AFTER_CUT);
             }
             Phase::FinalWrites if all_done => self.begin_audit(),
             Phase::FinalWrites if chaos_for_ns >= heal_ns + self.audit_ns() => {
@@ -215,9 +211,8 @@ impl<N: Node> World<'_, N> {
     fn is_formed(&self) -> bool {
         let initial = || self.hosts.iter().filter(|host| !self.plan.joins_late(host.config.node));
         let size = initial().count();
-        let formed = |host: &Host<N>| {
-            host.process.as_ref().is_some_and(|process| process.node.is_formed(size))
-        };
+        let formed =
+            |host: &Host| host.process.as_ref().is_some_and(|process| process.node.is_formed(size));
         initial().all(formed) && self.has_complete_replica_sets(initial(), size)
     }
 
@@ -225,12 +220,9 @@ impl<N: Node> World<'_, N> {
     /// have.
     fn has_complete_replica_sets<'a>(
         &self,
-        hosts: impl Iterator<Item = &'a Host<N>>,
+        hosts: impl Iterator<Item = &'a Host>,
         size: usize,
-    ) -> bool
-    where
-        N: 'a,
-    {
+    ) -> bool {
         // With an arbiter, each instance checks its own replica set for its witness.
         let copies = self.plan.topology.replica_set_size().min(size);
         self.plan.topology.has_arbiter()
@@ -246,7 +238,7 @@ impl<N: Node> World<'_, N> {
     }
 
     /// Returns the hosts that must be live after healing.
-    pub(super) fn core(&self) -> impl Iterator<Item = &Host<N>> {
+    pub(super) fn core(&self) -> impl Iterator<Item = &Host> {
         let lost = self.lost_nodes();
         self.hosts.iter().filter(move |host| !lost.contains(&host.config.node))
     }
@@ -264,7 +256,7 @@ impl<N: Node> World<'_, N> {
             leaders.any(|leader| leader.group == view.group && leader.term >= view.term)
         };
         let any_lost = !self.lost_nodes().is_empty();
-        let is_recovered = |host: &Host<N>| match &host.process {
+        let is_recovered = |host: &Host| match &host.process {
             None => self.plan.has(Feature::BeyondBudget),
             Some(process) if self.plan.has(Feature::BeyondBudget) => process.node.is_ready(),
             Some(process) => {
@@ -317,15 +309,40 @@ impl<N: Node> World<'_, N> {
             // messages into links that remain broken.
             healthy_ns = healthy_ns.max(self.network.last_replay_ns);
         }
-        let longest_ns = RESPONSE_NS_MAX.max(lock_queue_ns(self.plan));
-        let is_late = |client: &&Client<N::Protocol>| {
-            let since_ns = client.waiting_since().map(|since_ns| since_ns.max(healthy_ns));
-            since_ns.is_some_and(|since_ns| self.now_ns > since_ns + longest_ns)
+        let is_late = |id: u16, workload: Feature, wait: Wait| {
+            // Generated SQL, plugins and backups can have requests that take any time.
+            let is_bounded = wait.op.is_some()
+                || workload == Feature::Shared
+                    && !self.plan.has(Feature::SmallSlices)
+                    && self.live_connection_of(id).is_some();
+            let waited_ns = self.now_ns.saturating_sub(wait.since_ns.max(healthy_ns));
+            is_bounded
+                && waited_ns > RESPONSE_NS_MAX
+                && (waited_ns > lock_queue_ns(self.plan) || !self.is_lock_queue_moving())
         };
-        if let Some(late) = self.clients.iter().find(is_late).map(Client::describe) {
-            let seconds = longest_ns / 1_000_000_000;
-            self.fail(Check::ResponseTime, format!("no response for {seconds} seconds: {late}"));
+        let late = self.clients().find(|(id, client)| {
+            client.wait().is_some_and(|wait| is_late(*id, client.workload, wait))
+        });
+        if let Some((id, client)) = late {
+            let message =
+                format!("no response for c{id} in a healthy cluster: {}", client.describe());
+            self.fail(Check::ResponseTime, message);
         }
+    }
+
+    /// Returns whether an operation that can hold row locks has ended recently. A long wait is
+    /// otherwise not a wait for one's turn.
+    fn is_lock_queue_moving(&self) -> bool {
+        let history = self.history.borrow();
+        let mut recent = history
+            .entries
+            .iter()
+            .rev()
+            .take_while(|entry| entry.time_ns + RESPONSE_NS_MAX / 2 >= self.now_ns);
+        recent.any(|entry| {
+            entry.outcome != Outcome::Invoked
+                && (entry.op.is_multi_statement() || !entry.op.is_read())
+        })
     }
 
     /// Describes a healed replica whose commit or applied index differs from its Raft group's, or
@@ -361,17 +378,7 @@ impl<N: Node> World<'_, N> {
             let at_ns = self.now_ns + fault.at_ms * 1_000_000;
             self.queue.push(at_ns, SimEvent::FaultStart { fault: k as u32 });
         }
-        let first = self.clients.len() as u16;
-        let (last, clients): (Vec<_>, Vec<_>) =
-            self.plan.clients.iter().partition(|client| client.starts_last());
-        clients.iter().for_each(|client| self.add_worker(client));
-        for (of, client) in (first..).zip(clients) {
-            for _ in 0..client.followers {
-                self.add_client(client.dc, Role::Follower { of }, Vec::new(), 0);
-            }
-        }
-        last.into_iter().for_each(|client| self.add_worker(client));
-        self.start_program_clients();
+        self.start_workloads();
         let ends_ns = self.now_ns + self.plan.chaos_ms * 1_000_000;
         let healed_ns = ends_ns + self.plan.heal_ms * 1_000_000;
         let half_ns = (ends_ns + healed_ns) / 2;
@@ -384,7 +391,7 @@ impl<N: Node> World<'_, N> {
 
     fn begin_heal(&mut self) {
         self.phase = Phase::Heal;
-        self.pinned_clients.clear();
+
         self.recovery.healed_ns = self.now_ns;
         self.chosen_core = self.choose_core();
         self.log(match &self.chosen_core {
@@ -395,18 +402,15 @@ impl<N: Node> World<'_, N> {
             }
         });
         self.heal_all();
-        if self.is_dense {
-            self.clients.iter_mut().for_each(|client| client.limit_remaining(1));
-        }
         if self.chosen_core.is_some() {
             self.move_clients_to_core();
         }
-        for client in 0..self.clients.len() as u16 {
-            let mut actions = Vec::new();
-            self.clients[usize::from(client)].start(self.now_ns, &mut actions);
-            for action in actions {
-                self.perform_action(client, action);
-            }
+        if self.is_dense {
+            self.recovery.operations_left = Some(1);
+        }
+        // The clients stop thinking.
+        for id in self.clients().map(|(id, _)| id).collect::<Vec<_>>() {
+            self.drive_client(id, Input::Timer);
         }
         self.check_phase();
     }
@@ -414,7 +418,7 @@ impl<N: Node> World<'_, N> {
     /// Moves the clients off the unhealed instances and shortens their workload. An unhealed
     /// instance may stay leader behind slow and lossy links, which makes every request slow.
     fn move_clients_to_core(&mut self) {
-        self.clients.iter_mut().for_each(|client| client.limit_remaining(REQUESTS_AFTER_CUT));
+        self.recovery.operations_left = Some(REQUESTS_AFTER_CUT);
         for node in self.lost_nodes() {
             self.observe_disturbed(Some(node));
             self.break_connections(node);
@@ -427,15 +431,15 @@ impl<N: Node> World<'_, N> {
     fn begin_final_writes(&mut self) {
         self.phase = Phase::FinalWrites;
         self.log("clients are done; starting the final writes".to_owned());
-        if !self.sought.is_empty()
-            && let Some(failure) = check_history(&self.history, &self.waivers, None)
+        let found = (!self.sought.is_empty())
+            .then(|| check_history(&self.history.borrow(), &self.waivers, None));
+        if let Some(failure) = found.flatten()
             && self.sought.contains(&failure.check)
         {
             // The rest of the run could only confirm the failure.
             return self.fail(failure.check, failure.message);
         }
-        let is_required =
-            !N::Protocol::final_reads(&[]).is_empty() && !self.plan.has(Feature::BeyondBudget);
+        let is_required = !self.plan.has(Feature::BeyondBudget);
         let core: Vec<u16> = self.core().map(|host| host.config.node).collect();
         for (k, node) in core.into_iter().filter(|_| is_required).enumerate() {
             self.add_final_writer(node, k == 0);
@@ -447,15 +451,19 @@ impl<N: Node> World<'_, N> {
     fn begin_audit(&mut self) {
         self.phase = Phase::Audit;
         self.log("starting the final reads".to_owned());
-        let reads: Vec<Request> = N::Protocol::final_reads(&self.plan.setup_options())
-            .into_iter()
-            .map(Request::Op)
-            .collect();
+        let mut reads = final_reads(&self.plan.setup_options());
+        // The final writes put only nulls into the indexed columns of `items`.
+        if !self.plan.has_op(|op| matches!(op, Op::ItemInsert { .. })) {
+            reads.retain(|op| !matches!(op, Op::ItemRead { by } if *by != ItemKey::All));
+        }
         let each = if self.chosen_core.is_some() { READS_PER_AUDITOR } else { reads.len().max(1) };
         for dc in 0..2 {
             let dc = dc % self.plan.topology.dcs().max(1);
             for reads in reads.chunks(each) {
-                self.add_client(dc, Role::Auditor, reads.to_vec(), 0);
+                self.add_operations(
+                    Role::Auditor,
+                    ClientPlan { dc, ops: reads.to_vec(), ..ClientPlan::default() },
+                );
             }
         }
     }
@@ -468,16 +476,23 @@ impl<N: Node> World<'_, N> {
     /// healing. If `changes_schema` is set, the client also runs DDL.
     fn add_final_writer(&mut self, node: u16, changes_schema: bool) {
         let key = u64::from(node) % REGISTERS;
-        let number = self.clients.len() as u32;
+        let number = self.endpoints.len() as u32;
         // The value is unique, because no planned client has 900,000 operations.
         let value = (i64::from(number) + 1) * 1_000_000 + 900_000;
-        let ops = N::Protocol::final_writes(number, key, value, changes_schema);
-        self.pinned_clients.insert(number as u16, node);
+        let ops = final_writes(number, key, value, changes_schema);
+
         let dc = self.hosts[usize::from(node)].config.dc;
-        self.add_client(dc, Role::Auditor, ops.into_iter().map(Request::Op).collect(), 0);
+        self.add_operations(
+            Role::Auditor,
+            ClientPlan { dc, ops, stays_on: Some(node), ..ClientPlan::default() },
+        );
     }
 
     fn begin_quiesce(&mut self) {
+        let copies = self.feed.borrow().check();
+        if let Err(message) = copies {
+            self.fail(Check::Feed, message);
+        }
         self.phase = Phase::Quiesce { since_ns: self.now_ns };
         self.queue.push(self.now_ns + QUIESCE_NS, SimEvent::PhaseCheck);
     }
@@ -501,7 +516,7 @@ impl<N: Node> World<'_, N> {
             resources.clear();
             process.node.resources(&mut resources);
             let used = process.node.sealed_files();
-            let stored = N::SEALED_DIR.into_iter().flat_map(|dir| host.disk.files_in(dir));
+            let stored = host.disk.files_in(COLD_DIR);
             resources.push((
                 ORPHANS,
                 stored.filter(|path| !used.contains(*path)).count() as u64,
@@ -534,12 +549,12 @@ impl<N: Node> World<'_, N> {
                 });
             }
             let by_others = |name: &str| {
-                let by = if N::PEER_RESOURCES.contains(&name) { lost_peers } else { 0 };
+                let by = if Basalt::PEER_RESOURCES.contains(&name) { lost_peers } else { 0 };
                 by * GROUPS_SHARED
             };
             resources.iter_mut().for_each(|(name, _, bound)| *bound += by_others(name));
             let read = resources.iter().find(|(name, ..)| *name == SNAPSHOTS_READ);
-            let files = N::OPEN_FILES + read.map_or(0, |(_, snapshots, _)| *snapshots);
+            let files = Basalt::OPEN_FILES + read.map_or(0, |(_, snapshots, _)| *snapshots);
             resources.push((FILES, host.disk.open_files() as u64, files));
             let found = resources.iter().find(|(_, value, bound)| value > bound);
             excess = excess.or(found.map(|found| (host.config.node, *found)));
@@ -591,7 +606,7 @@ impl<N: Node> World<'_, N> {
     /// Checks that all copies of the global tables are equal, which holds once the cluster is idle.
     fn check_global_copies(&mut self) {
         let digest =
-            |host: &Host<N>| Some((host.config.node, host.process.as_ref()?.node.global_digest()?));
+            |host: &Host| Some((host.config.node, host.process.as_ref()?.node.global_digest()?));
         let digests: Vec<(u16, u64)> = self.core().filter_map(digest).collect();
         self.monitor.check_global_copies(&digests);
     }
@@ -608,7 +623,8 @@ impl<N: Node> World<'_, N> {
         let mut lines = vec![problem.to_owned()];
         let missing = self.missing_precondition();
         lines.push(format!("missing: {}", missing.as_deref().unwrap_or("no precondition")));
-        lines.extend(self.clients.iter().filter(|c| !c.is_done()).map(Client::describe).take(4));
+        let unfinished = self.clients().filter(|(_, client)| !client.is_done()).take(4);
+        lines.extend(unfinished.map(|(id, client)| format!("c{id}: {}", client.describe())));
         for host in &self.hosts {
             let name = &host.config.name;
             let state = match (&host.process, &host.stopped) {
@@ -637,32 +653,10 @@ impl<N: Node> World<'_, N> {
             .filter(|node| !over || (!gone(*node) && self.hosts[usize::from(*node)].is_running()))
             .collect()
     }
-
-    fn add_worker(&mut self, client: &ClientPlan) {
-        let requests = client.ops.iter().copied().map(Request::Op).collect();
-        let only = client.stays_on.map(|node| (self.clients.len() as u16, node));
-        self.pinned_clients.extend(only);
-        self.add_client(client.dc, Role::Worker, requests, client.think_us);
-    }
-
-    pub(super) fn add_client(&mut self, dc: u8, role: Role, requests: Vec<Request>, think_us: u64) {
-        let id = self.clients.len() as u16;
-        let rng = self.root.fork(&format!("client/c{id}"));
-        let mut client =
-            Client::new(id, dc, role, requests, think_us, self.plan.session_options(), rng);
-        let mut actions = Vec::new();
-        client.start(self.now_ns, &mut actions);
-        self.clients.push(client);
-        self.client_wake_ns.push(u64::MAX);
-        self.client_connection.push(None);
-        for action in actions {
-            self.perform_action(id, action);
-        }
-    }
 }
 
 /// Returns whether `views` show the expected number of replica sets for `instances` instances, all
-/// of them full except at most one. Returns `true` if there are no groups, as in the toy systems.
+/// of them full except at most one.
 fn are_replica_sets_complete<'a>(
     views: impl Iterator<Item = &'a GroupView>,
     copies: usize,
@@ -672,7 +666,7 @@ fn are_replica_sets_complete<'a>(
     let voters: BTreeMap<GroupId, usize> =
         voting.map(|view| (view.group, view.voter_config.voters)).collect();
     let smaller = voters.values().filter(|voters| **voters != copies).count();
-    voters.is_empty() || (voters.len() == instances.div_ceil(copies) && smaller <= 1)
+    voters.len() == instances.div_ceil(copies) && smaller <= 1
 }
 
 #[cfg(test)]

@@ -9,17 +9,16 @@ use bytes::Bytes;
 
 use super::{SimEvent, World};
 use crate::check::Check;
-use crate::node::Node;
 use crate::plugin::sockets::{SocketEvent, Sockets};
 use crate::plugin::{clients, take_violation};
-use crate::workload::program::Input;
+use crate::workload::Input;
 
 /// The round-trip time of an HTTP request.
 const HTTP_LATENCY_NS: u64 = 3_000_000;
 /// The time that a socket operation takes.
 const SOCKET_LATENCY_NS: u64 = 200_000;
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Fails the run if plugin code has panicked or has reported a violation.
     pub(super) fn check_plugin(&mut self) {
         if let Some(message) = take_violation() {
@@ -91,7 +90,7 @@ impl<N: Node> World<'_, N> {
     }
 
     pub(super) fn http_response_arrives(&mut self, number: u64, message: Bytes) {
-        self.drive_program_client((number >> 32) as u16, || Input::Http(number as u32, message));
+        self.drive_client((number >> 32) as u16, Input::Http(number as u32, message));
     }
 
     pub(super) fn node_sends_for_plugin(

@@ -13,12 +13,12 @@
 //! The fourth happens as soon as its fault starts. A power failure counts toward fault coverage
 //! only if its precondition held.
 
+use basalt_core::Msg;
 use basalt_core::runtime::{DiskOp, Effect, OpenMode};
 
 use super::{SimEvent, World};
 use crate::disk::{NameSurvival, PowerLoss, TailLoss, TornWrite, Unsynced, WriteSurvival};
 use crate::faults::{FaultArea, FaultKind};
-use crate::node::Node;
 use crate::plan::Fault;
 
 /// A trigger that cuts a machine's power before a chosen disk operation or while changes are
@@ -86,7 +86,7 @@ pub(super) fn is_deferred_power_failure(kind: FaultKind) -> bool {
     kind.is_power_failure() && !matches!(kind, FaultKind::DiskLyingSync | FaultKind::ProcessKillIo)
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     pub(super) fn arm_power_trigger(&mut self, node: u16, index: u32, fault: &Fault) {
         // Use a smaller count for directory operations, which are about a hundred times rarer than
         // WAL appends.
@@ -101,7 +101,7 @@ impl<N: Node> World<'_, N> {
 
     /// Checks the power trigger of `host` before `effect` is executed. If it fires, cuts the power
     /// and returns `true`.
-    pub(super) fn power_fails_before(&mut self, host: u16, effect: &Effect<N::Msg>) -> bool {
+    pub(super) fn power_fails_before(&mut self, host: u16, effect: &Effect<Msg>) -> bool {
         let Effect::Disk { operation, .. } = effect else { return false };
         let machine = &mut self.hosts[usize::from(host)];
         let Some(trigger) = &mut machine.power_trigger else { return false };
@@ -284,7 +284,7 @@ mod tests {
     use crate::feature::Feature;
     use crate::plan::Plan;
     use crate::run::{Verdict, run};
-    use crate::tests::toy_plan;
+    use crate::tests::plan_of;
 
     #[test]
     fn names_trigger_matches_only_directory_operations() {
@@ -326,13 +326,13 @@ mod tests {
         assert!(!precondition_holds(FaultKind::DiskLoseUnsynced, Unsynced::default()));
     }
 
-    /// Returns a plan with three toy instances and a single fault, which starts after one second.
+    /// Returns a plan with three instances and a single fault, which starts after one second.
     fn single_fault_plan(kind: FaultKind, for_ms: Option<u64>, amount: u64) -> Plan {
-        let mut plan = toy_plan(&[Feature::Disks], 2);
+        let mut plan = plan_of(&[Feature::Registers, Feature::Replicated], 2);
         plan.topology.nodes = vec![0; 3];
         plan.topology.latency_us = vec![vec![100]];
         plan.topology.replication_factor = 3;
-        plan.clients.iter_mut().for_each(|client| client.dc = 0);
+        plan.clients.iter_mut().for_each(|client| (client.dc, client.think_us) = (0, 30_000));
         plan.faults =
             vec![Fault { kind, at_ms: 1_000, for_ms, nodes: vec![1], peers: vec![], amount }];
         plan

@@ -4,17 +4,17 @@ use basalt_core::runtime::{DiskErrorKind, Event, PeerAddr, StopReason};
 
 use super::host::Process;
 use super::{SimEvent, World};
+use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::disk::PowerLoss;
 use crate::faults::{Damage, FaultArea, FaultKind};
-use crate::node::Node;
 
 /// The delay before the simulated supervisor restarts a stopped instance, in nanoseconds.
-pub(super) const RESTART_DELAY_NS: u64 = 400_000_000;
+const RESTART_DELAY_NS: u64 = 400_000_000;
 /// How long a disk must be full before a running instance may stop because of it.
 const LONG_FULL_MS: u64 = 2_500;
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Starts a process on `host`, unless one is running or a fault keeps the machine off.
     pub(super) fn boot(&mut self, host: u16) {
         let machine = &self.hosts[usize::from(host)];
@@ -28,7 +28,12 @@ impl<N: Node> World<'_, N> {
         let name = format!("node/{}/{}", machine.config.name, machine.incarnation);
         let mut seed = [0; 32];
         self.root.fork(&name).fill(&mut seed);
-        machine.process = Some(Process::new(N::boot(&machine.config, seed)));
+        machine.process = Some(Process::new(Basalt::boot(&machine.config, seed)));
+        #[cfg(test)]
+        if let Some(recordings) = &self.recordings {
+            let writer = crate::basalt::config(&machine.config).begin_recording(seed).unwrap();
+            recordings.borrow_mut().push((host, writer));
+        }
         machine.started_ns = self.now_ns;
         self.monitor.process_started(host);
         self.network.process_started(self.now_ns, host, &mut self.queue);
@@ -179,17 +184,16 @@ mod tests {
     use super::*;
     use crate::feature::Feature;
     use crate::plan::Fault;
-    use crate::tests::toy_plan;
-    use crate::toy::Quorum;
+    use crate::tests::plan_of;
 
     #[test]
     fn instance_may_stop_only_for_a_planned_fault() {
-        let plan = toy_plan(&[Feature::Network], 2);
+        let plan = plan_of(&[Feature::Registers, Feature::Replicated], 2);
         let explains = |kind, nodes: &[u16], reason: &StopReason| {
             let (for_ms, nodes, peers) = (Some(1), nodes.to_vec(), Vec::new());
             let faults = vec![Fault { kind, at_ms: 0, for_ms, nodes, peers, amount: 1 }];
             let plan = crate::plan::Plan { faults, ..plan.clone() };
-            World::<Quorum>::new(&plan, None).explains_stop(0, reason)
+            World::new(&plan, None).explains_stop(0, reason)
         };
         let error = DiskError { kind: DiskErrorKind::Io, message: "I/O error".to_owned() };
         let failed = StopReason::DiskFailed(error);

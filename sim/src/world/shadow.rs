@@ -13,9 +13,11 @@ use basalt_core::runtime::{Effect, Event, Mono};
 use super::World;
 use super::host::Process;
 use super::phases::Phase;
+use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::disk::{Disk, PowerLoss};
-use crate::node::{Node, NodeConfig};
+use crate::node::Inspectable;
+use crate::node::NodeConfig;
 use crate::plan::Limit;
 
 /// The number of periodic state checks between two shadow recoveries, each of which boots a copy of
@@ -30,14 +32,14 @@ const TURNS_MAX: u32 = 200_000;
 const CATCH_UP_TURNS: u32 = 8;
 
 /// The result of booting a process from a copy of a machine's disk after a simulated power failure.
-enum ShadowOutcome<N> {
-    Running(N),
+enum ShadowOutcome {
+    Running(Basalt),
     /// The process is still recovering, or is waiting for peers to admit it.
     Waiting,
     Stopped(String),
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Counts one periodic state check. Every `SAMPLES_PER_SHADOW` calls, verifies the next
     /// machine's store and its recovery from a copy of its disk.
     pub(super) fn shadow_when_due(&mut self) {
@@ -113,7 +115,7 @@ impl<N: Node> World<'_, N> {
                 // Require an idle process, because pending input may lead to writes that are not
                 // yet issued.
                 let is_idle =
-                    |process: &Process<N>| process.is_idle() && process.node.is_log_durable();
+                    |process: &Process| process.is_idle() && process.node.is_log_durable();
                 let is_idle = machine.process.as_ref().is_some_and(is_idle);
                 let is_durable = must_recover && is_idle && !machine.disk.unsynced().is_nonempty();
                 let durable = if is_durable { machine.views.as_slice() } else { &[] };
@@ -140,7 +142,7 @@ impl<N: Node> World<'_, N> {
 
     /// Boots a process from a copy of the disk of `host` after a simulated power failure, and runs
     /// it until it has recovered, has stopped, or can only wait for peers.
-    fn recover(&self, host: u16) -> ShadowOutcome<N> {
+    fn recover(&self, host: u16) -> ShadowOutcome {
         let machine = &self.hosts[usize::from(host)];
         let mut rng = self.root.fork(&format!("shadow/{}/{}", machine.config.name, self.samples));
         let mut disk = machine.disk.copy(rng.fork("disk"));
@@ -148,7 +150,7 @@ impl<N: Node> World<'_, N> {
         let mut seed = [0; 32];
         rng.fill(&mut seed);
         let is_upgraded = machine.config.is_upgraded || self.is_finalized();
-        let mut node = N::boot(&NodeConfig { is_upgraded, ..machine.config.clone() }, seed);
+        let mut node = Basalt::boot(&NodeConfig { is_upgraded, ..machine.config.clone() }, seed);
         let mut now = machine.clock.read(self.now_ns);
         let mut inbox = vec![Event::Boot];
         let mut effects = Vec::new();

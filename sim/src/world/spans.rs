@@ -2,7 +2,6 @@
 
 use super::World;
 use crate::check::Period;
-use crate::node::Node;
 
 /// A period in which a fault was active or an instance led a group.
 #[derive(Clone, Debug)]
@@ -12,7 +11,7 @@ pub struct Span {
     pub period: Period,
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Ends the spans that no longer hold, and starts the new ones. This is too slow for a sweep.
     pub(super) fn update_spans(&mut self) {
         let faults = self.active_faults.iter().map(|(index, fault, _)| {

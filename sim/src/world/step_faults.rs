@@ -3,10 +3,12 @@
 //! A step fault is armed when it starts. Once it triggers, its target is known, and it is replaced
 //! in the list of active faults by the ordinary fault that has the same effect.
 
+use basalt_core::Msg;
+
 use super::World;
+use crate::basalt::Basalt;
 use crate::faults::FaultKind;
 use crate::faults::steps::{RpcMessage, StepTrigger};
-use crate::node::Node;
 use crate::plan::Fault;
 
 /// A step fault that is waiting for its message.
@@ -33,18 +35,18 @@ pub(super) struct Transmission {
     pub at_ns: u64,
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     pub(super) fn arm_step_fault(&mut self, index: u32, fault: &Fault) {
         self.armed_steps.push(ArmedStep { fault: index, trigger: StepTrigger::of(fault) });
     }
 
     /// Triggers the first step fault that is waiting for `msg`, if any. Returns the time at which
     /// the message must arrive if the fault delays it.
-    pub(super) fn trigger_step_fault(&mut self, sent: Transmission, msg: &N::Msg) -> Option<u64> {
+    pub(super) fn trigger_step_fault(&mut self, sent: Transmission, msg: &Msg) -> Option<u64> {
         if self.armed_steps.is_empty() || self.phase.is_after_chaos() {
             return None;
         }
-        let armed = self.take_armed_step(sent, N::rpc_message(msg)?)?;
+        let armed = self.take_armed_step(sent, Basalt::rpc_message(msg)?)?;
         let ArmedStep { fault: index, trigger } = armed;
         let planned = self.plan.faults[index as usize].clone();
         let target = if trigger.hits_callee == trigger.on_response { sent.from } else { sent.to };

@@ -1,5 +1,6 @@
 //! Runs the turns of a process: delivers its events and executes the resulting effects in order.
 
+use basalt_core::Msg;
 use basalt_core::base::OpId;
 use basalt_core::runtime::{Effect, Event, Lane, PeerAddr, StopReason};
 use bytes::Bytes;
@@ -9,22 +10,23 @@ use super::host::InboxItem;
 use super::power_loss::IoPoint;
 use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
+use crate::basalt::Basalt;
 use crate::network::{LinkEvent, LinkOutcome};
-use crate::node::Node;
+use crate::node::Inspectable;
 
 /// The fixed cost of a turn on a healthy CPU, in nanoseconds. `EVENT_NS` per event and the work
 /// that the instance reports are added to it.
 const TURN_NS: u64 = 3_000;
 const EVENT_NS: u64 = 1_500;
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Adds an event to the inbox of the process on `host`. The event is dropped if no process is
     /// running.
-    pub(super) fn deliver(&mut self, host: u16, event: Event<N::Msg>) {
+    pub(super) fn deliver(&mut self, host: u16, event: Event<Msg>) {
         self.enqueue(host, InboxItem::Event(event));
     }
 
-    fn enqueue(&mut self, host: u16, arrival: InboxItem<N::Msg>) {
+    fn enqueue(&mut self, host: u16, arrival: InboxItem) {
         let Some(process) = &mut self.hosts[usize::from(host)].process else { return };
         process.inbox.push(arrival);
         self.schedule_turn(host);
@@ -77,7 +79,7 @@ impl<N: Node> World<'_, N> {
                 }
                 InboxItem::Message { from, wire } => {
                     self.trace.peer_event(now, &from, &wire);
-                    let msg = N::decode(wire).expect("an undamaged message decodes");
+                    let msg = Msg::decode(wire).expect("an undamaged message decodes");
                     Event::Peer { from, msg }
                 }
             };
@@ -86,6 +88,8 @@ impl<N: Node> World<'_, N> {
             }
             #[cfg(test)]
             process.contract.event(now, &event).expect("the simulator obeys the runtime contract");
+            #[cfg(test)]
+            write_recording(&self.recordings, host, |writer| writer.event(now, &event).unwrap());
             process.node.step(now, event, &mut effects);
         }
         process.node.end_turn(now, &mut effects);
@@ -97,6 +101,7 @@ impl<N: Node> World<'_, N> {
         {
             effects.iter().for_each(|effect| process.contract.effect(effect));
             process.contract.end_turn();
+            write_recording(&self.recordings, host, |writer| writer.end_turn(now, &effects));
         }
         process.inbox = events;
         self.monitor.check_turn(host, &work);
@@ -140,7 +145,7 @@ impl<N: Node> World<'_, N> {
         host: u16,
         incarnation: u32,
         cost_ns: u64,
-        effects: &mut Vec<Effect<N::Msg>>,
+        effects: &mut Vec<Effect<Msg>>,
     ) {
         let at_ns = self.now_ns + cost_ns;
         for effect in effects.drain(..) {
@@ -154,7 +159,7 @@ impl<N: Node> World<'_, N> {
             if let Effect::Send { to, lane, msg } = &effect {
                 self.send(host, at_ns, to, *lane, msg);
                 if !self.hosts[usize::from(host)].crash_points.is_empty()
-                    && N::is_protocol_step(msg)
+                    && Basalt::is_protocol_step(msg)
                 {
                     self.on_protocol_step(host, at_ns);
                 }
@@ -173,11 +178,14 @@ impl<N: Node> World<'_, N> {
 
     /// Sends `msg` from `host` to the peer address `to` at `at_ns`, and adds it to the trace. The
     /// message is dropped if no machine has that address.
-    fn send(&mut self, host: u16, at_ns: u64, to: &PeerAddr, lane: Lane, msg: &N::Msg) {
+    fn send(&mut self, host: u16, at_ns: u64, to: &PeerAddr, lane: Lane, msg: &Msg) {
         self.encoded.clear();
-        N::encode(msg, &mut self.encoded);
+        msg.encode(&mut self.encoded);
         self.trace.send_effect(to, lane, &self.encoded);
         let Some(to) = self.by_address.get(to) else { return };
+        if Basalt::is_call(msg) {
+            self.disturbances.record_call(self.now_ns, host, to);
+        }
         let bytes = Bytes::copy_from_slice(&self.encoded);
         match self.trigger_step_fault(Transmission { from: host, to, at_ns }, msg) {
             Some(arrival_ns) => {
@@ -187,7 +195,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    fn execute_effect(&mut self, host: u16, at_ns: u64, effect: Effect<N::Msg>) {
+    fn execute_effect(&mut self, host: u16, at_ns: u64, effect: Effect<Msg>) {
         match effect {
             Effect::Send { .. } => unreachable!("sent by `send`"),
             Effect::Write { conn, bytes } => self.node_writes(host, at_ns, conn, bytes),
@@ -287,12 +295,13 @@ impl<N: Node> World<'_, N> {
             }
             LinkOutcome::Down => {
                 let peer = peer(to);
+                self.observe_touched(self.now_ns, to);
                 self.deliver(from, Event::LinkDown { peer });
             }
             LinkOutcome::Damaged { bytes } => {
                 // The frame checksum would reject these bytes. Decode them anyway, to check that
                 // the decoder does not panic.
-                let _ = N::decode(bytes);
+                let _ = Msg::decode(bytes);
             }
         }
     }
@@ -302,4 +311,15 @@ impl<N: Node> World<'_, N> {
         self.log(format!("{name} stops: {reason:?}"));
         self.instance_stopped(host, reason);
     }
+}
+
+/// Calls `write` with the recording of the current process of `host`, if the run makes recordings.
+#[cfg(test)]
+fn write_recording(
+    recordings: &Option<super::Recordings>,
+    host: u16,
+    write: impl FnOnce(&mut basalt_core::runtime::RecordingWriter),
+) {
+    let Some(recordings) = recordings else { return };
+    write(&mut recordings.borrow_mut().iter_mut().rfind(|(of, _)| *of == host).unwrap().1);
 }

@@ -6,17 +6,18 @@
 
 use std::collections::BTreeSet;
 
+use basalt_core::Msg;
 use basalt_core::base::format::{FormatVersion, probe};
 use basalt_core::runtime::{Event, PeerAddr, Rng, StopReason};
 
 use super::inject::OPERATOR;
 use super::phases::Phase;
-use super::processes::RESTART_DELAY_NS;
+use crate::node::Inspectable;
+
 use super::{SimEvent, World};
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
-use crate::node::Node;
 use crate::plan::{Fault, Plan};
 
 /// The progress of the upgrade in a run.
@@ -55,7 +56,7 @@ fn restarts_process(fault: &Fault) -> bool {
         )
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Chooses the release of the process that is about to start on `host`.
     pub(super) fn choose_release(&mut self, host: u16) {
         let Some(upgrade) = &mut self.upgrade else { return };
@@ -90,8 +91,8 @@ impl<N: Node> World<'_, N> {
         }
         let host = (self.samples % self.hosts.len() as u64) as u16;
         let process = self.hosts[usize::from(host)].process.as_ref();
-        let Some(bytes) = process.and_then(|process| process.node.finalization()) else { return };
-        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
+        let Some(bytes) = process.map(|process| process.node.finalization()) else { return };
+        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
         self.deliver(host, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
@@ -144,11 +145,7 @@ impl<N: Node> World<'_, N> {
         self.kill(host, None);
         let machine = &mut self.hosts[usize::from(host)];
         machine.stopped = Some(reason.clone());
-        // Replies to the old process's other join requests may still be in flight. The network
-        // would deliver them to a process that starts before the old connections are reset.
-        let delay_ns = if matches!(reason, StopReason::Rejected(_)) { RESTART_DELAY_NS } else { 0 };
-        let at_ns = self.now_ns + delay_ns;
-        self.queue.push(at_ns, SimEvent::Restart { host, incarnation: machine.incarnation });
+        self.queue.push(self.now_ns, SimEvent::Restart { host, incarnation: machine.incarnation });
         true
     }
 }

@@ -1,6 +1,6 @@
 //! The connections that instances open to a publisher, which is always the cluster itself.
 //!
-//! Each connection borrows a client without operations, so it meets the faults of client connections.
+//! Each connection uses an endpoint without a client, so it meets the faults of client connections.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,7 @@ use basalt_core::plugin::abi::protocol::Reply;
 
 use super::World;
 use crate::feature::Feature;
-use crate::node::Node;
-use crate::workload::program::Input;
-use crate::workload::{ClientAction, Role};
+use crate::workload::{ClientAction, Input};
 
 /// The number of connections that can be open at once.
 const CONNECTIONS_MAX: u16 = 8;
@@ -53,7 +51,7 @@ impl Upstream {
     }
 }
 
-impl<N: Node> World<'_, N> {
+impl World<'_> {
     /// Starts the consumers of logical replication, if the plan has any.
     pub(super) fn start_feed_clients(&mut self) {
         if self.plan.feed.is_none() {
@@ -61,14 +59,15 @@ impl<N: Node> World<'_, N> {
         }
         let has_subscription = self.plan.has(Feature::Subscription);
         for _ in 0..if has_subscription { CONNECTIONS_MAX } else { 0 } {
-            let id = self.clients.len() as u16;
-            self.add_client(0, Role::Worker, Vec::new(), 0);
+            let id = self.add_endpoint(0, None);
             self.upstreams.insert(id, None);
         }
         let rng = &self.root.fork("feed");
-        let backup = crate::backup_client::client(self.plan, rng);
-        for client in crate::workload::feed::clients(self.plan, rng).into_iter().chain(backup) {
-            self.add_program_client(client);
+        let backup = crate::backup_client::client(self.plan, &self.feed, &self.shared, rng);
+        for client in
+            crate::workload::feed::clients(self.plan, &self.feed, rng).into_iter().chain(backup)
+        {
+            self.add_endpoint(0, Some(client));
         }
     }
 
@@ -99,7 +98,7 @@ impl<N: Node> World<'_, N> {
                 return None;
             }
             NetworkRequest::Send { bytes, .. } => {
-                self.perform_action(client, ClientAction::Send(bytes))
+                self.perform_action(client, ClientAction::Send(bytes.into()))
             }
             _ => {
                 upstream.is_closed = true;

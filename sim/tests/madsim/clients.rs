@@ -12,10 +12,13 @@ use std::time::Duration;
 
 use basalt_core::runtime::Rng;
 use basalt_net::platform::{Reader, Writer};
-use basalt_sim::plan::{ClientPlan, Topology};
+use basalt_sim::faults::FaultKind;
+use basalt_sim::feature::Feature;
+use basalt_sim::plan::{ClientPlan, Fault, Plan, Topology};
+use basalt_sim::workload::operations::{self, Role};
 use basalt_sim::workload::{
-    Client, ClientAction, ClientContext, ClientProtocol, History, PgWire, Request, Role,
-    SessionOptions, WorkloadMix, generate_clients, generate_transactions,
+    Client, ClientAction, ClusterView, History, Input, Problem, SetupOption, generate_clients,
+    generate_transactions,
 };
 use madsim::time::timeout;
 
@@ -28,7 +31,7 @@ const ALL: [u16; NODES] = [0, 1, 2, 3, 4, 5];
 /// The state shared by all clients of a run.
 pub struct ClientPool {
     machines: Vec<Arc<Machine>>,
-    pub history: RefCell<History>,
+    pub history: Rc<RefCell<History>>,
     /// Whether the fault phase is over, so that clients skip their think time.
     pub skip_think_time: Cell<bool>,
     /// The first protocol violation by a server, if any.
@@ -42,7 +45,7 @@ impl ClientPool {
     pub fn new(machines: &[Arc<Machine>]) -> Rc<ClientPool> {
         Rc::new(ClientPool {
             machines: machines.to_vec(),
-            history: RefCell::default(),
+            history: Rc::default(),
             skip_think_time: Cell::new(false),
             protocol_error: RefCell::default(),
             running: Cell::new(0),
@@ -50,22 +53,28 @@ impl ClientPool {
         })
     }
 
-    /// Spawns a client that sends `requests`, with an average think time of `think_us` microseconds
-    /// and its own fork of `rng`.
-    pub fn spawn(
-        self: &Rc<ClientPool>,
-        role: Role,
-        requests: Vec<Request>,
-        think_us: u64,
-        rng: &Rng,
-    ) {
+    /// Spawns the client that creates the tables.
+    pub fn spawn_installer(self: &Rc<ClientPool>, rng: &Rng) {
+        self.drive(operations::installer(
+            &plan(),
+            &[SetupOption::Statistics],
+            rng.fork("installer"),
+        ));
+    }
+
+    /// Spawns a client that runs the operations of `work`, with its own fork of `rng`.
+    pub fn spawn(self: &Rc<ClientPool>, role: Role, work: ClientPlan, rng: &Rng) {
         let id = self.states.borrow().len() as u16;
+        let rng = rng.fork(&format!("client/c{id}"));
+        self.drive(operations::client(&plan(), id, role, work, &self.history, rng));
+    }
+
+    fn drive(self: &Rc<ClientPool>, client: Client) {
+        let (id, pool) = (self.states.borrow().len(), self.clone());
         self.states.borrow_mut().push(String::new());
         self.running.set(self.running.get() + 1);
-        let rng = rng.fork(&format!("client/c{id}"));
-        let options = SessionOptions { has_password: true, ..SessionOptions::default() };
-        let client = Client::new(id, 0, role, requests, think_us, options, rng);
-        let (pool, driven) = (self.clone(), Driver::new(client, self.clone()));
+        let driven =
+            Driver { id, client, pool: self.clone(), connection: Connection::None, wake_at_ns: 0 };
         madsim::task::spawn_local(async move {
             driven.run().await;
             pool.running.set(pool.running.get() - 1);
@@ -83,17 +92,16 @@ impl ClientPool {
     }
 }
 
-/// Returns the requests that create the tables.
-pub fn setup() -> Vec<Request> {
-    PgWire::setup_steps(&[basalt_sim::workload::SetupOption::Statistics])
-        .into_iter()
-        .map(Request::Setup)
-        .collect()
-}
-
-/// Returns the final reads, which cover all data.
-pub fn audit() -> Vec<Request> {
-    PgWire::final_reads(&[]).into_iter().map(Request::Op).collect()
+/// Returns a plan with the options of the clients. They expect faults, which madsim injects.
+fn plan() -> Plan {
+    let (nodes, peers) = (Vec::new(), Vec::new());
+    let fault =
+        Fault { kind: FaultKind::ProcessKill, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
+    Plan {
+        features: [Feature::Passwords, Feature::Paced].into(),
+        faults: vec![fault],
+        ..Plan::default()
+    }
 }
 
 /// Generates clients with the simulator's mix of statements, and others with list-append
@@ -101,7 +109,7 @@ pub fn audit() -> Vec<Request> {
 pub fn generate_work(chaos_ms: u64, rng: &mut Rng) -> Vec<ClientPlan> {
     let topology = &Topology { latency_us: vec![vec![0]], ..Topology::default() };
     [
-        generate_clients(WorkloadMix::Sql, 4, 100, chaos_ms, topology, rng),
+        generate_clients(4, 100, chaos_ms, topology, rng),
         generate_transactions(false, chaos_ms, topology, rng),
     ]
     .concat()
@@ -123,65 +131,55 @@ enum ConnectionEvent {
 
 /// Performs one client's actions on madsim sockets and timers.
 struct Driver {
-    client: Client<PgWire>,
+    id: usize,
+    client: Client,
     pool: Rc<ClientPool>,
     connection: Connection,
     wake_at_ns: u64,
 }
 
 impl Driver {
-    fn new(client: Client<PgWire>, pool: Rc<ClientPool>) -> Driver {
-        Driver { client, pool, connection: Connection::None, wake_at_ns: 0 }
-    }
-
     async fn run(mut self) {
-        let mut actions = Vec::new();
-        self.client.start(elapsed_ns(), &mut actions);
-        loop {
-            for action in std::mem::take(&mut actions) {
-                self.perform(action).await;
-            }
-            let id = usize::from(self.client.id);
-            let done = self.client.is_done();
-            let state = if done { String::new() } else { self.client.describe() };
-            self.pool.states.borrow_mut()[id] = state;
-            if done {
-                return;
-            }
+        while !self.client.is_done() {
             let left = Duration::from_nanos(self.wake_at_ns.saturating_sub(elapsed_ns()));
             let event = timeout(left, self.connection.next_event()).await.ok();
-            if let Err(error) = self.dispatch(event, &mut actions) {
-                let message = format!("client c{id}: {error}");
-                self.pool.protocol_error.borrow_mut().get_or_insert(message);
-                return;
+            match self.dispatch(event) {
+                Ok(actions) => {
+                    for action in actions {
+                        self.perform(action).await;
+                    }
+                }
+                Err(problem) => {
+                    let message = format!("client c{}: {problem:?}", self.id);
+                    self.pool.protocol_error.borrow_mut().get_or_insert(message);
+                }
             }
+            let state = if self.client.is_done() { String::new() } else { self.client.describe() };
+            self.pool.states.borrow_mut()[self.id] = state;
         }
     }
 
-    fn dispatch(
-        &mut self,
-        event: Option<ConnectionEvent>,
-        actions: &mut Vec<ClientAction>,
-    ) -> Result<(), String> {
-        let now_ns = elapsed_ns();
-        let skip_think_time = self.pool.skip_think_time.get();
-        let context = ClientContext { now_ns, reachable: &ALL, skip_think_time, is_healthy: false };
-        let history = &mut *self.pool.history.borrow_mut();
-        match event {
-            None => self.client.on_timer(context, history, actions),
+    fn dispatch(&mut self, event: Option<ConnectionEvent>) -> Result<Vec<ClientAction>, Problem> {
+        let input = match event {
+            None => Input::Timer,
             Some(ConnectionEvent::Opened(reader, writer)) => {
                 self.connection = Connection::Open(reader, writer);
-                self.client.on_open(now_ns, history, actions);
+                Input::Opened
             }
-            Some(ConnectionEvent::Bytes(bytes)) => {
-                return self.client.on_bytes(context, &bytes, history, actions);
-            }
+            Some(ConnectionEvent::Bytes(bytes)) => Input::Bytes(bytes.into()),
             Some(ConnectionEvent::Closed) => {
                 self.connection = Connection::None;
-                self.client.on_closed(now_ns, history, actions);
+                Input::Closed
             }
-        }
-        Ok(())
+        };
+        let is_after_faults = self.pool.skip_think_time.get();
+        let view = ClusterView {
+            now_ns: elapsed_ns(),
+            reachable: ALL.into(),
+            is_after_faults,
+            ..ClusterView::default()
+        };
+        self.client.handle(view, input)
     }
 
     async fn perform(&mut self, action: ClientAction) {
@@ -203,7 +201,9 @@ impl Driver {
             }
             ClientAction::Close => self.connection = Connection::None,
             ClientAction::WakeAt(at_ns) => self.wake_at_ns = at_ns,
-            ClientAction::Http { .. } => unreachable!("only the clients of plugins use HTTP"),
+            ClientAction::Http { .. } | ClientAction::Notify(_) => {
+                unreachable!("these clients neither use HTTP nor have followers")
+            }
         }
     }
 }

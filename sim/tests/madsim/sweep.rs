@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use basalt_core::runtime::Rng;
 use basalt_sim::check::{Waivers, check_history};
-use basalt_sim::workload::{History, Outcome, Request, Role};
+use basalt_sim::plan::ClientPlan;
+use basalt_sim::workload::operations::Role;
+use basalt_sim::workload::{History, Outcome, final_reads};
 use madsim::net::NetSim;
 use madsim::runtime::Runtime;
 use madsim::time::sleep;
@@ -183,24 +185,23 @@ async fn run_phases(
     root: &Rng,
     killed: &mut usize,
 ) -> Result<(), String> {
-    pool.spawn(Role::Setup, clients::setup(), 0, root);
+    pool.spawn_installer(root);
     wait(cluster, pool, SETUP_TIMEOUT, "the tables were not created").await?;
     wait_until_ready(cluster).await?;
 
     for client in clients::generate_work(faults::CHAOS.as_millis() as u64, &mut root.fork("work")) {
-        pool.spawn(
-            Role::Worker,
-            client.ops.into_iter().map(Request::Op).collect(),
-            client.think_us,
-            root,
-        );
+        pool.spawn(Role::Worker { followers: Vec::new() }, client, root);
     }
     *killed = faults::inject(cluster, faults).await;
     pool.skip_think_time.set(true);
     wait(cluster, pool, HEAL_TIMEOUT, "clients did not finish after healing").await?;
 
     for _ in 0..2 {
-        pool.spawn(Role::Auditor, clients::audit(), 0, root);
+        pool.spawn(
+            Role::Auditor,
+            ClientPlan { ops: final_reads(&[]), ..ClientPlan::default() },
+            root,
+        );
     }
     wait(cluster, pool, AUDIT_TIMEOUT, "the final reads did not finish").await?;
     wait_until_ready(cluster).await

@@ -133,10 +133,7 @@ impl Builder {
         let target = self.model.relations[at].to_table();
         let keyed = self.model.relations.iter().filter(|relation| relation.is_table());
         let tables: Vec<Table> = keyed.map(Relation::to_table).collect();
-        // Basalt supports few subqueries in the clauses of MERGE and ON CONFLICT.
-        let scans_max =
-            usize::from(!matches!(change, Change::Merge | Change::Upsert | Change::InCte));
-        let tree = self.bounded(&tables, scans_max, |generator| generator.change(change, &target));
+        let tree = self.bounded(&tables, 1, |generator| generator.change(change, &target));
         Some(Statement::from_tree(kind, tree))
     }
 

@@ -1,11 +1,13 @@
 //! The operator of a subscription of the database `mirror` to the default database.
 //!
 //! The worker of the subscription connects to the same cluster, so the faults strike both sides. Each
-//! copied table must be consistent at all times, and all must equal their sources in the end.
+//! copied table must only have states that its source has had, and all must equal their sources
+//! in the end.
 
+use super::history::SharedHistory;
 use super::replica::{FIXED_TABLES, Tables, check_table, difference};
 use super::{drop_slots, parse_tables, request, select_tables};
-use crate::workload::program::{Problem, Retries, SECOND_NS, Session};
+use crate::workload::{Problem, Retries, SECOND_NS, Session};
 
 const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
 const SUBSCRIBE: &str = "CREATE SUBSCRIPTION mirror CONNECTION 'host=cluster user=admin dbname=basalt' \
@@ -20,12 +22,15 @@ type Outcome<T = ()> = Result<T, Problem>;
 
 struct Operator {
     session: Session,
+    history: SharedHistory,
     may_lose_slot: bool,
 }
 
 /// Creates and watches the subscription, and drops it at the end of the run.
-pub async fn run(session: Session, may_lose_slot: bool) -> Outcome {
-    let mut operator = Operator { session, may_lose_slot };
+pub async fn run(session: Session, history: SharedHistory, may_lose_slot: bool) -> Outcome {
+    let mut operator = Operator { session, history: history.clone(), may_lose_slot };
+    // The tables must not be copied from before the start of the history.
+    operator.session.wait_until(|_| history.borrow().positions().next().is_some()).await?;
     operator.subscribe().await?;
     while operator.session.view().healthy_since_ns.is_none() {
         operator.check_copied_tables().await?;
@@ -36,7 +41,6 @@ pub async fn run(session: Session, may_lose_slot: bool) -> Outcome {
     }
     operator.execute("DROP SUBSCRIPTION IF EXISTS mirror").await?;
     drop_slots(&mut operator.session, "mirror").await?;
-    operator.session.close();
     Ok(())
 }
 
@@ -85,6 +89,17 @@ impl Operator {
             let tables = self.read(&names).await?;
             let checked = names.iter().try_for_each(|name| check_table(&tables, name));
             checked.map_err(|problem| Problem::Feed(format!("in the mirror, {problem}")))?;
+            // The history ends soon after the faults, and a lost slot leaves a gap in it.
+            if self.session.view().healthy_since_ns.is_none() && !self.may_lose_slot {
+                for name in names {
+                    let rows = tables
+                        .iter()
+                        .filter(|((table, _), _)| *table == name)
+                        .map(|(key, row)| (key.clone(), *row))
+                        .collect();
+                    self.history.borrow_mut().mirrored.entry(name).or_default().push(rows);
+                }
+            }
         }
         match self.last_error().await? {
             error if error.contains(CONFLICT) => {

@@ -3,8 +3,10 @@
 //! - `subscriber`: a client that streams a slot, crashes at any point, and compares what it has
 //!   received with snapshots.
 //! - `replica`: its copy of the tables, with the rules that every stream must obey.
+//! - `history`: the committed states, with which backups and the subscription are compared.
 //! - `mirror`: a client that watches a subscription of a second database to the first.
 
+pub mod history;
 mod mirror;
 pub mod replica;
 mod subscriber;
@@ -12,34 +14,32 @@ mod subscriber;
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{Purpose, Reply, Request};
 
-use super::program::{Problem, ProgramClient, Session};
+use super::{Client, Problem, Session};
 use crate::feature::Feature;
 use crate::plan::Plan;
+use history::SharedHistory;
 use replica::Tables;
 
 /// The SQLSTATE for reading a slot that has been invalidated.
 const SLOT_LOST: &str = "55000";
 
 /// Returns the consumers that `plan` asks for.
-pub fn clients(plan: &Plan, rng: &Rng) -> Vec<ProgramClient> {
+pub fn clients(plan: &Plan, history: &SharedHistory, rng: &Rng) -> Vec<Client> {
     let may_lose_slots = plan.may_lose_slots();
     let subscriber = |number: u64| {
-        ProgramClient::with_task(
+        Client::new(
             plan,
             Feature::Feed,
             rng.fork(&format!("subscriber/{number}")),
-            move |session| subscriber::run(session, number, may_lose_slots),
+            move |session| subscriber::run(session, number, history.clone(), may_lose_slots),
         )
     };
     let count = rng.fork("readers").range(1, 2);
     let mut clients: Vec<_> = (0..count).map(subscriber).collect();
     if plan.has(Feature::Subscription) {
-        clients.push(ProgramClient::with_task(
-            plan,
-            Feature::Feed,
-            rng.fork("mirror"),
-            |session| mirror::run(session, may_lose_slots),
-        ));
+        clients.push(Client::new(plan, Feature::Feed, rng.fork("mirror"), |session| {
+            mirror::run(session, history.clone(), may_lose_slots)
+        }));
     }
     clients
 }

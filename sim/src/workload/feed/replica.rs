@@ -5,6 +5,7 @@
 //! workload must hold.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use basalt_core::pgwire::pgoutput::{Message, OldRow, Relation, Value};
 
@@ -21,7 +22,7 @@ const TOTAL: i64 = 1_200;
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
     pub position: u64,
-    pub tables: Tables,
+    pub tables: Rc<Tables>,
 }
 
 /// Returns whether `name` is a table of the workload, and not one that every simulation has.
@@ -31,6 +32,9 @@ pub fn is_tracked(name: &str) -> bool {
 
 /// Describes the first row in which `actual` differs from `expected`, if any.
 pub fn difference(expected: &Tables, actual: &Tables) -> Option<String> {
+    if expected == actual {
+        return None;
+    }
     let mut keys = expected.keys().chain(actual.keys());
     let key = keys.find(|key| expected.get(key) != actual.get(key))?;
     Some(format!("row {key:?} is {:?} instead of {:?}", actual.get(key), expected.get(key)))
@@ -50,8 +54,53 @@ pub fn check_table(tables: &Tables, name: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(format!("{name} has part of a transaction: {rows:?}")) }
 }
 
+/// Returns the `id`, `version` and `value` of each row of the table `name`.
+pub fn rows_in<'a>(
+    tables: &'a Tables,
+    name: &str,
+) -> impl Iterator<Item = (i64, [i64; 2])> + use<'a> {
+    let rows = tables.range((name.to_owned(), i64::MIN)..=(name.to_owned(), i64::MAX));
+    rows.map(|((_, id), row)| (*id, *row))
+}
+
 fn rows_of<'a>(tables: &'a Tables, name: &str) -> impl Iterator<Item = [i64; 2]> + use<'a> {
-    tables.range((name.to_owned(), i64::MIN)..=(name.to_owned(), i64::MAX)).map(|(_, row)| *row)
+    rows_in(tables, name).map(|(_, row)| row)
+}
+
+/// Checks that `changes`, which have one commit position, have the kinds and the order of their
+/// statements. A transaction has four IDs in `outbox`. It first inserts the lowest, whose `version`
+/// lists its changes: each decimal digit is 1 for an insert, 2 for an update or 3 for a delete.
+pub fn check_order(relations: &BTreeMap<u32, Relation>, changes: &[Message]) -> Result<(), String> {
+    let describe = |change: &Message| {
+        let (digit, relation, values) = match change {
+            Message::Insert { relation, new } => (1, relation, new),
+            Message::Update { relation, new, .. } => (2, relation, new),
+            Message::Delete { relation, old } => (3, relation, &old.values),
+            _ => return None,
+        };
+        ["outbox", "ticket"]
+            .contains(&&*relations.get(relation)?.name)
+            .then(|| (digit, numbers(values)))
+    };
+    let rows: Vec<(i64, [i64; 3])> = changes.iter().filter_map(describe).collect();
+    // Transactions on different replica sets can share a position, but only one can change
+    // `ticket`.
+    for (_, [first, expected, _]) in
+        rows.iter().filter(|(digit, [id, ..])| *digit == 1 && id % 4 == 0)
+    {
+        let is_own = |id: i64| id / 4 == first / 4 || id < 4 && *expected == 122;
+        let own = || rows.iter().filter(|(_, [id, ..])| is_own(*id));
+        let kinds =
+            own().fold(0i64, |kinds, (digit, _)| kinds.saturating_mul(10).saturating_add(*digit));
+        if kinds != *expected
+            || !own().filter(|(digit, _)| *digit == 1).is_sorted_by_key(|(_, [id, ..])| id)
+        {
+            return Err(format!(
+                "the changes differ from the statements, as (kind, row): {rows:?}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 impl Replica {
@@ -71,7 +120,7 @@ impl Replica {
             Message::Delete { relation, old } => (relation, Some(old), None),
             Message::Truncate { relations, .. } => {
                 let names = relations.iter().map(name).collect::<Result<BTreeSet<_>, _>>()?;
-                self.tables.retain(|(table, _), _| !names.contains(table));
+                Rc::make_mut(&mut self.tables).retain(|(table, _), _| !names.contains(table));
                 return Ok(());
             }
             other => return Err(format!("unexpected {other:?}")),
@@ -117,8 +166,10 @@ impl Replica {
         };
         match new {
             _ if !follows => return Err(stored),
-            Some([_, version, value]) => self.tables.insert((table, id), [version, value]),
-            None => self.tables.remove(&(table, id)),
+            Some([_, version, value]) => {
+                Rc::make_mut(&mut self.tables).insert((table, id), [version, value])
+            }
+            None => Rc::make_mut(&mut self.tables).remove(&(table, id)),
         };
         Ok(())
     }
@@ -149,4 +200,24 @@ fn numbers(values: &[Value]) -> [i64; 3] {
         Some(Value::Text(text)) => String::from_utf8_lossy(text).parse().unwrap_or(-1),
         _ => -1,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_must_have_the_kinds_and_the_order_of_their_statements() {
+        let (schema, name) = ("feed".to_owned(), "outbox".to_owned());
+        let relations =
+            [(1, Relation { oid: 1, schema, name, replica_identity: b'd', columns: Vec::new() })]
+                .into();
+        let insert = |id: i64, version: i64| Message::Insert {
+            relation: 1,
+            new: [id, version].map(|n| Value::Text(n.to_string().into())).into(),
+        };
+        let accepts = |changes: &[Message]| check_order(&relations, changes).is_ok();
+        assert!(accepts(&[insert(8, 11), insert(12, 1), insert(9, 0)]));
+        assert!(!accepts(&[insert(9, 0), insert(8, 11)]) && !accepts(&[insert(8, 113)]));
+    }
 }

@@ -13,9 +13,10 @@ use basalt_core::pgwire::replication::{Feedback, StreamMessage};
 use basalt_core::types::lsn;
 use basalt_sqlgen::program::Reply;
 
-use super::replica::{Replica, difference, is_tracked};
+use super::history::SharedHistory;
+use super::replica::{Replica, check_order, difference, is_tracked};
 use super::{SLOT_LOST, drop_slots, parse_tables, request, select_tables};
-use crate::workload::program::{Problem, Retries, SECOND_NS, Session, StreamEvent};
+use crate::workload::{Problem, Retries, SECOND_NS, Session, StreamEvent};
 
 /// The longest time for which one connection streams while there are faults.
 const STREAM_NS_MAX: u64 = SECOND_NS * 3 / 4;
@@ -46,6 +47,9 @@ struct Subscriber {
     history: BTreeMap<u64, Vec<Message>>,
     /// The position before which `history` has all transactions.
     received: u64,
+    /// The position of the slot's snapshot.
+    first_position: u64,
+    committed: SharedHistory,
 }
 
 /// The state of one stream.
@@ -66,7 +70,12 @@ enum End {
 }
 
 /// Runs the subscriber `number` until it has passed an audit in the healed cluster.
-pub async fn run(mut session: Session, number: u64, may_lose_slot: bool) -> Result<(), Problem> {
+pub async fn run(
+    mut session: Session,
+    number: u64,
+    committed: SharedHistory,
+    may_lose_slot: bool,
+) -> Result<(), Problem> {
     session.settings = &[("replication", "database")];
     let confirmation = match session.rng.below(4) {
         offset @ 0..2 => Confirmation::EveryMessage { offset },
@@ -84,6 +93,8 @@ pub async fn run(mut session: Session, number: u64, may_lose_slot: bool) -> Resu
         audit: None,
         history,
         received: 0,
+        first_position: 0,
+        committed,
     };
     let prefix = format!("subscriber{number}_");
     for generation in 0.. {
@@ -95,7 +106,6 @@ pub async fn run(mut session: Session, number: u64, may_lose_slot: bool) -> Resu
         drop_slots(&mut subscriber.session, &prefix).await?;
     }
     drop_slots(&mut subscriber.session, &prefix).await?;
-    subscriber.session.close();
     Ok(())
 }
 
@@ -131,7 +141,7 @@ impl Subscriber {
         let names: Vec<_> =
             replies[2].iter().flatten().flatten().filter(|name| is_tracked(name)).collect();
         let Some(reply) = self.send(&select_tables(&names)).await? else { return Ok(None) };
-        let snapshot = Replica { position, tables: parse_tables(&reply) };
+        let snapshot = Replica { position, tables: parse_tables(&reply).into() };
         snapshot.check().map_err(|problem| Problem::Feed(format!("in a snapshot, {problem}")))?;
         Ok(self.send("COMMIT").await?.map(|_| snapshot))
     }
@@ -140,6 +150,11 @@ impl Subscriber {
     async fn copy(&mut self) -> Result<bool, Problem> {
         let Some(replica) = self.snapshot(&self.slot.clone()).await? else { return Ok(false) };
         (self.received, self.audit, self.history) = (replica.position, None, BTreeMap::new());
+        self.first_position = replica.position;
+        self.committed
+            .borrow_mut()
+            .record(replica.position, &replica.tables)
+            .map_err(Problem::Feed)?;
         (self.durable, self.replica) = (replica.clone(), replica);
         Ok(true)
     }
@@ -179,7 +194,7 @@ impl Subscriber {
             false => (self.session.rng.below(STREAM_NS_MAX), 4 << self.session.rng.below(10)),
         };
         let (deadline_ns, stream) = (self.session.set_timer(duration_ns), &mut Stream::default());
-        let mut has_started = false;
+        let (since_ns, mut has_started) = (self.session.now_ns(), false);
         for _ in 0..messages {
             match self.session.stream_event(deadline_ns).await? {
                 StreamEvent::Copy(CopyEvent::Data(bytes)) => {
@@ -190,7 +205,7 @@ impl Subscriber {
                 }
                 StreamEvent::Copy(_) => has_started = true,
                 StreamEvent::Timeout => break,
-                StreamEvent::Other(event) => return self.fail(event),
+                StreamEvent::Other(event) => return self.fail(event, since_ns),
             }
             if is_after_faults && has_started && self.audit.is_none() {
                 break;
@@ -210,8 +225,9 @@ impl Subscriber {
         self.replica = self.durable.clone();
     }
 
-    /// Handles the `event` with which the server has ended a stream, or `None` for a lost connection.
-    fn fail(&mut self, event: Option<ClientEvent>) -> Result<End, Problem> {
+    /// Handles the `event` with which the server has ended the stream that began at `since_ns`, or
+    /// `None` for a lost connection.
+    fn fail(&mut self, event: Option<ClientEvent>, since_ns: u64) -> Result<End, Problem> {
         self.crash();
         let error = match event {
             None => return Ok(End::Failed("to keep a stream open".to_owned())),
@@ -224,6 +240,13 @@ impl Subscriber {
         match error.code() {
             SLOT_LOST if self.may_lose_slot => Ok(End::SlotLost),
             state if RETRYABLE.contains(&state) => {
+                // The check of errors demands a disk that has failed.
+                let cause = (state == "58030").then(|| format!("{state} {}", error.message()));
+                self.session.record_request(self.session.request_record(
+                    "START_REPLICATION",
+                    since_ns,
+                    cause,
+                ));
                 Ok(End::Failed(format!("to stream with: {error}")))
             }
             _ => Err(Problem::Feed(format!("the stream failed with: {error}"))),
@@ -289,7 +312,11 @@ impl Subscriber {
                         "{changes:?} was sent at {commit_lsn:X}, but {earlier:?} before"
                     ));
                 }
+                check_order(&stream.relations, &changes)?;
                 self.history.insert(commit_lsn, changes);
+                if commit_lsn >= self.replica.position {
+                    self.committed.borrow_mut().record(commit_lsn + 1, &self.replica.tables)?;
+                }
                 self.replica.check().map_err(|problem| format!("at {commit_lsn:X}, {problem}"))?;
                 stream.open = None;
                 self.advance(stream, end_lsn)?;
@@ -314,6 +341,7 @@ impl Subscriber {
     fn advance(&mut self, stream: &mut Stream, position: u64) -> Result<(), String> {
         stream.position = stream.position.max(position);
         self.received = self.received.max(position);
+        self.committed.borrow_mut().cover(self.first_position, position);
         self.replica.position = self.replica.position.max(position);
         if self.confirmation != Confirmation::Durable || self.session.rng.below(16) == 0 {
             self.durable = self.replica.clone();

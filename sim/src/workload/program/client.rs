@@ -1,23 +1,15 @@
 //! The client that runs one program: it retries transactions, resolves unknown outcomes, and finally
 //! audits the database through every instance.
 
-use std::cell::RefCell;
-use std::pin::Pin;
-use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
-
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::audit::{self, Audience};
 use basalt_sqlgen::program::{Namespace, Program, Purpose, Request, Requests, Transaction};
 
-use super::history::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
-use super::session::{
-    ClusterView, Input, Link, Problem, RequestRecord, Retries, SECOND_NS, Session,
-};
-use super::{Markers, SqlPlan, outage};
+use super::history::{Attempt, AttemptOutcome, Exchange, ProgramEvent};
+use super::{Markers, outage};
 use crate::feature::Feature;
 use crate::plan::Plan;
-use crate::workload::{ClientAction, RESPONSE_NS_MAX};
+use crate::workload::{Client, ClusterView, Problem, RESPONSE_NS_MAX, Retries, SECOND_NS, Session};
 
 /// How long the cluster must have been healthy before an unmarked transaction counts as finished.
 const SETTLE_NS: u64 = RESPONSE_NS_MAX + 2 * SECOND_NS;
@@ -26,89 +18,27 @@ const SETTLE_NS: u64 = RESPONSE_NS_MAX + 2 * SECOND_NS;
 const HANG_UP_NS_MIN: u64 = 50_000;
 const HANG_UP_DOUBLINGS: u64 = 12;
 
-type Task = Pin<Box<dyn Future<Output = Result<(), Problem>>>>;
-
-/// A simulated client whose work is an `async` function of a [`Session`].
-pub struct ProgramClient {
-    pub workload: Feature,
-    link: Rc<RefCell<Link>>,
-    /// The client's work, or `None` once it has ended.
-    task: Option<Task>,
-}
-
-impl ProgramClient {
-    /// Creates the client for the program at index `number` in `sql`. Any input starts it.
-    pub fn new(plan: &Plan, sql: &SqlPlan, number: usize, rng: Rng) -> ProgramClient {
-        let SqlPlan { markers, hang_up_percent, .. } = *sql;
-        ProgramClient::with_task(plan, Feature::Programs, rng, |mut session| {
-            session.enter(Namespace::numbered(number as u64));
-            session.think_ns = sql.think_us * 1_000;
-            if !plan.faults.is_empty() {
-                session.reply_timeout_ns = sql.reply_timeout_ms * 1_000_000;
-            }
-            let runner = Runner { session, markers, hang_up_percent, last_marker: 0 };
-            runner.run(sql.programs[number].clone(), sql.checks_outage && number == 0)
-        })
-    }
-
-    /// Creates a client that runs `work` with a session that has the options of `plan`.
-    pub fn with_task<F: Future<Output = Result<(), Problem>> + 'static>(
-        plan: &Plan,
-        workload: Feature,
-        rng: Rng,
-        work: impl FnOnce(Session) -> F,
-    ) -> ProgramClient {
-        let namespace = Namespace::numbered(0);
-        let history = ProgramHistory { namespace, events: Vec::new() };
-        let link = Link {
-            view: ClusterView::default(),
-            input: None,
-            actions: Vec::new(),
-            history,
-            requests: Vec::new(),
-        };
-        let link = Rc::new(RefCell::new(link));
-        let task = work(Session::new(link.clone(), plan, workload, rng));
-        ProgramClient { workload, link, task: Some(Box::pin(task)) }
-    }
-
-    pub fn is_done(&self) -> bool {
-        self.task.is_none()
-    }
-
-    /// Handles `input`, and returns the actions that the simulator must perform.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cluster violated the protocol or refused work that it had to do.
-    pub fn handle(
-        &mut self,
-        view: ClusterView,
-        input: Input,
-    ) -> Result<Vec<ClientAction>, Problem> {
-        let Some(task) = &mut self.task else { return Ok(Vec::new()) };
-        self.link.borrow_mut().view = view;
-        self.link.borrow_mut().input = Some(input);
-        if let Poll::Ready(result) = task.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            self.task = None;
-            result?;
-        }
-        Ok(std::mem::take(&mut self.link.borrow_mut().actions))
-    }
-
-    /// Takes the records of the requests of this client, whose ID is `client`.
-    pub fn take_requests(&self, client: u16) -> Vec<RequestRecord> {
-        self.link
-            .borrow_mut()
-            .requests
-            .drain(..)
-            .map(|request| RequestRecord { client, ..request })
-            .collect()
-    }
-
-    pub fn history(&self) -> ProgramHistory {
-        self.link.borrow().history.clone()
-    }
+/// Returns a client for each program of `plan`.
+pub fn clients(plan: &Plan, root: &Rng) -> Vec<Client> {
+    let Some(sql) = &plan.sql else { return Vec::new() };
+    let start = |(number, program): (u64, &Program)| {
+        Client::new(
+            plan,
+            Feature::Programs,
+            root.fork(&format!("program/{number}")),
+            |mut session| {
+                session.enter(Namespace::numbered(number));
+                session.think_ns = sql.think_us * 1_000;
+                if !plan.faults.is_empty() {
+                    session.reply_timeout_ns = sql.reply_timeout_ms * 1_000_000;
+                }
+                let (markers, hang_up_percent) = (sql.markers, sql.hang_up_percent);
+                let runner = Runner { session, markers, hang_up_percent, last_marker: 0 };
+                runner.run(program.clone(), sql.checks_outage && number == 0)
+            },
+        )
+    };
+    (0..).zip(&sql.programs).map(start).collect()
 }
 
 struct Runner {

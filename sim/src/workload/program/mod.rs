@@ -12,18 +12,12 @@
 mod client;
 mod history;
 mod outage;
-mod session;
-pub mod wire;
 
 use basalt_sqlgen::program::Program;
 use serde::{Deserialize, Serialize};
 
-pub use client::ProgramClient;
+pub use client::clients;
 pub use history::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
-pub use session::{
-    ClusterView, Input, Interruption, Problem, RequestRecord, Retries, SECOND_NS, Session,
-    StreamEvent,
-};
 
 /// The generated programs of a plan, and the way in which their clients run them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -7,13 +7,12 @@
 use basalt_core::runtime::probe;
 use basalt_sqlgen::program::{Reply, Request};
 
-use super::session::{Problem, SECOND_NS, Session};
+use crate::workload::{Problem, SECOND_NS, Session};
 
 const ROWS: u32 = 9;
 const SETUP: [&str; 2] = [
     "create table if not exists harness_app_.spread (id int4 primary key)",
-    "insert into harness_app_.spread select g from generate_series(1, 9) as g \
-     on conflict do nothing",
+    "insert into harness_app_.spread select generate_series(1, 9) on conflict do nothing",
 ];
 /// The timeout for finding out which rows are readable. It is short, because several reads hit it.
 const SURVEY_TIMEOUT: &str = "set statement_timeout = '500ms'";

@@ -14,48 +14,39 @@ use super::generate::audit;
 use super::{Effect, Execution, SharedClient, Statement};
 use crate::feature::Feature;
 use crate::plan::Plan;
-use crate::workload::program::{Interruption, Problem, ProgramClient, Retries, Session};
+use crate::workload::{Client, Interruption, Problem, Retries, Session};
 
 /// The errors of a schema change whose object already exists, or does not.
 const NOT_DUE: [&str; 4] = ["42P01", "42P07", "42704", "42710"];
 
 /// Returns the client that creates the schema, if `plan` has this workload.
-pub fn installer(plan: &Plan, rng: Rng) -> Option<ProgramClient> {
+pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
     let schema = plan.shared.as_ref()?.schema.clone();
-    Some(ProgramClient::with_task(plan, Feature::Shared, rng, async move |mut session| {
+    Some(Client::new(plan, Feature::Shared, rng, async move |mut session| {
         for Statement { text, .. } in &schema {
             let reply = session.insist(session.request(text)).await?.reply;
             if let Some(error) = reply.ok().and_then(|reply| reply.error) {
                 return Err(Problem::Wrong(format!("{text} failed with: {error:?}")));
             }
         }
-        session.close();
         Ok(())
     }))
 }
 
 /// Returns the clients of the fault phase, which append to `history`.
-pub fn clients(
-    plan: &Plan,
-    history: &Rc<RefCell<Vec<Execution>>>,
-    rng: &Rng,
-) -> Vec<ProgramClient> {
+pub fn clients(plan: &Plan, history: &Rc<RefCell<Vec<Execution>>>, rng: &Rng) -> Vec<Client> {
     let start = |(number, client): (usize, &SharedClient)| {
-        ProgramClient::with_task(
-            plan,
-            Feature::Shared,
-            rng.fork(&number.to_string()),
-            |mut session| {
-                session.think_ns =
-                    plan.chaos_ms * 1_000_000 / if plan.is_dense() { 400 } else { 160 };
-                let level =
-                    if client.is_read_committed { "read committed" } else { "serializable" };
-                let role = if client.is_tenant { "sim_tenant" } else { "none" };
-                session.setup = session.request(&format!("set search_path = shared; set default_transaction_isolation = '{level}'; set role {role}"));
-                Runner { session, number, client: client.clone(), history: history.clone() }
-                    .run(audit(&plan.features))
-            },
-        )
+        Client::new(plan, Feature::Shared, rng.fork(&number.to_string()), |mut session| {
+            session.think_ns = plan.chaos_ms * 1_000_000 / if plan.is_dense() { 400 } else { 160 };
+            let level = if client.is_read_committed { "read committed" } else { "serializable" };
+            let role = if client.is_tenant { "sim_tenant" } else { "none" };
+            session.setup = session.request(&format!(
+                "set search_path = shared; set default_transaction_isolation = '{level}'; \
+                 set role {role}"
+            ));
+            Runner { session, number, client: client.clone(), history: history.clone() }
+                .run(audit(&plan.features))
+        })
     };
     plan.shared.iter().flat_map(|shared| &shared.clients).enumerate().map(start).collect()
 }
@@ -82,7 +73,6 @@ impl Runner {
         while let Some(reason) = self.execute(&audit, None).await? {
             self.session.back_off(&mut retries, &format!("an audit with: {reason}")).await?;
         }
-        self.session.close();
         Ok(())
     }
 

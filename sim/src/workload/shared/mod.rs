@@ -24,6 +24,9 @@ pub const CONTENTS: [(&str, &str); 6] = [
     ("log", "select source, id, sum(delta), sum(n) from log group by 1, 2 order by 1, 2"),
 ];
 
+/// The number under which reports show the read of a copy, which no client has.
+const COPY_CLIENT: usize = 99;
+
 /// The schema and the clients of the shared workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SharedPlan {
@@ -67,6 +70,26 @@ pub struct Execution {
     /// The statements that were sent. Only the last can have an interruption instead of a reply.
     pub steps: Vec<(Statement, Result<Reply, String>)>,
     pub effect: Effect,
+}
+
+/// Reads all tables of a copy of the database with `query`. The copy was taken between the two
+/// times, so it must look like a transaction that ran then.
+pub fn read_copy(
+    from_ns: u64,
+    until_ns: u64,
+    mut query: impl FnMut(&str) -> Result<Reply, String>,
+) -> Result<Execution, String> {
+    query("set search_path = shared")?;
+    let steps = CONTENTS.iter().map(|(_, sql)| Ok((Statement::of(sql), Ok(query(sql)?))));
+    let steps = steps.collect::<Result<_, String>>()?;
+    Ok(Execution {
+        client: COPY_CLIENT,
+        is_tenant: false,
+        from_ns,
+        until_ns,
+        steps,
+        effect: Effect::None,
+    })
 }
 
 /// The effect of an [`Execution`] on the tables.

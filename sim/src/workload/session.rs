@@ -1,25 +1,24 @@
-//! A program's connection to the cluster, with reconnection, timeouts and retries.
-//!
-//! The client is an `async` function, so that its logic reads in the order in which it runs. There
-//! is no executor: the simulator puts one [`Input`] into the shared [`Link`] and polls the function.
+//! A client's connection to the cluster, with reconnection, timeouts and retries.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-use basalt_core::pgwire::client::{Client as PgClient, ClientEvent, CopyEvent, Login};
+use basalt_core::pgwire::client::{self, Client as PgClient, ClientEvent, CopyEvent, Login};
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{Namespace, Purpose, Reply, Request};
 use bytes::{Bytes, BytesMut};
 
-use super::history::{Exchange, ProgramEvent, ProgramHistory};
+use super::client::{ClientAction, ClusterView, Input, Link, Problem, RequestRecord, Wait};
+use super::multi_statement::{AMBIGUOUS_SQLSTATES, TRANSIENT_SQLSTATES};
+use super::program::{Exchange, ProgramEvent};
 use super::wire;
 use crate::feature::Feature;
 use crate::plan::Plan;
-use crate::workload::multi_statement::{AMBIGUOUS_SQLSTATES, TRANSIENT_SQLSTATES};
-use crate::workload::{ClientAction, TIMED_OUT};
 
+/// The error that is recorded when a client stops waiting for a reply.
+pub const TIMED_OUT: &str = "timed out";
 pub const SECOND_NS: u64 = 1_000_000_000;
 const CONNECT_TIMEOUT_NS: u64 = 2 * SECOND_NS;
 /// How long a healthy cluster may take to reply. It is long because simulated time passes after each
@@ -30,43 +29,6 @@ const HEALTHY_REPLY_TIMEOUT_NS: u64 = 120 * SECOND_NS;
 const HEALTHY_RETRIES_NS: u64 = 30 * SECOND_NS;
 /// The interval at which a waiting client looks at the state of the cluster.
 const WATCH_NS: u64 = SECOND_NS / 4;
-
-/// An event that the simulator delivers to a client.
-#[derive(Debug)]
-pub enum Input {
-    Timer,
-    Opened,
-    Bytes(Bytes),
-    /// The encoded response to the HTTP request with this number.
-    Http(u32, Bytes),
-    Closed,
-}
-
-/// The facts about the simulation that a client may use.
-#[derive(Clone, Debug, Default)]
-pub struct ClusterView {
-    pub now_ns: u64,
-    /// The instances that the client may connect to.
-    pub reachable: Vec<u16>,
-    pub is_after_faults: bool,
-    /// The time since which every instance has been healthy, once the fault phase is over.
-    pub healthy_since_ns: Option<u64>,
-    /// Whether exactly one replica set is down, and the others have had time to notice.
-    pub is_outage: bool,
-}
-
-/// A failure that a client can detect without the oracle.
-#[derive(Debug)]
-pub enum Problem {
-    /// The cluster did not serve a request that it had to serve.
-    Unavailable(String),
-    /// The cluster sent something that is wrong whatever its state.
-    Wrong(String),
-    /// A plugin broke an invariant of its test.
-    Violation(String),
-    /// A subscriber received something other than the committed transactions.
-    Feed(String),
-}
 
 /// The next thing that happens on a replication connection.
 #[derive(Debug)]
@@ -83,34 +45,6 @@ pub struct Interruption {
     pub reason: String,
     /// Whether the request may have taken effect. If so, the connection has been closed.
     pub is_ambiguous: bool,
-}
-
-/// The state that the simulator shares with a client's `async` function.
-pub struct Link {
-    pub view: ClusterView,
-    pub input: Option<Input>,
-    pub actions: Vec<ClientAction>,
-    pub history: ProgramHistory,
-    pub requests: Vec<RequestRecord>,
-}
-
-/// A request of a session, as the checks of errors need it.
-#[derive(Clone, Debug)]
-pub struct RequestRecord {
-    pub workload: Feature,
-    /// The ID of the client, which is set when the run ends.
-    pub client: u16,
-    pub text: String,
-    /// The time at which the request's transaction began.
-    pub from_ns: u64,
-    pub until_ns: u64,
-    /// The time at which the last answered request was sent. A connection can break unnoticed.
-    pub last_answered_ns: u64,
-    /// The transient error, starting with its SQLSTATE, or the reason for the loss of the reply.
-    pub error: Option<String>,
-    /// Whether the server may still be executing the request.
-    pub is_abandoned: bool,
-    pub ends_transaction: bool,
 }
 
 /// The retries of one request or transaction.
@@ -132,6 +66,8 @@ pub struct Session {
     /// The only instance to connect to, or `None` for any.
     pub pinned_node: Option<u16>,
     connection: Option<PgClient>,
+    /// The instance of the current or last connection.
+    pub node: u16,
     /// The random stream for the choice of instances. It is separate, so that removing statements
     /// from a program does not change the instances.
     nodes: Rng,
@@ -150,7 +86,12 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(link: Rc<RefCell<Link>>, plan: &Plan, workload: Feature, mut rng: Rng) -> Session {
+    pub(super) fn new(
+        link: Rc<RefCell<Link>>,
+        plan: &Plan,
+        workload: Feature,
+        mut rng: Rng,
+    ) -> Session {
         let namespace = link.borrow().history.namespace.clone();
         Session {
             link,
@@ -166,6 +107,7 @@ impl Session {
             namespace,
             pinned_node: None,
             connection: None,
+            node: 0,
             nodes: rng.fork("nodes"),
             think_ns: SECOND_NS / 100,
             reply_timeout_ns: match (plan.faults.is_empty(), plan.is_dense()) {
@@ -203,6 +145,47 @@ impl Session {
         self.link.borrow().view.now_ns
     }
 
+    pub fn is_after_faults(&self) -> bool {
+        self.link.borrow().view.is_after_faults
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
+    /// Publishes the wait for a reply, or its end, for the checks of response times.
+    pub fn set_wait(&self, wait: Option<Wait>) {
+        self.link.borrow_mut().wait = wait;
+    }
+
+    /// Returns the record of the request `text`, whose transaction began at `from_ns` and which
+    /// ends now.
+    pub fn request_record(&self, text: &str, from_ns: u64, error: Option<String>) -> RequestRecord {
+        RequestRecord {
+            workload: self.workload,
+            client: 0,
+            node: self.node,
+            op: None,
+            text: text.to_owned(),
+            from_ns,
+            until_ns: self.now_ns(),
+            last_answered_ns: self.last_answered_ns,
+            error,
+            is_abandoned: false,
+            ends_transaction: false,
+        }
+    }
+
+    /// Submits `request` to the checks of errors.
+    pub fn record_request(&self, request: RequestRecord) {
+        self.link.borrow_mut().requests.push(request);
+    }
+
+    /// Exempts all requests so far from the checks of errors.
+    pub fn forget_requests(&self) {
+        self.link.borrow_mut().requests.clear();
+    }
+
     /// Appends `event` to the history, and returns its index.
     pub fn record(&self, event: ProgramEvent) -> usize {
         let events = &mut self.link.borrow_mut().history.events;
@@ -215,22 +198,29 @@ impl Session {
         self.link.borrow_mut().history.events[index] = event;
     }
 
-    fn act(&self, action: ClientAction) {
+    pub(super) fn act(&self, action: ClientAction) {
         self.link.borrow_mut().actions.push(action);
     }
 
     pub fn close(&mut self) {
         self.connection = None;
+        self.set_wait(None);
         self.act(ClientAction::Close);
     }
 
     /// Returns the next input other than a timer, or `None` at `deadline_ns`. The caller must have
     /// set the timer.
     async fn input(&self, deadline_ns: u64) -> Option<Input> {
+        self.input_unless(|session| session.now_ns() >= deadline_ns).await
+    }
+
+    /// Returns the next input other than a timer, or `None` if `is_over` holds when a timer
+    /// arrives.
+    async fn input_unless(&self, is_over: impl Fn(&Session) -> bool) -> Option<Input> {
         poll_fn(|_| {
-            let mut link = self.link.borrow_mut();
-            match link.input.take() {
-                Some(Input::Timer) if link.view.now_ns >= deadline_ns => Poll::Ready(None),
+            let input = self.link.borrow_mut().input.take();
+            match input {
+                Some(Input::Timer) if is_over(self) => Poll::Ready(None),
                 Some(Input::Http(number, _)) if number != self.awaited_http => Poll::Pending,
                 Some(Input::Timer) | None => Poll::Pending,
                 input => Poll::Ready(input),
@@ -241,7 +231,7 @@ impl Session {
 
     /// Sets the timer to fire after `after_ns`, and returns that time.
     pub fn set_timer(&self, after_ns: u64) -> u64 {
-        let deadline_ns = self.now_ns() + after_ns;
+        let deadline_ns = self.now_ns().saturating_add(after_ns);
         self.act(ClientAction::WakeAt(deadline_ns));
         deadline_ns
     }
@@ -249,7 +239,11 @@ impl Session {
     /// Passes bytes from the server to the protocol state.
     fn receive(&mut self, bytes: Bytes) -> Result<(), Problem> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
-        let received = connection.receive(bytes, &mut BytesMut::new());
+        let mut out = BytesMut::new();
+        let received = connection.receive(bytes, &mut out);
+        if !out.is_empty() {
+            self.act(ClientAction::Send(out.freeze()));
+        }
         received.map_err(|error| Problem::Wrong(format!("protocol violation: {error}")))
     }
 
@@ -286,11 +280,7 @@ impl Session {
     /// Waits for a random think time, unless the fault phase is over.
     pub async fn think(&mut self) -> Result<(), Problem> {
         let pause_ns = self.rng.below(2 * self.think_ns + 1);
-        if pause_ns == 0 || self.view().is_after_faults {
-            Ok(())
-        } else {
-            self.sleep(pause_ns).await
-        }
+        if pause_ns == 0 || self.is_after_faults() { Ok(()) } else { self.sleep(pause_ns).await }
     }
 
     /// Waits until the cluster's state satisfies `is_ready`.
@@ -325,33 +315,49 @@ impl Session {
         self.sleep(pause_ns / 2 + jitter_ns).await
     }
 
-    /// Returns the next event of the connection, or else why the connection is lost. Closes the
-    /// connection if there is no event within `timeout_ns`.
-    async fn event(&mut self, timeout_ns: u64) -> Result<Result<ClientEvent, String>, Problem> {
-        let deadline_ns = self.set_timer(timeout_ns);
+    /// Returns the next event of the connection, or else why the connection is lost. Returns `None`
+    /// after `timeout_ns`, or once the client is notified and `is_over` holds.
+    pub async fn next_event(
+        &mut self,
+        timeout_ns: u64,
+        is_over: impl Fn(&Session) -> bool,
+    ) -> Result<Option<Result<ClientEvent, String>>, Problem> {
+        let deadline_ns = self.set_timer(if is_over(self) { 0 } else { timeout_ns });
         let reason = loop {
             match self.connection.as_mut().and_then(PgClient::event) {
                 Some(ClientEvent::Closed(error)) => {
                     break format!("{} {}", error.code(), error.message());
                 }
-                Some(event) => return Ok(Ok(event)),
+                Some(event) => return Ok(Some(Ok(event))),
                 None => {}
             }
-            match self.input(deadline_ns).await {
+            match self
+                .input_unless(|session| session.now_ns() >= deadline_ns || is_over(session))
+                .await
+            {
                 Some(Input::Bytes(bytes)) => self.receive(bytes)?,
                 Some(_) => break "the connection was closed".to_owned(),
-                None => break TIMED_OUT.to_owned(),
+                None => return Ok(None),
             }
         };
         self.close();
-        Ok(Err(reason))
+        Ok(Some(Err(reason)))
+    }
+
+    /// Returns the next event as [`Session::next_event`] does, but closes the connection if there
+    /// is none within `timeout_ns`.
+    pub async fn event(&mut self, timeout_ns: u64) -> Result<Result<ClientEvent, String>, Problem> {
+        Ok(self.next_event(timeout_ns, |_| false).await?.unwrap_or_else(|| {
+            self.close();
+            Err(TIMED_OUT.to_owned())
+        }))
     }
 
     /// Sends the messages that `write` produces.
     pub fn send_bytes(&self, write: impl FnOnce(&mut BytesMut)) {
         let mut bytes = BytesMut::new();
         write(&mut bytes);
-        self.act(ClientAction::Send(bytes.into()));
+        self.act(ClientAction::Send(bytes.freeze()));
     }
 
     /// Returns the next event of a replication stream. The caller must have set the timer to
@@ -377,8 +383,7 @@ impl Session {
     pub async fn connect(&mut self) -> Result<(), Problem> {
         let mut retries = Retries::default();
         while self.connection.is_none() {
-            let drawn = self.nodes.choose(&self.view().reachable).copied();
-            if let Some(node) = self.pinned_node.or(drawn)
+            if let Some(node) = self.choose_node()
                 && self.try_connect(node).await?
             {
                 self.record(ProgramEvent::Connected { node });
@@ -390,52 +395,55 @@ impl Session {
         Ok(())
     }
 
-    async fn try_connect(&mut self, node: u16) -> Result<bool, Problem> {
-        self.act(ClientAction::Connect { node, has_password: false });
-        let deadline_ns = self.set_timer(CONNECT_TIMEOUT_NS);
-        let Some(Input::Opened) = self.input(deadline_ns).await else { return Ok(false) };
-        let (connection, startup) = wire::start_connection(self.settings);
-        let is_replication = self.settings.iter().any(|(name, _)| *name == "replication");
-        self.connection =
-            Some(if is_replication { connection.streaming_copies() } else { connection });
-        self.act(ClientAction::Send(startup.to_vec()));
-        let is_ready = matches!(self.event(CONNECT_TIMEOUT_NS).await?, Ok(ClientEvent::Ready));
-        // An instance that cannot confirm that its catalog is current says so in a notice.
-        let is_current = self.connection.as_ref().is_some_and(|c| c.startup_notices().is_empty());
-        self.block_start_ns = None;
-        let setup = self.setup.clone();
-        Ok(is_ready && is_current && self.send(&setup).await?.is_ok_and(|r| r.error.is_none()))
+    /// Returns the pinned instance or else a random one, or `None` if none is reachable.
+    pub fn choose_node(&mut self) -> Option<u16> {
+        let drawn = self.nodes.choose(&self.link.borrow().view.reachable).copied();
+        self.pinned_node.or(drawn)
     }
 
-    /// Logs in to `node` as the superuser with `password`, and closes the connection. Returns the
-    /// SQLSTATE of a refusal, or `None` if there is no answer.
-    pub async fn try_password(
-        &mut self,
-        node: u16,
-        password: &str,
-    ) -> Result<Option<Result<(), String>>, Problem> {
-        let login =
-            Login { user: "admin", database: "basalt", password: Some(password), nonce: "n" };
-        let (mut client, mut out) = (PgClient::new(login), BytesMut::new());
-        self.act(ClientAction::Connect { node, has_password: true });
-        let deadline_ns = self.set_timer(CONNECT_TIMEOUT_NS);
-        let answer = loop {
-            match self.input(deadline_ns).await {
-                Some(Input::Opened) => client.startup(&mut out),
-                Some(Input::Bytes(bytes)) => client
-                    .receive(bytes, &mut out)
-                    .map_err(|error| Problem::Wrong(format!("protocol violation: {error}")))?,
-                _ => break None,
-            }
-            match client.event() {
-                Some(ClientEvent::Closed(error)) => break Some(Err(error.code().to_owned())),
-                Some(_) => break Some(Ok(())),
-                None if out.is_empty() => {}
-                None => self.act(ClientAction::Send(out.split().into())),
-            }
-        };
+    async fn try_connect(&mut self, node: u16) -> Result<bool, Problem> {
+        let login = Login { user: "admin", database: "basalt", password: None, nonce: "" };
+        if !self.dial(node, false).await || self.log_in(login, self.settings).await? != Ok(true) {
+            return Ok(false);
+        }
+        let setup = self.setup.clone();
+        Ok(self.send(&setup).await?.is_ok_and(|reply| reply.error.is_none()))
+    }
+
+    /// Replaces the connection with one to `node`, over TCP if `has_password` is set and otherwise
+    /// over the admin socket. Returns whether it is accepted.
+    pub async fn dial(&mut self, node: u16, has_password: bool) -> bool {
         self.close();
-        Ok(answer)
+        (self.node, self.block_start_ns) = (node, None);
+        self.act(ClientAction::Connect { node, has_password });
+        let is_open =
+            matches!(self.input(self.set_timer(CONNECT_TIMEOUT_NS)).await, Some(Input::Opened));
+        if !is_open {
+            self.close();
+        }
+        is_open
+    }
+
+    /// Logs in with the startup `settings`, after [`Session::dial`]. Returns whether the instance
+    /// has confirmed that its catalog is current, or else why the connection is lost.
+    pub async fn log_in(
+        &mut self,
+        login: Login<'_>,
+        settings: &[(&str, &str)],
+    ) -> Result<Result<bool, String>, Problem> {
+        let names = [("user", login.user), ("database", login.database)];
+        self.send_bytes(|out| client::startup_packet(out, 0, &[&names, settings].concat()));
+        let (connection, is_replication) =
+            (PgClient::new(login), settings.iter().any(|(name, _)| *name == "replication"));
+        self.connection =
+            Some(if is_replication { connection.streaming_copies() } else { connection });
+        match self.event(CONNECT_TIMEOUT_NS).await? {
+            Ok(ClientEvent::Ready) => {
+                Ok(Ok(self.connection.iter().all(|of| of.startup_notices().is_empty())))
+            }
+            Ok(event) => Err(Problem::Wrong(format!("unexpected {event:?}"))),
+            Err(reason) => Ok(Err(reason)),
+        }
     }
 
     /// Sends `request` on the current connection, and returns the reply unless it is a transient
@@ -460,7 +468,9 @@ impl Session {
             return Ok(Err(Interruption { reason, is_ambiguous: false }));
         }
         let sent_ns = self.now_ns();
+        self.set_wait(Some(Wait { since_ns: sent_ns, op: None }));
         let result = self.exchange(request, timeout_ns).await?;
+        self.set_wait(None);
         let (from_ns, lost) = (self.block_start_ns.unwrap_or(sent_ns), result.as_ref().err());
         self.block_start_ns =
             result.as_ref().is_ok_and(|reply| reply.status != b'I').then_some(from_ns);
@@ -469,20 +479,14 @@ impl Session {
             .map(|lost| lost.reason.clone())
             .filter(|reason| reason != TIMED_OUT || timeout_ns >= self.reply_timeout_ns);
         let record = RequestRecord {
-            workload: self.workload,
-            client: 0,
-            text: request.text.clone(),
-            from_ns,
-            until_ns: self.now_ns(),
-            last_answered_ns: self.last_answered_ns,
-            error,
             is_abandoned: lost.is_some_and(|lost| lost.is_ambiguous),
             // A rollback outside a block only cleans up after an interruption.
             ends_transaction: self.block_start_ns.is_none()
                 && *request != self.setup
                 && (from_ns < sent_ns || request.text != "rollback"),
+            ..self.request_record(&request.text, from_ns, error)
         };
-        self.link.borrow_mut().requests.push(record);
+        self.record_request(record);
         if result.is_ok() {
             self.last_answered_ns = sent_ns;
         }
@@ -494,7 +498,7 @@ impl Session {
         request: &Request,
         timeout_ns: u64,
     ) -> Result<Result<Reply, Interruption>, Problem> {
-        self.act(ClientAction::Send(wire::encode(request, self.uses_extended_protocol).to_vec()));
+        self.act(ClientAction::Send(wire::encode(request, self.uses_extended_protocol).freeze()));
         let reply = match self.event(timeout_ns).await? {
             Ok(ClientEvent::Reply(mut reply)) => {
                 wire::annotate(&mut reply, &request.text);

@@ -1,0 +1,122 @@
+//! The committed history of the `feed` workload, with which all copies of its tables are compared.
+//!
+//! The subscribers record the state of the tables after every transaction that they receive. They
+//! compare their own copies with snapshots, and with each other through this history. A restored
+//! backup must then equal the state at exactly its position, and each table of a subscription must
+//! pass through the recorded states in order.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use super::replica::{Tables, difference, rows_in};
+
+pub type SharedHistory = Rc<RefCell<CommittedHistory>>;
+
+/// The states of the tables. The state at a position has the transactions that committed before it.
+#[derive(Debug, Default)]
+pub struct CommittedHistory {
+    /// The state from each position on at which one is known to begin.
+    states: BTreeMap<u64, Rc<Tables>>,
+    /// The first and last positions of the ranges in which `states` has every change.
+    ranges: BTreeMap<u64, u64>,
+    /// The restored backups, each with its name and position.
+    pub restores: Vec<(String, u64, Rc<Tables>)>,
+    /// The successive reads of each table of the subscription.
+    pub mirrored: BTreeMap<String, Vec<Tables>>,
+}
+
+impl CommittedHistory {
+    /// Records that the state at `position` is `tables`. Fails if another one has been recorded.
+    pub fn record(&mut self, position: u64, tables: &Rc<Tables>) -> Result<(), String> {
+        let Some(known) = self.states.insert(position, tables.clone()) else { return Ok(()) };
+        match difference(&known, tables) {
+            Some(difference) => {
+                Err(format!("at {position:X}, two subscribers disagree: {difference}"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Declares that every change between the positions `first` and `last` has been recorded.
+    pub fn cover(&mut self, first: u64, last: u64) {
+        let known = self.ranges.entry(first).or_default();
+        *known = last.max(*known);
+    }
+
+    /// Returns the positions at which the recorded states begin.
+    pub fn positions(&self) -> impl Iterator<Item = u64> {
+        self.states.keys().copied()
+    }
+
+    fn state_at(&self, position: u64) -> Option<&Tables> {
+        self.ranges.range(..=position).find(|(_, last)| position <= **last)?;
+        self.states.range(..=position).next_back().map(|(_, tables)| &**tables)
+    }
+
+    /// Compares the restored backups and the reads of the subscription with the history.
+    pub fn check(&self) -> Result<(), String> {
+        for (name, position, tables) in &self.restores {
+            // A backup can be older than all slots, or fall between a lost slot and its successor.
+            let Some(expected) = self.state_at(*position) else { continue };
+            basalt_core::runtime::sometimes!("feed: a restore is compared with the history");
+            if let Some(difference) = difference(expected, tables) {
+                return Err(format!("in {name} at {position:X}, {difference}"));
+            }
+        }
+        for (name, reads) in &self.mirrored {
+            let mut states = self.states.values().peekable();
+            for read in reads {
+                while states
+                    .next_if(|state| !rows_in(state, name).eq(rows_in(read, name)))
+                    .is_some()
+                {}
+                if states.peek().is_none() {
+                    return Err(format!(
+                        "the mirror has a state that {name} never had, or had earlier: {read:?}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counter(version: i64) -> Tables {
+        [(("counter".to_owned(), 1), [version, 0])].into()
+    }
+
+    /// Returns a history in which the counter has the version `k` from the position `10 * k` on.
+    fn history() -> CommittedHistory {
+        let mut history = CommittedHistory::default();
+        (1..=3).for_each(|k| history.record(10 * k, &counter(k as i64).into()).unwrap());
+        history.cover(10, 35);
+        history
+    }
+
+    #[test]
+    fn copies_must_match_the_history() {
+        let restores = |position, version| {
+            CommittedHistory {
+                restores: vec![(String::new(), position, counter(version).into())],
+                ..history()
+            }
+            .check()
+            .is_ok()
+        };
+        assert!(restores(19, 1) && restores(20, 2) && restores(36, 9));
+        assert!(!restores(19, 2) && !restores(20, 1));
+        let mirrors = |versions: &[i64]| {
+            let reads = versions.iter().copied().map(counter).collect();
+            CommittedHistory { mirrored: [("counter".to_owned(), reads)].into(), ..history() }
+                .check()
+                .is_ok()
+        };
+        assert!(mirrors(&[1, 1, 3]) && !mirrors(&[2, 1]) && !mirrors(&[4]));
+        assert!(history().record(20, &counter(3).into()).is_err());
+    }
+}

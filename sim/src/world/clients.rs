@@ -1,0 +1,169 @@
+//! Starts the clients of each phase, and connects them to the simulation.
+
+use super::{SimEvent, World};
+use crate::check::Check;
+use crate::faults::FaultKind;
+use crate::feature::Feature;
+use crate::plan::ClientPlan;
+use crate::plugin::clients as scripts;
+use crate::workload::operations::{self, Mailbox, Role};
+use crate::workload::{Client, ClusterView, Input, Problem, intruder, program, shared};
+
+/// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
+const FAILOVER_NS: u64 = 3_000_000_000;
+
+/// The client side of at most one connection at a time.
+pub(super) struct Endpoint {
+    pub dc: u8,
+    /// The requested wakeup time, or `u64::MAX` if there is none.
+    pub wake_ns: u64,
+    pub connection: Option<u32>,
+    /// The client, or `None` if the endpoint carries the connections of instances to a publisher.
+    pub client: Option<Client>,
+}
+
+impl World<'_> {
+    /// Starts the next client that creates the schema of a workload. Returns `false` if all have
+    /// run.
+    pub(super) fn start_installer(&mut self) -> bool {
+        let (plan, rng) = (self.plan, || self.root.fork("installer"));
+        let fixed = [operations::installer(plan, &plan.setup_options(), rng())];
+        let scripted =
+            plan.plugin.iter().chain(&plan.feed).map(|spec| scripts::installer(plan, spec, rng()));
+        let next = fixed
+            .into_iter()
+            .chain(scripted)
+            .chain(shared::installer(plan, rng()))
+            .nth(self.endpoints.len());
+        next.map(|client| self.add_endpoint(0, Some(client))).is_some()
+    }
+
+    /// Starts the clients of all workloads.
+    pub(super) fn start_workloads(&mut self) {
+        self.start_workers();
+        let (plan, root) = (self.plan, &self.root);
+        let mut all = shared::clients(plan, &self.shared, &root.fork("shared"));
+        all.extend(program::clients(plan, root));
+        for spec in plan.plugin.iter().chain(&plan.feed) {
+            all.extend(scripts::workload(
+                plan,
+                spec,
+                &root.fork(&format!("script/{}", spec.plugin)),
+            ));
+        }
+        all.extend(
+            plan.has(Feature::Passwords).then(|| intruder::client(plan, root.fork("intruder"))),
+        );
+        for client in all {
+            self.add_endpoint(0, Some(client));
+        }
+        self.start_feed_clients();
+    }
+
+    /// Starts the clients with fixed operations. Those that own rows come first, because only the
+    /// lowest IDs have any.
+    fn start_workers(&mut self) {
+        let mut workers: Vec<&ClientPlan> = self.plan.clients.iter().collect();
+        workers.sort_by_key(|worker| worker.starts_last());
+        let mut ids = (self.endpoints.len() + workers.len()) as u16..;
+        let mut all_followers = Vec::new();
+        for worker in workers {
+            let followers: Vec<(u16, Mailbox)> = ids
+                .by_ref()
+                .take(worker.followers.into())
+                .map(|id| (id, Mailbox::default()))
+                .collect();
+            all_followers.extend(followers.iter().map(|(_, mailbox)| (worker.dc, mailbox.clone())));
+            self.pinned_clients.extend(
+                worker
+                    .stays_on
+                    .filter(|_| !worker.starts_last())
+                    .map(|_| self.endpoints.len() as u16),
+            );
+            self.add_operations(Role::Worker { followers }, worker.clone());
+        }
+        for (dc, mailbox) in all_followers {
+            self.add_operations(
+                Role::Follower(mailbox),
+                ClientPlan { dc, ..ClientPlan::default() },
+            );
+        }
+    }
+
+    pub(super) fn add_operations(&mut self, role: Role, work: ClientPlan) {
+        let (id, dc) = (self.endpoints.len() as u16, work.dc);
+        let rng = self.root.fork(&format!("client/c{id}"));
+        let client = operations::client(self.plan, id, role, work, &self.history, rng);
+        self.add_endpoint(dc, Some(client));
+    }
+
+    /// Adds an endpoint in the data center `dc`, whose client starts at once, and returns its ID.
+    pub(super) fn add_endpoint(&mut self, dc: u8, client: Option<Client>) -> u16 {
+        let (id, at_ns) = (self.endpoints.len() as u16, self.now_ns);
+        self.endpoints.push(Endpoint { dc, wake_ns: at_ns, connection: None, client });
+        self.queue.push(at_ns, SimEvent::ClientTimer { client: id, at_ns });
+        id
+    }
+
+    /// Returns all clients with their IDs.
+    pub(super) fn clients(&self) -> impl Iterator<Item = (u16, &Client)> {
+        (0..)
+            .zip(&self.endpoints)
+            .filter_map(|(id, endpoint)| Some((id, endpoint.client.as_ref()?)))
+    }
+
+    /// Delivers `input` to the endpoint `id`, and performs the resulting actions.
+    pub(super) fn drive_client(&mut self, id: u16, input: Input) {
+        let (view, first_entry) = (self.cluster_view(), self.history.borrow().entries.len());
+        let Some(client) = &mut self.endpoints[usize::from(id)].client else {
+            return self.drive_upstream(id, input);
+        };
+        let (was_done, result) = (client.is_done(), client.handle(view, input));
+        if client.is_done() && !was_done {
+            self.queue.push(self.now_ns, SimEvent::PhaseCheck);
+        }
+        self.check_spared_outcomes(id, first_entry);
+        let (check, message) = match result {
+            Ok(actions) => {
+                return actions.into_iter().for_each(|action| self.perform_action(id, action));
+            }
+            Err(Problem::Unavailable(message)) => (Check::Liveness, message),
+            Err(Problem::Wrong(message)) => (Check::Sql, message),
+            Err(Problem::Violation(message)) => (Check::Invariants, message),
+            Err(Problem::Feed(message)) => (Check::Feed, message),
+        };
+        self.fail(check, format!("client c{id}: {message}"));
+    }
+
+    fn cluster_view(&self) -> ClusterView {
+        let is_outage = self.is_outage();
+        let mut reachable = self.reachable();
+        reachable.retain(|node| !is_outage || self.hosts[usize::from(*node)].is_running());
+        // An instance that has been expelled is no longer needed for a healthy cluster.
+        let is_complete = self.plan.has_sessions() && self.plan.has(Feature::Membership);
+        let healthy_ns =
+            if is_complete { self.recovery.recovered_ns } else { self.healthy_since() };
+        ClusterView {
+            now_ns: self.now_ns,
+            reachable,
+            is_after_faults: self.phase.is_after_chaos(),
+            // A message that the network has yet to replay could still commit a transaction.
+            healthy_since_ns: healthy_ns.map(|ns| ns.max(self.network.last_replay_ns)),
+            is_outage,
+            operations_left: self.recovery.operations_left,
+        }
+    }
+
+    /// Returns whether the plan's only fault has kept one whole replica set down for `FAILOVER_NS`,
+    /// while the ring has a quorum.
+    fn is_outage(&self) -> bool {
+        let ([fault], [_]) = (self.plan.faults.as_slice(), self.active_faults.as_slice()) else {
+            return false;
+        };
+        let topology = &self.plan.topology;
+        (fault.kind, fault.nodes.len(), topology.replica_set_size())
+            == (FaultKind::ProcessKill, 1, 1)
+            && topology.nodes.len() >= 3
+            && self.now_ns >= self.chaos_start_ns + fault.at_ms * 1_000_000 + FAILOVER_NS
+    }
+}
