@@ -170,14 +170,10 @@ features! {
 
 /// The features that expose a known bug of the server. A run has them only if it asks for them by
 /// name. Remove a feature from this list together with its bug.
+
 pub const KNOWN_BUGS: &[Feature] = &[
     // The logical stream has the net effect of a transaction on each row, in the order of the keys.
     ChangeOrder,
-    // A global snapshot waits for every replica set, whichever tiers its tables are in.
-    TierOutage,
-    // A writer that has used a definition misses a change of it that is still committing. If that
-    // change has read the written rows, both commit, which is a write skew.
-    Redefinitions,
 ];
 
 impl Feature {

@@ -99,6 +99,7 @@ fn faults_that_wait_for_a_step_take_effect() {
 /// Rare branches that once had a bug, each with the features that lead to it.
 const REGRESSIONS: &[(&str, &[Feature])] = &[
     (SERVED_DURING_FAULT, &[Registers, Sharded, Outage]),
+    (SERVED_DURING_FAULT, &[Bank, TierOutage]),
     ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls]),
     ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps]),
     ("relay: envelope forwarded", &[Mixed, Permanent]),
@@ -113,15 +114,11 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
     }
 }
 
-/// Remove a case together with its bug.
+/// Remove this test together with the bug.
 #[test]
-fn features_that_are_off_still_expose_their_bugs() {
-    let cases: [(&[Feature], Check); 2] =
-        [(&[ChangeOrder, Calm], Check::Feed), (&[TierOutage, Bank], Check::ResponseTime)];
-    for (features, check) in cases {
-        let failure = (0..5).find_map(|seed| run(&plan_of(features, seed)).failure);
-        assert_eq!(failure.as_ref().map(|failure| failure.check), Some(check), "{failure:?}");
-    }
+fn change_order_still_exposes_its_bug() {
+    let failure = run(&plan_of(&[ChangeOrder, Calm], 0)).failure.unwrap();
+    assert!(failure.message.contains("the changes differ from the statements"), "{failure:?}");
 }
 
 /// The installer of a schema takes a client ID, and an arbiter refuses logins with a password.

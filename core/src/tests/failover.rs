@@ -397,7 +397,8 @@ fn write_freeze_is_invalidated_by_an_interim_leader() {
         let reader = TransactionId { instance: InstanceId(1), number: 1 };
         let instance = world.nodes[first].instance.as_ref().unwrap().state.clone();
         let frozen = instance.clone();
-        let freeze = async move { global_snapshot::freeze(&frozen, reader, Vec::new()).await };
+        let freeze =
+            async move { global_snapshot::freeze(&frozen, reader, Default::default()).await };
         instance.borrow().spawner.spawn(freeze);
         world.run(Duration::from_millis(50));
         if is_interrupted {
@@ -588,10 +589,11 @@ fn request_is_canceled_in_the_turn_of_its_arrival() {
     world.query(follower, CONN, "select pg_sleep(60) from t");
     world.run(Duration::from_millis(10));
     let (_, event) = world.delayed.pop().unwrap();
-    let Event::Peer { from, msg: Msg { cluster, body: Body::Request(request) } } = &event else {
+    let Event::Peer { from, msg: Msg { cluster, body: Body::Request(request), .. } } = &event
+    else {
         panic!("only requests are delayed");
     };
-    let msg = Msg { cluster: *cluster, body: Body::CancelRequest { request: request.id } };
+    let msg = Msg::new(*cluster, Body::CancelRequest { request: request.id });
     let cancel = Event::Peer { from: from.clone(), msg };
     world.push(leader, 0, NodeInput::Events(vec![event, cancel]));
     world.run(Duration::from_secs(1));

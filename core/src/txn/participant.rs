@@ -22,7 +22,7 @@ use basalt_types::{RowWrite, row};
 use bytes::Bytes;
 
 use super::global_snapshot;
-use super::large_commit::{LargeCommitOutcome, lock_and_collect_writes};
+use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
 use super::remote_read::{ReadMode, read};
 use super::write_admission::{self, WriteDelay};
@@ -180,8 +180,8 @@ pub async fn handle_request(
                 Err(error) => Err(error),
             }
         }
-        ShardRequest::Freeze { transaction, tables } => {
-            global_snapshot::freeze(instance, transaction, tables).await;
+        ShardRequest::Freeze { transaction, coverage } => {
+            global_snapshot::freeze(instance, transaction, coverage).await;
             Ok(None)
         }
         ShardRequest::RecallCommit { transaction, primary } => {
@@ -195,8 +195,8 @@ pub async fn handle_request(
         ShardRequest::ListCommitted { transactions } => {
             return ResponseKind::Transactions(instance.borrow().filter_committed(transactions));
         }
-        ShardRequest::PinSnapshot { transaction } => {
-            global_snapshot::pin_snapshot(instance, transaction, interrupt).await
+        ShardRequest::PinSnapshot { transaction, coverage } => {
+            global_snapshot::pin_snapshot(instance, transaction, &coverage, interrupt).await
         }
         ShardRequest::ImportSnapshot { transaction, exporter } => {
             instance.borrow_mut().import_snapshot(transaction, exporter).map(|()| None)
@@ -315,10 +315,7 @@ async fn wait_until_may_prepare(
 ) -> SqlResult<()> {
     let deadline = instance.borrow().now.mono + PREPARE_WAIT_TIMEOUT;
     let has_to_wait = |state: &State| {
-        state.is_commit_locked_out(id)
-            || state.is_log_full()
-            // A global snapshot cannot keep the ring from deciding, so it holds back the vote.
-            || primary == GroupId::RING && state.has_freeze()
+        state.is_commit_locked_out(id) || state.is_log_full() || state.has_freeze_without(primary)
     };
     let is_primary = primary == instance.borrow().own_group();
     loop {
@@ -348,7 +345,7 @@ async fn prepare_large(
     };
     match prepared {
         Ok(index) => vote(instance, Some(index), true).await,
-        Err(LargeCommitOutcome::Failed(error)) => ResponseKind::Failed(error),
+        Err(LargeCommitError::Failed(error)) => ResponseKind::Failed(error),
         Err(_) => ResponseKind::NotLeader(None),
     }
 }
