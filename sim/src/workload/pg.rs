@@ -514,7 +514,11 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::Schema { change } => return (schema(change), vec![]),
         Op::ScratchInsert { id } => ("INSERT INTO scratch (id) VALUES ($1)", vec![id]),
         Op::ScratchRead => ("SELECT id FROM scratch ORDER BY id", vec![]),
-        Op::ScratchListed => ("SELECT count(*) FROM pg_class WHERE relname = 'scratch'", vec![]),
+        // Generated programs have temporary tables of the same name.
+        Op::ScratchListed => (
+            "SELECT count(*) FROM pg_class WHERE relname = 'scratch' AND relpersistence = 'p'",
+            vec![],
+        ),
         Op::Cancel { part, ends: false } => (
             "SELECT count(*) FROM pg_stat_activity \
              WHERE pid <> pg_backend_pid() AND pid % 3 = $1 AND pg_cancel_backend(pid)",
