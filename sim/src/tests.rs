@@ -102,6 +102,7 @@ const REGRESSIONS: &[(&str, &[Feature])] = &[
     (SERVED_DURING_FAULT, &[Bank, TierOutage]),
     ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls]),
     ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps]),
+    ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers]),
     ("relay: envelope forwarded", &[Mixed, Permanent]),
     ("forwarded write: lost response is found in the log", &[Notifications, Failovers]),
     ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays]),

@@ -8,7 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{BucketId, CatalogVersion, GroupId, SqlResult, TableId, Term};
+use basalt_base::{
+    BucketId, CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, Term,
+};
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
 use basalt_shard::transactions::transaction_lost;
@@ -36,8 +38,8 @@ type Versions = BTreeMap<TableId, CatalogVersion>;
 /// the schema version `schema`. This is idempotent.
 ///
 /// # Errors
-/// `53200` or `53100` if the rows do not fit in memory or on disk. After any other error, the
-/// part may be sent again.
+/// `53200` or `53100` if the rows do not fit in memory or on disk, or `55006` if the last part is
+/// outdated. After any other error, the part may be sent again.
 pub async fn ingest(
     instance: &InstanceHandle,
     schema: CatalogVersion,
@@ -93,7 +95,9 @@ fn remove_outdated_rows(
             continue;
         }
         if part.is_last {
-            return Err(migration_error("a table has changed"));
+            basalt_runtime::sometimes!("buckets: the last part has a changed table");
+            let error = migration_error("a table has changed");
+            return Err(SqlError::new(SqlState::ObjectInUse, error.message));
         }
         basalt_runtime::sometimes!("buckets: rows of a changed table are not staged");
         part.rows.retain(|row| row.table != *id);

@@ -34,6 +34,9 @@ const LAST_ROWS_TIMEOUT: Duration = Duration::from_millis(500);
 const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(600);
 /// The number of keys of an abandoned backlog that are freed per turn.
 const KEYS_FREED_PER_TURN: usize = 5_000;
+/// The errors after which sending a part again is futile, and would keep the buckets frozen.
+const FINAL_ERRORS: [SqlState; 3] =
+    [SqlState::OutOfMemory, SqlState::DiskFull, SqlState::ObjectInUse];
 
 /// The sending side of one migration attempt.
 pub struct RowStream<'a> {
@@ -216,7 +219,7 @@ impl<'a> RowStream<'a> {
             match wait::first_of_repeated(instance, resend_interval, call).await {
                 RpcOutcome::Response(ResponseKind::Done) => return Ok(()),
                 RpcOutcome::Response(ResponseKind::Failed(error))
-                    if matches!(error.state, SqlState::OutOfMemory | SqlState::DiskFull) =>
+                    if FINAL_ERRORS.contains(&error.state) =>
                 {
                     return Err(error);
                 }
