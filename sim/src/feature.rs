@@ -170,7 +170,6 @@ features! {
 
 /// The features that expose a known bug of the server. A run has them only if it asks for them by
 /// name. Remove a feature from this list together with its bug.
-
 pub const KNOWN_BUGS: &[Feature] = &[
     // The logical stream has the net effect of a transaction on each row, in the order of the keys.
     ChangeOrder,

@@ -207,7 +207,8 @@ impl Runner {
                     }
                 }
                 Some(Announcement::Write { node, .. }) => {
-                    if self.session.dial(node, self.options.has_password).await {
+                    let is_open = self.session.dial(node, self.options.has_password).await;
+                    if is_open {
                         self.log_in(None).await?.ok();
                     }
                 }
