@@ -128,6 +128,8 @@ features! {
         ColdTables "cold-tables" 35 [] "tables on disk, with tiny buffers, files and cache";
         GlobalTables "global-tables" 20 [Sharded] "tables with a copy in every replica set";
         GlobalIndex "global-index" 65 [Sharded] "a unique index of the fixed tables that spans sets";
+        Homes "homes" 20 [Sharded] "tables that stay together in the home of their database";
+        SpreadHome "spread-home" 50 [Homes] "a home that spreads over all replica sets";
         Keyless "keyless" 30 [] "a fixed table without a primary key";
         LargeStatements "large-statements" 18 [Mixed] "statements over thousands of rows";
         Triggers "triggers" 60 [Shared] "row, statement and deferred triggers";
@@ -173,6 +175,9 @@ features! {
 pub const KNOWN_BUGS: &[Feature] = &[
     // The logical stream has the net effect of a transaction on each row, in the order of the keys.
     ChangeOrder,
+    // With bucket moves, a block of bulk statements has failed with 40001 without a known writer.
+    Homes,
+    SpreadHome,
 ];
 
 impl Feature {
@@ -216,6 +221,8 @@ impl Feature {
             // Only the fixed tables stay out of the tier that is down, and global tables have
             // copies in it.
             (TierOutage, Shared | Programs | Plugin | Feed | GlobalTables) => true,
+            // Their checks expect the tables to be hashed over all buckets.
+            (Homes, Programs | Outage | TierOutage | SiteLoss) => true,
             // These are sized for the latencies and timeouts of a dense run.
             (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,
             (Paced, _) => is_operations && !matches!(other, Mixed | MillionRows),

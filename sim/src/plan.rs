@@ -355,6 +355,8 @@ impl Plan {
                 SetupOption::ColdTables,
                 self.topology.tiers.contains(&NodeTier::Cold) && !self.has(Feature::TierOutage),
             ),
+            (SetupOption::Homes, self.has(Feature::Homes)),
+            (SetupOption::SpreadHome, self.has(Feature::SpreadHome)),
             (
                 SetupOption::MovingBuckets,
                 self.has(Feature::Paced)

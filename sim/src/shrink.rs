@@ -30,6 +30,8 @@ const RUNTIME_FEATURES: &[Feature] = {
         Keyless,
         GlobalIndex,
         GlobalTables,
+        SpreadHome,
+        Homes,
         ImpatientMoves,
     ]
 };

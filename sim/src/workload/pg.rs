@@ -405,10 +405,12 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
         (SetupOption::Events, notifications::SETUP),
         (SetupOption::Statistics, statistics::SETUP),
+        (SetupOption::SpreadHome, "ALTER DATABASE basalt SET basalt.replicasets = 'all'"),
     ];
     let always = always.into_iter().map(|step| (None, step));
     // These run first, so that `IF NOT EXISTS` skips the default definitions.
     let overrides = [
+        (SetupOption::Homes, "ALTER SYSTEM SET default_placement = home"),
         (SetupOption::Keyless, "CREATE TABLE IF NOT EXISTS inserted (id BIGINT NOT NULL)"),
         (SetupOption::ShardedItems, items),
     ];

@@ -20,6 +20,10 @@ pub enum SetupOption {
     ShardedItems,
     /// Makes the tables of the transactional workloads global.
     GlobalTables,
+    /// Puts the tables that declare no placement into the home of their database.
+    Homes,
+    /// Spreads that home over all replica sets, while the clients start.
+    SpreadHome,
     /// Puts some tables into the tier `cold`.
     ColdTables,
     /// Makes the governor migrate buckets in small batches and balance leaders often.
