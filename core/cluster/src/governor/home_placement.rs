@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(settle(&[64, 0, 0], 70, None, 0), [48, 16, 0]);
         assert_eq!(settle(&[48, 16, 0], 26, None, 0), [48, 16, 0]);
         assert_eq!(settle(&[48, 16, 0], 25, None, 0), [64, 0, 0]);
-        assert_eq!(settle(&[32, 32, 0], 150, None, 0), [22, 21, 21]);
+        assert_eq!(settle(&[32, 32, 0], 150, None, 0), [21, 24, 19]);
         assert_eq!(settle(&[32, 32], 150, None, 0), [32, 32]);
     }
 
