@@ -74,8 +74,9 @@ pub(super) fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
     let is_drawn = |feature: &Feature| {
         feature.is_drawn() || recipe.draws_known_bugs && KNOWN_BUGS.contains(feature)
     };
+    let required: Features = recipe.with.iter().flat_map(|feature| feature.with_needs()).collect();
     let is_forbidden = |feature: &Feature| {
-        recipe.without.contains(feature) || !is_drawn(feature) && !recipe.with.contains(feature)
+        recipe.without.contains(feature) || !is_drawn(feature) && !required.contains(feature)
     };
     let forbidden = Feature::ALL.iter().copied().filter(is_forbidden).collect();
     let mut selection = Selection { chosen: Features::new(), forbidden };
