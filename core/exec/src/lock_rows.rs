@@ -5,19 +5,18 @@
 //! locked. The input therefore runs as a top-N sort, which reads only the start of an index, and runs
 //! again with a larger N if too many of its rows were skipped.
 //!
-//! Above user code, the rows come from an internal statement that has ended. Another one locks them,
+//! In a hosted statement or a cursor, the rows come from an internal statement that has ended. Another one locks them,
 //! and checks that they have not changed in between.
 
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
-use basalt_expr::Expr;
 use basalt_plan::logical::LockedTable;
 use basalt_plan::physical::{LockPhase, TOP_ROWS_MAX, TopN};
-use basalt_plan::{Physical, RowLock, RowLocking, TableAccess, WaitPolicy, layout_of};
+use basalt_plan::{Physical, RowLock, TableAccess, WaitPolicy, layout_of};
 use basalt_types::schema::TableDef;
-use basalt_types::{Datum, RowRef, SqlType};
+use basalt_types::{Datum, RowRef};
 
 use super::ExecContext;
 use super::operator::{ExecNode, Operator, Row, limit_value, offset_value, open_with_limit};
@@ -128,7 +127,10 @@ impl<'p> LockRowsExec<'p> {
             let Some(stored) = StoredRow::of(locked, row, context)? else { continue };
             let (StoredRow { table, bucket, key, .. }, locking) = (&stored, locked.locking);
             let is_current = match self.phase {
-                LockPhase::Recheck => stored.is_current(locking, context)?,
+                LockPhase::Recheck => stored.is_current(locked, false, context)?,
+                LockPhase::RecheckKeys => {
+                    stored.is_current(locked, locking.mode == RowLock::KeyShare, context)?
+                }
                 LockPhase::Direct | LockPhase::Delegate => Some(true),
             };
             are_current &= is_current == Some(true);
@@ -149,7 +151,7 @@ impl<'p> LockRowsExec<'p> {
         let mut output = Vec::with_capacity(rows.len());
         for row in rows {
             let status = self.lock(&row, context)?;
-            if self.phase == LockPhase::Recheck {
+            if self.phase != LockPhase::Direct {
                 output.push(vec![status.map_or(Datum::Null, Datum::Bool)]);
             } else if status.is_some() {
                 output.push(row);
@@ -163,30 +165,58 @@ impl<'p> LockRowsExec<'p> {
     /// # Errors
     /// [`SqlError::statement_outdated`] if a row has changed since it was read. The locks are kept.
     fn delegate(&self, rows: Vec<Row>, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
-        let mut access = TableAccess::default();
-        for locked in self.tables {
-            access.add_lock(locked.locking.mode);
-            for row in &rows {
-                if let Some(stored) = StoredRow::of(locked, row, context)? {
-                    access.read(stored.table.id);
-                }
+        let waits_for_key = |locked: &LockedTable| {
+            (locked.locking.mode, locked.locking.wait) == (RowLock::KeyShare, WaitPolicy::Wait)
+        };
+        let mut statuses = Vec::new();
+        if self.tables.iter().any(waits_for_key) {
+            // `FOR KEY SHARE` ignores updates of other columns. If it has to wait for a row, however,
+            // PostgreSQL returns the version that it finds afterward.
+            let mut eager = self.tables.to_vec();
+            for locked in eager.iter_mut().filter(|locked| waits_for_key(locked)) {
+                locked.locking.wait = WaitPolicy::Skip;
             }
+            for row in rows.chunks(1) {
+                let mut status = recheck(row, &eager, LockPhase::RecheckKeys, context)?;
+                if status.contains(&Datum::Null) {
+                    status = recheck(row, self.tables, LockPhase::Recheck, context)?;
+                }
+                statuses.extend(status);
+            }
+        } else {
+            statuses = recheck(&rows, self.tables, LockPhase::RecheckKeys, context)?;
         }
-        if access.reads.is_empty() {
-            return Ok(rows);
-        }
-        let constant = |value: &Datum| Expr::constant(value.clone(), SqlType::Unknown);
-        let values = rows.iter().map(|row| row.iter().map(constant).collect()).collect();
-        let (input, tables) = (Box::new(Physical::Values { rows: values }), self.tables.to_vec());
-        let plan = Physical::LockRows { input, tables, top: None, phase: LockPhase::Recheck };
-        let statuses = context.reader.run_query(plan, access)?.concat();
-        assert_eq!(statuses.len(), rows.len(), "each row has a lock status");
         if statuses.contains(&Datum::Bool(false)) {
             return Err(SqlError::statement_outdated());
         }
         let locked = rows.into_iter().zip(statuses).filter(|(_, status)| !status.is_null());
         Ok(locked.map(|(row, _)| row).collect())
     }
+}
+
+/// Locks `rows` with an internal statement in `phase`, and returns the status of each.
+fn recheck(
+    rows: &[Row],
+    tables: &[LockedTable],
+    phase: LockPhase,
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<Datum>> {
+    let mut access = TableAccess::default();
+    for locked in tables {
+        access.add_lock(locked.locking.mode);
+        for row in rows {
+            if let Some(stored) = StoredRow::of(locked, row, context)? {
+                access.read(stored.table.id);
+            }
+        }
+    }
+    if access.reads.is_empty() {
+        return Ok(vec![Datum::Bool(true); rows.len()]);
+    }
+    let statuses =
+        context.reader.run_query(Physical::recheck(rows, tables, phase), access)?.concat();
+    assert_eq!(statuses.len(), rows.len(), "each row has a lock status");
+    Ok(statuses)
 }
 
 impl Operator for LockRowsExec<'_> {
@@ -204,8 +234,8 @@ impl Operator for LockRowsExec<'_> {
             }
             let rows = self.take_needed(context)?;
             let rows = match self.phase {
-                LockPhase::Direct | LockPhase::Recheck => self.lock_batch(rows, context)?,
                 LockPhase::Delegate => self.delegate(rows, context)?,
+                _ => self.lock_batch(rows, context)?,
             };
             if !rows.is_empty() {
                 self.expected = self.expected.saturating_sub(rows.len());
@@ -246,15 +276,16 @@ impl<'p> StoredRow<'p> {
         Ok(Some(StoredRow { table, bucket, key, values }))
     }
 
-    /// Reads the row again, and returns whether the columns that the lock protects are unchanged.
-    /// Returns `None` if the row was deleted.
+    /// Reads the row again, and returns whether the columns that `locked` lists are unchanged, or only
+    /// those of unique keys if `keys_only` is set. Returns `None` if the row was deleted.
     fn is_current(
         &self,
-        locking: RowLocking,
+        locked: &LockedTable,
+        keys_only: bool,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<bool>> {
         let StoredRow { table, bucket, key, values } = self;
-        let found = match locking.wait {
+        let found = match locked.locking.wait {
             WaitPolicy::Skip => context.reader.get_unvalidated(table, *bucket, key)?,
             WaitPolicy::Wait | WaitPolicy::Fail => context.reader.get(table, *bucket, key)?,
         };
@@ -268,7 +299,8 @@ impl<'p> StoredRow<'p> {
         let mut row = RowRef::new(&layout, &found)?.datums()?;
         layout.encode(&row, &mut current)?;
         for (at, column) in table.columns.iter().enumerate() {
-            if !column.hidden && (locking.mode > RowLock::KeyShare || is_key(at)) {
+            let is_known = locked.routing.is_some() || locked.positions[at].is_some();
+            if !column.hidden && is_known && (!keys_only || is_key(at)) {
                 row[at] = values[at].clone();
             }
         }

@@ -7,6 +7,8 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_storage::{SpillFile, SpillSpace};
 use basalt_types::Datum;
 
+use crate::spool::{Spool, SpoolSpace};
+
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
 const ROW_BYTES: usize = 48;
 /// Prevents small operators from spilling. An operator spills only if it holds more than
@@ -131,9 +133,20 @@ impl Memory {
         self
     }
 
+    /// Returns the number of bytes that the account can reserve in all.
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
     /// Returns the spill configuration, or `None` if operators must fail instead of spilling.
     pub fn spill(&self) -> Option<&Spill> {
         self.spill.as_ref()
+    }
+
+    /// Returns an empty spool that continues in a temporary file, or `None` if spilling is not enabled.
+    pub fn spool(&self) -> Option<Spool> {
+        let Spill { space, threshold } = self.spill.as_ref()?;
+        Some(SpoolSpace::new(&self.pool, space, *threshold).spool())
     }
 
     /// Returns whether an operator that holds `held` bytes should spill, because memory is running

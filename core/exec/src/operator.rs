@@ -237,7 +237,10 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
             Box::new(LockRowsExec::new(input, tables, top.as_ref(), *phase))
         }
         Physical::Limit { input, limit, offset } => {
-            Box::new(LimitExec::new(open_with_limit(input, true), limit.as_ref(), offset.as_ref()))
+            let expected = if is_limited { 0 } else { usize::MAX };
+            let (input, limit, offset) =
+                (open_with_limit(input, true), limit.as_ref(), offset.as_ref());
+            Box::new(LimitExec { input, limit, offset, remaining: None, expected })
         }
         Physical::Append { left, right } => {
             Box::new(AppendExec { inputs: [Some(open(left)), Some(open(right))] })
@@ -544,16 +547,8 @@ struct LimitExec<'p> {
     offset: Option<&'p Expr>,
     /// The remaining rows to skip and to return, or `None` before OFFSET and LIMIT are evaluated.
     remaining: Option<(u64, u64)>,
-}
-
-impl<'p> LimitExec<'p> {
-    fn new(
-        input: ExecNode<'p>,
-        limit: Option<&'p Expr>,
-        offset: Option<&'p Expr>,
-    ) -> LimitExec<'p> {
-        LimitExec { input, limit, offset, remaining: None }
-    }
+    /// The number of rows that the consumer is certain to read, if there are that many.
+    expected: usize,
 }
 
 /// Evaluates a LIMIT expression. Returns `u64::MAX` if it is absent or NULL.
@@ -583,14 +578,18 @@ fn row_count(
 }
 
 impl Operator for LimitExec<'_> {
+    fn expect_rows(&mut self, count: usize) {
+        self.expected = count;
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let (skip, to_return) = match &mut self.remaining {
             Some(left) => left,
             None => {
                 let skip = offset_value(self.offset, context)?;
                 let limit = limit_value(self.limit, context)?;
-                self.input
-                    .expect_rows(usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX));
+                let count = usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX);
+                self.input.expect_rows(count.min(self.expected.saturating_add(skip as usize)));
                 self.remaining.insert((skip, limit))
             }
         };

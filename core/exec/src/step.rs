@@ -18,7 +18,7 @@ use crate::{ExecContext, RowSink, prefetch};
 /// An executing step.
 pub enum StepExec<'p> {
     Write(WriteExec<'p>),
-    Upsert { rules: RowRules<'p>, row: &'p [Datum], target: ConflictTarget },
+    Upsert(UpsertExec<'p>),
     ForeignKey(KeyTaskExec<'p>),
     Exclude(ExclusionExec<'p>),
 }
@@ -34,6 +34,15 @@ pub struct WriteExec<'p> {
     written: usize,
 }
 
+/// An executing [`Step::Upsert`].
+pub struct UpsertExec<'p> {
+    rules: RowRules<'p>,
+    rows: &'p [Vec<Datum>],
+    target: ConflictTarget,
+    /// The number of rows whose outcome has been sent.
+    done: usize,
+}
+
 impl<'p> StepExec<'p> {
     pub fn new(step: &'p Step, prepared: &'p Prepared) -> SqlResult<StepExec<'p>> {
         let rules_of =
@@ -44,9 +53,12 @@ impl<'p> StepExec<'p> {
                 let (rules, compared) = (rules_of(table), compared.min(changes.len()));
                 StepExec::Write(WriteExec { rules, changes, compared, announced: 0, written: 0 })
             }
-            Step::Upsert { table, row, target } => {
-                StepExec::Upsert { rules: rules_of(table), row, target: *target }
-            }
+            Step::Upsert { table, rows, target } => StepExec::Upsert(UpsertExec {
+                rules: rules_of(table),
+                rows,
+                target: *target,
+                done: 0,
+            }),
             Step::ForeignKey(task) => {
                 let missing = || SqlError::internal("there are no foreign keys to enforce");
                 let plan = prepared.foreign_keys.as_ref().ok_or_else(missing)?;
@@ -70,15 +82,43 @@ impl<'p> StepExec<'p> {
                 ready!(write.advance(writes, context))?;
                 writes.check_unique_keys(context)
             }
-            StepExec::Upsert { rules, row, target } => {
-                let set = writes.sets.of(*rules);
-                prefetch::announce(context, |context| set.conflict(None, row, context));
-                let existing = set.insert_unless_conflict(row, *target, context)?;
-                Poll::Ready(existing.map_or(Ok(()), |row| sink.row(&row)))
-            }
+            StepExec::Upsert(upsert) => upsert.advance(writes, context, sink),
             StepExec::ForeignKey(task) => task.advance(writes, context, sink),
             StepExec::Exclude(exclusion) => exclusion.advance(context, sink),
         }
+    }
+}
+
+impl<'p> UpsertExec<'p> {
+    fn advance(
+        &mut self,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<()>> {
+        let set = writes.sets.of(self.rules);
+        if self.done == 0 {
+            let probe = |context: &ExecContext<'_>| {
+                self.rows.iter().for_each(|row| drop(set.conflict(None, row, context)));
+            };
+            prefetch::announce(context, |context| {
+                probe(context);
+                Ok(())
+            });
+            if self.rules.table.has_global_indexes() {
+                prefetch::announce_indexed_rows(context, probe);
+            }
+        }
+        while let Some(row) = self.rows.get(self.done) {
+            if context.slice.is_exhausted() {
+                return Poll::Pending;
+            }
+            context.slice.charge_rows(1);
+            context.slice.charge_write();
+            sink.row(&set.insert_unless_conflict(row, self.target, context)?.unwrap_or_default())?;
+            self.done += 1;
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -4,10 +4,32 @@
 use basalt_base::BucketId;
 use basalt_expr::Expr;
 use basalt_types::SqlType;
+use basalt_types::schema::{ColumnIndex, TableDef};
 
 use crate::hosted::PART_PARAM;
 use crate::physical::{Access, Buckets, RangeExprs};
-use crate::{Insert, OnConflict, Physical, Plan, Prepared};
+use crate::{Insert, OnConflict, Physical, Plan, Prepared, Update};
+
+impl Update {
+    /// Returns whether the statement cannot change any primary or unique key column, so that rows
+    /// neither move nor conflict.
+    pub fn preserves_keys(&self) -> bool {
+        preserves_keys(&self.table, self.assignments.iter().map(|(column, _)| *column))
+    }
+}
+
+/// Returns whether assigning `columns` of `table` leaves its primary and unique keys as they are.
+pub fn preserves_keys(
+    table: &TableDef,
+    columns: impl Iterator<Item = ColumnIndex> + Clone,
+) -> bool {
+    let unique = table.indexes.iter().filter(|index| index.unique);
+    let keys = unique.flat_map(|index| index.columns.iter().map(|indexed| indexed.column));
+    keys.chain(table.primary_key.iter().copied()).all(|key| {
+        table.columns[usize::from(key)].generated.is_none()
+            && columns.clone().all(|column| column != key)
+    })
+}
 
 impl Prepared {
     /// Returns whether a `WITH` query of this statement changes rows.
@@ -35,7 +57,7 @@ impl Prepared {
     /// Converts an `INSERT` of one row of parameters to one that inserts many such rows. Its
     /// parameters are then `batches` values of type `bytea`, which contain encoded rows whose columns
     /// have the types in [`Prepared::declared_params`]. Returns `None` if the statement has another
-    /// form or is hosted, or if it may have to be [divided](crate::batched).
+    /// form or is hosted, or if it may turn out to be [oversized](Prepared::as_oversized).
     pub fn with_packed_rows(&self, batches: usize) -> Option<Prepared> {
         let Plan::Insert(insert) = &self.plan else { return None };
         let has_declared_types = self.params == self.declared_params;

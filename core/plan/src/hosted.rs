@@ -28,20 +28,29 @@ use basalt_types::{Datum, RowLayout};
 
 use crate::exclusion::{ExclusionAction, ExclusionPlan};
 use crate::foreign_key::{ChildUse, KeyTask};
+use crate::logical::CteScan;
 use crate::partition::Routing;
-use crate::{Arbiter, ColumnsRead, Insert, OnConflict, Plan, Prepared, RowLock, TableAccess};
+use crate::{
+    Arbiter, ColumnsRead, Insert, OnConflict, Physical, Plan, Prepared, RowLock, TableAccess,
+};
 
 /// The parameter number of the `CteScan` that reads the first [`Part`]. Later parts follow it.
 pub const PART_PARAM: usize = 1 << 23;
 
 /// The parts and triggers of a hosted statement.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct HostedPlan {
     pub parts: Vec<Part>,
     /// The relations that the statement changes, including through referential actions.
     pub tables: Vec<Arc<ChangedTable>>,
-    /// Whether the statement's own expressions call user code.
-    pub calls_functions: bool,
+    /// Whether the statement's own operators call user code or lock rows, which they must do only for
+    /// the rows that are needed.
+    pub is_row_by_row: bool,
+    /// The last statement of the transaction whose writes are visible, or `None` for all so far.
+    pub command_id: Option<u64>,
+    /// Whether the statement is hosted only because it is [oversized](Prepared::as_oversized). It then
+    /// does not lock the rows that it finds.
+    pub is_oversized: bool,
 }
 
 impl HostedPlan {
@@ -52,7 +61,7 @@ impl HostedPlan {
 }
 
 /// A subtree of a hosted statement that runs as a statement of its own.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Part {
     pub statement: Arc<Prepared>,
     /// The parameter of the hosted statement that supplies each parameter of `statement`.
@@ -62,6 +71,8 @@ pub struct Part {
     /// Whether the part runs for each scan, because it is correlated or volatile. Otherwise it runs
     /// once.
     pub is_repeated: bool,
+    /// Whether the part first runs with a small limit, because its consumer may stop early.
+    pub is_paged: bool,
 }
 
 /// A table or view that a hosted statement changes.
@@ -112,8 +123,9 @@ pub enum Step {
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
     /// `has_other_writers` is set if user code may have changed the old rows since they were read.
     Write { table: Arc<ChangedTable>, changes: Vec<RowChange>, has_other_writers: bool },
-    /// Inserts a `row` whose own constraints were checked, or returns the row that it conflicts with.
-    Upsert { table: Arc<ChangedTable>, row: Vec<Datum>, target: ConflictTarget },
+    /// Inserts `rows` whose own constraints were checked, except those with a conflict. For each, it
+    /// returns the row that it conflicts with, or a row without columns if it was inserted.
+    Upsert { table: Arc<ChangedTable>, rows: Vec<Vec<Datum>>, target: ConflictTarget },
     /// Searches for parents or children after all changes so far have been written.
     ForeignKey(Arc<KeyTask>),
 }
@@ -154,6 +166,55 @@ impl TableAccess {
 }
 
 impl Prepared {
+    /// Returns this query as a hosted statement with the given [`HostedPlan::command_id`]. The result
+    /// is never forwarded, so its plan need not correspond to its text.
+    pub fn into_hosted(mut self, command_id: Option<u64>) -> Prepared {
+        if let Some(hosted) = &mut self.hosted {
+            Arc::make_mut(hosted).command_id = command_id;
+            return self;
+        }
+        let scan = CteScan { param: PART_PARAM, name: "part 1".into(), columns: Vec::new() };
+        let outer = Prepared {
+            params: self.params.clone(),
+            columns: self.columns.take(),
+            ..self.internal(Plan::Query(Physical::CteScan(scan)), self.access.clone())
+        };
+        self.access.is_internal = true;
+        self.access.definition_reads = Default::default();
+        let part = Part {
+            arguments: (0..self.params.len()).collect(),
+            statement: Arc::new(self),
+            inputs: Vec::new(),
+            is_repeated: false,
+            is_paged: false,
+        };
+        let plan = HostedPlan { parts: vec![part], command_id, ..HostedPlan::default() };
+        Prepared { hosted: Some(Arc::new(plan)), ..outer }
+    }
+
+    /// Returns the hosted form of a write to a cold table, or `None` if it has none.
+    ///
+    /// An ordinary statement buffers all its changes. A hosted one keeps the rows of its source in a
+    /// temporary file and writes them in batches, which its transaction can spill. It is slower, so it
+    /// runs only after the ordinary statement has run out of memory.
+    pub fn as_oversized(&self) -> Option<Prepared> {
+        let hosted = Prepared::clone(self.oversized.as_ref()?);
+        let access =
+            TableAccess { locks_conflicts: hosted.access.locks_conflicts, ..self.access.clone() };
+        Some(Prepared { text: self.text.clone(), query_id: self.query_id, access, ..hosted })
+    }
+
+    /// Returns whether the statement is the result of [`Prepared::as_oversized`].
+    pub fn is_oversized(&self) -> bool {
+        self.hosted.as_ref().is_some_and(|hosted| hosted.is_oversized)
+    }
+
+    /// Returns whether the statement is only correct in a serializable transaction, because it changes
+    /// rows that it has found without locking them.
+    pub fn needs_serializable(&self) -> bool {
+        self.is_oversized() && (self.has_modifying_cte() || !matches!(self.plan, Plan::Insert(_)))
+    }
+
     /// Returns the internal statement of this one that runs a foreign key `task`.
     pub fn key_statement(&self, task: Arc<KeyTask>) -> Arc<Prepared> {
         let mut access = TableAccess::default();
@@ -188,6 +249,7 @@ impl Prepared {
             planned_bytes: Vec::new(),
             analyze: None,
             hosted: None,
+            oversized: None,
         };
         internal.access.columns_read = ColumnsRead::for_statement(&internal);
         internal

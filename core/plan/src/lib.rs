@@ -21,6 +21,7 @@
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
 //! | `bulk` | the properties of large writes, and the plans of `COPY` batches and pages |
+//! | `early_stop` | the work that a plan can leave undone if its consumer stops early |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -36,7 +37,6 @@
 //! either.
 
 pub mod access_path;
-pub mod batched;
 mod bulk;
 mod call;
 pub mod catalog;
@@ -45,6 +45,7 @@ pub mod copy;
 pub mod ddl;
 pub mod definition_reads;
 pub mod distribute;
+mod early_stop;
 pub mod exclusion;
 pub mod explain;
 pub mod foreign_key;
@@ -62,6 +63,7 @@ pub mod row_security;
 pub mod window;
 
 pub use access_path::lookup_cost;
+pub use bulk::preserves_keys;
 pub use call::{CallArguments, CallPlan, CallRoute};
 pub use columns_read::{ColumnSet, ColumnsRead};
 pub use copy::Copy;
@@ -132,6 +134,9 @@ pub struct Prepared {
     pub analyze: Option<AnalyzeOptions>,
     /// The rest of the plan of a statement that calls user-defined functions or fires triggers.
     pub hosted: Option<Arc<hosted::HostedPlan>>,
+    /// The plan with which a write to a cold table runs again if its changes do not fit in memory.
+    /// See [`Prepared::as_oversized`].
+    pub oversized: Option<Arc<Prepared>>,
 }
 
 /// The output options of `EXPLAIN ANALYZE`.
@@ -513,8 +518,6 @@ pub struct RowCheckStep {
 pub enum CheckKind {
     /// A generated column, or a constraint of the table or a domain.
     Constraint,
-    /// A row-level security policy. It is checked before all constraints.
-    Policy,
     /// The partition constraint.
     Partition,
 }

@@ -115,7 +115,8 @@ impl Scan {
 pub struct LockedTable {
     pub table: TableRef,
     /// The position of each of the table's columns in the input row. Those outside the primary key
-    /// may be `None`, unless the table is partitioned or the input calls user code.
+    /// may be `None` under `FOR KEY SHARE`, unless the table is partitioned or the input calls user
+    /// code.
     pub positions: Vec<Option<usize>>,
     /// The partitions, if the table has any.
     pub routing: Option<Arc<Routing>>,
@@ -137,6 +138,13 @@ impl LockedTable {
     /// Returns the positions of the columns that the input row has.
     pub fn positions_mut(&mut self) -> impl Iterator<Item = &mut usize> {
         self.positions.iter_mut().flatten()
+    }
+
+    /// Returns whether the input may omit the columns outside the primary key. If a row is locked after
+    /// it was read, as in a cursor, all columns that the lock protects are compared with its latest
+    /// version.
+    pub fn needs_only_key(&self) -> bool {
+        self.routing.is_none() && self.locking.mode == crate::RowLock::KeyShare
     }
 
     /// Returns whether the table has `SKIP LOCKED`, so that locking can remove rows.

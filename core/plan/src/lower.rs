@@ -58,13 +58,12 @@ pub fn lower(plan: Logical) -> Physical {
         Logical::Sort { input, keys } => {
             Physical::Sort { input: Box::new(lower(*input)), keys, top: None }
         }
-        Logical::LockRows { mut input, tables } => {
-            let phase =
-                if input.calls_user_code() { LockPhase::Delegate } else { LockPhase::Direct };
+        Logical::LockRows { input, tables } => {
+            let phase = LockPhase::Direct;
             Physical::LockRows { input: Box::new(lower(*input)), tables, top: None, phase }
         }
         Logical::Barrier { input } => lower(*input),
-        Logical::Limit { input, limit, offset } => lower_limit(*input, limit, offset),
+        Logical::Limit { input, limit, offset } => add_limit(lower(*input), limit, offset),
         Logical::SetOperation { kind, all, left, right } => {
             let types = left.types();
             let (left, right) = (Box::new(lower(*left)), Box::new(lower(*right)));
@@ -177,8 +176,9 @@ pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
     exprs.iter().map(column).collect()
 }
 
-fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
-    let mut input = Box::new(lower(input));
+/// Returns a plan that applies `limit` and `offset` to `input`, and tells its sort about them.
+pub(crate) fn add_limit(input: Physical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
+    let mut input = Box::new(input);
     if let (Some(top), Some(limit)) = (sort_limit_mut(&mut input), &limit) {
         *top = Some(TopN { limit: limit.clone(), offset: offset.clone() });
     }

@@ -117,11 +117,14 @@ pub struct TableScan {
 pub enum LockPhase {
     /// The node locks rows that its own statement has read.
     Direct,
-    /// The input calls user code, so the node passes its rows to an internal statement.
+    /// The node is in the remainder of a hosted statement, so it passes its rows to an internal
+    /// statement.
     Delegate,
     /// The node is that internal statement. For each input row, it outputs only whether the table
     /// rows are unchanged, or NULL if they are skipped.
     Recheck,
+    /// Like `Recheck`, but a row that is locked `FOR KEY SHARE` is unchanged if its keys are.
+    RecheckKeys,
 }
 
 /// The access path of a table scan. The expressions for its keys are row-independent.

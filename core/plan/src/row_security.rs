@@ -5,7 +5,7 @@
 
 use basalt_expr::Expr;
 
-use crate::{CheckKind, Physical, RowCheckStep, RowQuery};
+use crate::{Physical, RowQuery};
 
 /// A policy condition that a row must satisfy, or else the statement fails with 42501. `P` is as
 /// for [`RowQuery`].
@@ -41,17 +41,9 @@ pub enum PolicyTest<P> {
 }
 
 impl PolicyCheck {
-    /// Returns this check as a step for every new row, or `None` if it needs a query.
-    pub fn as_step(&self) -> Option<RowCheckStep> {
-        let PolicyTest::Condition(condition) = &self.test else { return None };
-        let (name, condition) = (self.violation.clone(), condition.clone());
-        Some(RowCheckStep {
-            kind: CheckKind::Policy,
-            generates: None,
-            name,
-            domain: None,
-            condition,
-        })
+    /// Returns the condition, or `None` if the check needs a query.
+    pub fn condition(&self) -> Option<&Expr> {
+        if let PolicyTest::Condition(condition) = &self.test { Some(condition) } else { None }
     }
 }
 

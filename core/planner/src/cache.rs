@@ -164,6 +164,7 @@ mod tests {
             planned_bytes: vec![],
             analyze: None,
             hosted: None,
+            oversized: None,
         })
     }
 

@@ -8,6 +8,9 @@
 //!   └── Scan t, b = 1 AND g(c)         └── Filter g(c)
 //!                                          └── part 0         part 0:  Scan t, b = 1
 //! ```
+//!
+//! If the remainder may [stop early](Logical::streamed_input), it also keeps the operators that lock
+//! rows, and reads its part in pages.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -15,34 +18,42 @@ use std::sync::Arc;
 use basalt_expr::Expr;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{PART_PARAM, Part};
-use basalt_plan::logical::{CteScan, Scan, WORKING_TABLE};
-use basalt_plan::{Logical, Plan, PointPlan, Prepared, TableAccess, lower};
+use basalt_plan::logical::{CteScan, Scan, SetKind, WORKING_TABLE};
+use basalt_plan::physical::LockPhase;
+use basalt_plan::{Logical, Physical, Plan, PointPlan, Prepared, TableAccess, lower};
 use basalt_types::SqlType;
 
 /// A subtree that has been taken out of the plan.
 struct Subtree {
     plan: Logical,
+    /// Whether the remainder may leave some of its rows unread.
+    may_stop: bool,
 }
 
 /// The parts of one statement so far.
 #[derive(Default)]
 pub struct Parts {
     subtrees: RefCell<Vec<Subtree>>,
-    /// The number of plan nodes that have stayed in the remainder because of user code.
+    /// The number of plan nodes that have stayed in the remainder because of user code or locks.
     calls: Cell<usize>,
+    /// Whether the consumer of the subquery that is being planned may stop early.
+    may_stop: Cell<bool>,
     /// The parameters that hold the results of subqueries with user code.
     calling_params: RefCell<Vec<usize>>,
 }
 
 impl Parts {
-    /// Returns whether any operator of the statement calls user code.
+    /// Returns whether any operator of the remainder calls user code or locks rows on demand.
     pub fn has_calls(&self) -> bool {
         self.calls.get() > 0
     }
 
     /// Calls `plan` to plan the subquery or CTE whose result is the parameter number `param`.
-    pub fn in_subquery<T>(&self, param: usize, plan: impl FnOnce() -> T) -> T {
+    /// `may_stop` tells whether some of its rows may stay unread.
+    pub fn in_subquery<T>(&self, param: usize, may_stop: bool, plan: impl FnOnce() -> T) -> T {
+        self.may_stop.set(may_stop);
         let (before, planned) = (self.calls.get(), plan());
+        self.may_stop.set(false);
         if self.calls.get() > before {
             self.calling_params.borrow_mut().push(param);
         }
@@ -69,12 +80,26 @@ impl Parts {
             ) && plan.inputs_mut().into_iter().any(|input| self.outputs_call(input))
     }
 
-    /// Replaces the parts of the optimized `plan` with scans.
-    pub fn extract(&self, plan: &mut Logical) {
-        if plan.calls_user_code() || self.outputs_call(plan) {
+    /// Takes the parts out of the optimized `plan`, and returns the remainder.
+    pub fn divide(&self, mut plan: Logical) -> Physical {
+        self.extract(&mut plan, self.may_stop.get());
+        let mut remainder = lower(plan);
+        delegate_locks(&mut remainder);
+        remainder
+    }
+
+    /// Replaces the parts of `plan` with scans. `may_stop` tells whether its consumer may stop early.
+    fn extract(&self, plan: &mut Logical, may_stop: bool) {
+        if plan.calls_user_code() || self.outputs_call(plan) || may_stop && plan.locks_on_demand() {
             self.calls.update(|calls| calls + 1);
             lift_calls(plan);
-            return plan.inputs_mut().into_iter().for_each(|input| self.extract(input));
+            let mut may_stop = plan.streamed_input().is_some()
+                && (may_stop || matches!(plan, Logical::Limit { limit: Some(_), .. }));
+            // The streamed input is the first.
+            for input in plan.inputs_mut() {
+                self.extract(input, std::mem::take(&mut may_stop));
+            }
+            return;
         }
         if scans_of(plan).is_empty() && !has_expr(plan, Expr::has_side_effects) {
             return;
@@ -86,7 +111,7 @@ impl Parts {
             name: format!("part {}", all.len() + 1),
             columns,
         };
-        all.push(Subtree { plan: std::mem::replace(plan, Logical::CteScan(scan)) });
+        all.push(Subtree { plan: std::mem::replace(plan, Logical::CteScan(scan)), may_stop });
     }
 
     /// Plans the parts of `hosted`, whose correlated parameters start at `first_outer_param`.
@@ -104,10 +129,12 @@ impl Parts {
             let is_repeated = access.is_volatile
                 || arguments.iter().any(|param| *param >= first_outer_param)
                 || inputs.iter().any(|param| *param >= WORKING_TABLE);
+            let is_paged =
+                subtree.may_stop && !access.is_volatile && has_fixed_rows(&mut subtree.plan);
             let plan = subtree.lower(&access, params.len());
             let statement =
                 Prepared { params, outer_params: bound.len(), ..hosted.internal(plan, access) };
-            Part { statement: Arc::new(statement), arguments, inputs, is_repeated }
+            Part { statement: Arc::new(statement), arguments, inputs, is_repeated, is_paged }
         };
         self.subtrees.take().into_iter().map(plan).collect()
     }
@@ -144,6 +171,30 @@ impl Subtree {
             Some(point) if !access.locks_any_rows() => Plan::Point(point),
             _ => Plan::Query(source),
         }
+    }
+}
+
+fn delegate_locks(remainder: &mut Physical) {
+    if let Physical::LockRows { phase, .. } = remainder {
+        *phase = LockPhase::Delegate;
+    }
+    remainder.inputs_mut().into_iter().for_each(delegate_locks);
+}
+
+/// Returns whether the snapshot determines the rows of `plan`, although not their order, and a limit
+/// can save work.
+fn has_fixed_rows(plan: &mut Logical) -> bool {
+    match plan {
+        Logical::Scan(_) => true,
+        Logical::Project { .. }
+        | Logical::Filter { .. }
+        | Logical::Barrier { .. }
+        | Logical::Sort { .. }
+        | Logical::Join(_)
+        | Logical::SetOperation { kind: SetKind::Union, all: true, .. } => {
+            plan.inputs_mut().into_iter().all(has_fixed_rows)
+        }
+        _ => false,
     }
 }
 

@@ -11,11 +11,12 @@ use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{ChangedTable, HostedPlan};
 use basalt_plan::logical::{LockedTable, Scan, WORKING_TABLE};
+use basalt_plan::physical::Access;
 use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
-    MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowCheckStep,
-    RowLock, RowQuery, Subquery, TableAccess, Update, lower,
+    MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowLock, RowQuery,
+    Subquery, SubqueryKind, TableAccess, Update, lower,
 };
 use basalt_types::SqlType;
 use basalt_types::schema::{ColumnIndex, TableRef};
@@ -36,12 +37,59 @@ pub fn prepare(
     context: BindContext<'_>,
     params: Vec<SqlType>,
 ) -> SqlResult<Prepared> {
-    let mut binder = Binder::new(context, source, params.clone());
-    let mut prepared = plan_statement(&mut binder, stmt, source, context, params.clone());
+    let plan = |hosting: Hosting| prepare_with(stmt, source, context, &params, &hosting);
+    let mut prepared = plan(Hosting::default())?;
+    let lazy_ctes = prepared.partly_read_locking_ctes();
+    if !lazy_ctes.is_empty() {
+        return plan(Hosting { lazy_ctes, is_oversized: false });
+    }
+    if may_be_oversized(&prepared) {
+        prepared.oversized = Some(Arc::new(plan(Hosting { lazy_ctes, is_oversized: true })?));
+    }
+    Ok(prepared)
+}
+
+/// The reasons, other than user code, for which a statement is hosted. They follow from its first plan.
+#[derive(Default)]
+struct Hosting {
+    /// The parameter numbers of the CTEs that must lock only the rows that are read from them.
+    lazy_ctes: Vec<usize>,
+    /// See [`Prepared::as_oversized`].
+    is_oversized: bool,
+}
+
+/// Returns whether `prepared` can write any number of rows to a cold table, and can run again.
+fn may_be_oversized(prepared: &Prepared) -> bool {
+    let (table, source) = match &prepared.plan {
+        Plan::Insert(plan) => (&plan.table, &plan.source),
+        Plan::Update(plan) => (&plan.table, &plan.source),
+        Plan::Delete(plan) => (&plan.table, &plan.source),
+        _ => return false,
+    };
+    let TableAccess { may_wait, has_lasting_effects, notifies, .. } = prepared.access;
+    let is_listed = match source {
+        Physical::Scan(scan) => matches!(scan.access, Access::Get { .. }),
+        source => matches!(source, Physical::Values { .. }),
+    };
+    table.is_cold()
+        && prepared.hosted.is_none()
+        && prepared.analyze.is_none()
+        && !(is_listed || may_wait || has_lasting_effects || notifies)
+}
+
+fn prepare_with(
+    stmt: &Stmt,
+    source: &Source<'_>,
+    context: BindContext<'_>,
+    params: &[SqlType],
+    hosting: &Hosting,
+) -> SqlResult<Prepared> {
+    let mut binder = Binder::new(context, source, params.to_vec());
+    let mut prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), hosting);
     if prepared.as_ref().is_ok_and(|prepared| binder.has_missed_writes(prepared)) {
-        binder = Binder::new(context, source, params.clone());
+        binder = Binder::new(context, source, params.to_vec());
         binder.calls_volatile_functions = true;
-        prepared = plan_statement(&mut binder, stmt, source, context, params);
+        prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), hosting);
     }
     binder.check_schema_usage(stmt)?;
     let mut prepared = finish_requirements(prepared?);
@@ -66,7 +114,9 @@ fn plan_statement(
     source: &Source<'_>,
     context: BindContext<'_>,
     declared_params: Vec<SqlType>,
+    hosting: &Hosting,
 ) -> SqlResult<Prepared> {
+    binder.needs_host = hosting.is_oversized || !hosting.lazy_ctes.is_empty();
     let catalog_version = context.catalog.version();
     let style = context.style.clone();
     let search_path: Arc<[String]> = context.search_path.into();
@@ -88,6 +138,7 @@ fn plan_statement(
         planned_bytes: Vec::new(),
         analyze: None,
         hosted: None,
+        oversized: None,
     };
     let bound = match stmt {
         Stmt::Sql(statement) => binder.statement(statement)?,
@@ -152,13 +203,16 @@ fn plan_statement(
     let params = binder.param_types()?;
     let subqueries = std::mem::take(&mut binder.subqueries);
     let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
+    planner.is_oversized = hosting.is_oversized;
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
         binder.check_replica_identities()?;
         planner.changed_tables = binder.changed_tables(foreign_keys.as_deref())?;
     }
     let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);
-    let plan_subquery =
-        |(param, subquery)| planner.parts.in_subquery(param, || planner.subquery(subquery));
+    let plan_subquery = |(param, subquery): (usize, &BoundSubquery)| {
+        let may_stop = subquery.kind == SubqueryKind::Exists || hosting.lazy_ctes.contains(&param);
+        planner.parts.in_subquery(param, may_stop, || planner.subquery(subquery))
+    };
     let subqueries = (params.len()..).zip(run_before).map(plan_subquery).collect();
     let prepared = Prepared {
         text: source.text().into(),
@@ -178,6 +232,7 @@ fn plan_statement(
         planned_bytes: Vec::new(),
         analyze: None,
         hosted: None,
+        oversized: None,
     };
     Ok(planner.statement(bound, prepared))
 }
@@ -245,6 +300,7 @@ struct Planner<'a> {
     is_volatile: Cell<bool>,
     /// The tables that the statement changes if it is hosted, and otherwise `None`.
     changed_tables: Option<Vec<Arc<ChangedTable>>>,
+    is_oversized: bool,
     parts: Parts,
     /// The partitions that the plans scan in place of partitioned tables.
     partitions: RefCell<BTreeSet<TableId>>,
@@ -276,6 +332,7 @@ impl<'a> Planner<'a> {
             converts_params,
             is_volatile: Cell::new(false),
             changed_tables: None,
+            is_oversized: false,
             parts: Parts::default(),
             partitions: RefCell::default(),
         }
@@ -333,8 +390,9 @@ impl<'a> Planner<'a> {
             self.changed_tables.clone().filter(|_| !matches!(prepared.plan, Plan::Call(_)))
         {
             let parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
-            let calls_functions = self.parts.has_calls();
-            prepared.hosted = Some(Arc::new(HostedPlan { parts, tables, calls_functions }));
+            let (is_row_by_row, is_oversized) = (self.parts.has_calls(), self.is_oversized);
+            let plan = HostedPlan { parts, tables, is_row_by_row, command_id: None, is_oversized };
+            prepared.hosted = Some(Arc::new(plan));
         }
         prepared
     }
@@ -423,7 +481,7 @@ impl<'a> Planner<'a> {
                 let source = self.plan(insert.source);
                 // Casts of inserted values do not count, because each is evaluated only once.
                 self.converts_params.set(false);
-                let (checks, policies) = self.checks(insert.checks, insert.policies);
+                let (checks, policies) = (insert.checks, self.policies(insert.policies));
                 let plan = Insert {
                     layout: basalt_plan::layout_of(&insert.table),
                     table: insert.table,
@@ -440,7 +498,7 @@ impl<'a> Planner<'a> {
                 let PlannedReturning { returning, returning_query, columns } =
                     self.returning(update.returning);
                 let assigned = update.assignments.iter().map(|(column, _)| *column);
-                let (checks, policies) = self.checks(update.checks, update.policies);
+                let (checks, policies) = (update.checks, self.policies(update.policies));
                 let plan = Update {
                     layout: basalt_plan::layout_of(&update.table),
                     source: self.source(
@@ -470,9 +528,12 @@ impl<'a> Planner<'a> {
                 };
                 (Plan::Delete(plan), columns)
             }
-            BoundStatement::Merge(merge) => {
+            BoundStatement::Merge(mut merge) => {
+                if self.changed_tables.is_some() {
+                    merge.choose_actions_in_source();
+                }
                 let clauses = merge.clauses.into_iter().map(|clause| self.merge_clause(clause));
-                let (checks, policies) = self.checks(merge.checks, merge.policies);
+                let (checks, policies) = (merge.checks, self.policies(merge.policies));
                 let plan = Merge {
                     layout: basalt_plan::layout_of(&merge.table),
                     source: self.source(
@@ -514,7 +575,8 @@ impl<'a> Planner<'a> {
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
         let changed = self.changed_tables.iter().flatten().find(|of| of.table.id == table.id);
         let routing = changed.and_then(|of| Some(of.partitions.as_ref()?.routing.clone()));
-        let is_locked = self.changed_tables.is_some() && table.view().is_none();
+        let is_locked =
+            self.changed_tables.is_some() && table.view().is_none() && !self.is_oversized;
         self.plan_with(
             plan,
             is_locked.then(|| LockedTable::at(offset, table, routing, mode.into())),
@@ -533,10 +595,7 @@ impl<'a> Planner<'a> {
         if let Some(targets) = targets {
             plan = Logical::LockRows { input: Box::new(plan), tables: vec![targets] };
         }
-        if self.changed_tables.is_some() {
-            self.parts.extract(&mut plan);
-        }
-        lower(plan)
+        if self.changed_tables.is_some() { self.parts.divide(plan) } else { lower(plan) }
     }
 
     /// Inlines the CTEs that are not materialized, and assigns final parameter numbers to the
@@ -609,12 +668,7 @@ impl<'a> Planner<'a> {
         RowQuery { arguments, plan: Box::new(self.plan(*plan)) }
     }
 
-    /// Plans the `policies` of a DML statement. Unless it is hosted, they join its other `checks`.
-    fn checks(
-        &self,
-        mut checks: Vec<RowCheckStep>,
-        policies: Vec<PolicyCheck<Logical>>,
-    ) -> (Vec<RowCheckStep>, Vec<PolicyCheck>) {
+    fn policies(&self, policies: Vec<PolicyCheck<Logical>>) -> Vec<PolicyCheck> {
         let plan = |PolicyCheck { row, violation, test }| {
             let test = match test {
                 PolicyTest::Condition(condition) => PolicyTest::Condition(self.expr(condition)),
@@ -622,13 +676,7 @@ impl<'a> Planner<'a> {
             };
             PolicyCheck { row, violation, test }
         };
-        let policies: Vec<PolicyCheck> = policies.into_iter().map(plan).collect();
-        if self.changed_tables.is_some() {
-            return (checks, policies);
-        }
-        // Only a statement that is merely explained can still have a check that needs a query.
-        checks.extend(policies.iter().filter_map(PolicyCheck::as_step));
-        (checks, Vec::new())
+        policies.into_iter().map(plan).collect()
     }
 
     fn assignments(&self, assignments: Vec<(u16, Expr)>) -> Vec<(u16, Expr)> {

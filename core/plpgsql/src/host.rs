@@ -72,7 +72,7 @@ pub trait RoutineHost: Host {
     /// Closes one of the session's cursors.
     ///
     /// # Errors
-    /// `34000` if it does not exist.
+    /// `34000` if it does not exist, or `0A000` if its query has done work for rows that were not read.
     fn close_cursor(&mut self, name: &str) -> SqlResult<()>;
 }
 
@@ -94,6 +94,8 @@ pub struct OpenCursor {
     pub scroll: Option<bool>,
     /// Whether a loop reads the cursor, which must then outlast a `COMMIT` in that loop.
     pub is_pinned: bool,
+    /// Whether that loop is over a query, so that the cursor has no variable.
+    pub is_query_loop: bool,
 }
 
 /// The result of moving a cursor.

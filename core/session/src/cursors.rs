@@ -2,7 +2,7 @@
 //!
 //! The query reads its tables when the cursor is declared, and its result is kept until the cursor
 //! is closed. The cursor is therefore insensitive to later changes, and any row can be fetched
-//! again. Only volatile functions run later, when their rows are first fetched. A cursor is
+//! again. Rows are locked, and volatile functions run, only when the rows are first fetched. A cursor is
 //! positioned before the first row, on a row, or after the last row:
 //!
 //! ```text
@@ -27,7 +27,7 @@ use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
-use crate::deferred_rows::DeferredRows;
+use crate::deferred_rows::{DeferredRows, Premature};
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
 use crate::result_rows::ResultFormats;
@@ -71,6 +71,28 @@ pub(super) struct Cursor {
     pub serial: u64,
     /// Whether a loop in a routine reads the cursor, and will close it.
     pub is_pinned: bool,
+    /// See [`CursorDefinition::query_loop`].
+    pub query_loop: Option<LoopBatch>,
+    /// The work that was done for all rows when a loop opened the cursor, if there was any.
+    pub premature: Option<Premature>,
+}
+
+/// The number of rows that a `FOR` loop over a query computes at a time.
+#[derive(Clone, Copy, Debug)]
+pub enum LoopBatch {
+    Single,
+    /// 10 rows at first, and then 50 at a time, as in PostgreSQL.
+    Prefetched,
+}
+
+impl LoopBatch {
+    /// Returns the number of rows that have been computed once the loop has reached row number `row`.
+    pub(crate) fn computed_at(self, row: usize) -> usize {
+        match self {
+            LoopBatch::Single => row,
+            LoopBatch::Prefetched => 10 + row.saturating_sub(10).next_multiple_of(50),
+        }
+    }
 }
 
 /// The stored result of a query.
@@ -143,6 +165,8 @@ pub struct CursorDefinition {
     pub options: CursorOptions,
     /// Whether the cursor outlasts its transaction, because a loop reads it and will close it.
     pub is_pinned: bool,
+    /// The batches in which the rows are computed if the cursor belongs to a `FOR` loop over a query.
+    pub query_loop: Option<LoopBatch>,
 }
 
 /// The cursors of a session, by name.
@@ -283,7 +307,7 @@ impl Cursors {
 impl Cursor {
     /// Creates a cursor before the first of `rows`, at `created_at` microseconds since 2000-01-01.
     pub(crate) fn new(definition: CursorDefinition, rows: CursorRows, created_at: i64) -> Cursor {
-        let CursorDefinition { query, text, options, is_pinned } = definition;
+        let CursorDefinition { query, text, options, is_pinned, query_loop } = definition;
         Cursor {
             prepared: query,
             text,
@@ -297,12 +321,17 @@ impl Cursor {
             created_at,
             serial: 0,
             is_pinned,
+            query_loop,
+            premature: None,
         }
     }
 
     /// Returns the number of leading rows that must have been computed for `fetch`.
     pub(crate) fn rows_needed(&self, fetch: Fetch) -> usize {
         match fetch {
+            Fetch::Forward(1) => {
+                self.query_loop.unwrap_or(LoopBatch::Single).computed_at(self.position + 1)
+            }
             Fetch::Forward(rows) | Fetch::Relative(rows) => {
                 self.position.saturating_add(usize::try_from(rows).unwrap_or(0))
             }
@@ -420,6 +449,7 @@ mod tests {
             planned_bytes: vec![],
             analyze: None,
             hosted: None,
+            oversized: None,
         };
         let options = CursorOptions { scroll, is_binary: false, with_hold: false };
         let definition = CursorDefinition {
@@ -427,6 +457,7 @@ mod tests {
             text: "".into(),
             options,
             is_pinned: false,
+            query_loop: None,
         };
         Cursor::new(definition, CursorRows::Spooled(rows), 0)
     }

@@ -14,14 +14,16 @@ use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
 use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
-use crate::deferred_rows::{calls_per_row, premature_effects, with_limit};
+use crate::deferred_rows::{
+    DeferredRows, Demand, Premature, calls_per_row, locks_per_row, with_limit,
+};
 use crate::engine::Tag;
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::result_rows::{ResultFormats, may_have_text};
 use crate::retry::{RetryPolicy, RetryScope};
 use crate::transaction_block::in_failed_block;
-use crate::{query_text, runner, statement_metadata};
+use crate::{query_text, statement_metadata};
 
 impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
@@ -260,7 +262,8 @@ impl<E: Engine> Session<E> {
         self.check_may_run(prepared)?;
         let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
         let is_per_row =
-            calls_per_row(prepared, &|oid| self.engine.is_volatile(&self.context, oid));
+            calls_per_row(prepared, &|oid| self.engine.is_volatile(&self.context, oid))
+                || locks_per_row(prepared, wanted);
         let mut prepared = prepared.clone();
         if is_per_row && self.block.is_none() {
             // The portal ends with this statement's transaction.
@@ -268,47 +271,60 @@ impl<E: Engine> Session<E> {
         } else if is_per_row {
             let params = self.portals.get_mut(name)?.params.clone();
             let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
-            let deferred = Box::pin(runner::defer_rows(&mut frontend, &prepared, &params)).await?;
-            if deferred.is_some() {
+            let demand = Demand { rows: wanted, is_loop: false };
+            let deferred =
+                Box::pin(DeferredRows::open(&mut frontend, &prepared, &params, demand)).await?;
+            if let Some(opened) = &deferred {
+                opened.premature.map_or(Ok(()), |work| work.check(wanted))?;
                 let tag = Tag { command: "SELECT", rows: None };
                 self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };
                 return Ok(());
             }
         }
         let effects_before = self.context.routines.side_effects.get();
-        let Portal { params, formats, state, .. } = self.portals.get_mut(name)?;
+        let Portal { params, formats, .. } = self.portals.get_mut(name)?;
         let to = RowDestination::Portal(&mut rows);
         let execution = execution(&self.context, &self.settings, &prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
-        let has_effects = self.context.routines.side_effects.get() != effects_before;
-        if is_per_row && has_effects && rows.count() > wanted as u64 {
-            return Err(premature_effects());
-        }
+        let frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
+        let premature = Premature::of(&frontend, &prepared, effects_before, rows.count() as usize);
+        premature.map_or(Ok(()), |work| work.check(wanted))?;
         self.client.statement_rows = tag.rows.unwrap_or(0);
-        *state = PortalState::Suspended { rows, deferred: None, tag };
+        self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred: None, tag };
         self.queue_channel_actions().await
     }
 
     /// Computes up to `wanted` deferred rows of the portal `name`, unless it has rows ready.
     pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
-        let Portal { formats, state, .. } = self.portals.get_mut(name)?;
-        let PortalState::Suspended { rows, deferred: Some(deferred), .. } = state else {
-            return Ok(());
-        };
+        let state = &mut self.portals.get_mut(name)?.state;
+        let PortalState::Suspended { rows, deferred: Some(_), .. } = state else { return Ok(()) };
         if self.context.transaction.is_none() {
             return Err(in_failed_block());
         }
-        let Some(batch) = deferred.next_batch(if rows.is_exhausted() { wanted } else { 0 }) else {
+        if !rows.is_exhausted() {
             return Ok(());
-        };
-        **rows = SpooledRows::new(&self.client.sessions.spools);
-        let execution = execution(&self.context, &self.settings, &batch, &[], formats);
-        let to = RowDestination::Portal(rows);
-        if let Err(error) = execution::run(&mut self.client, &*self.engine, execution, to).await {
-            *state = PortalState::Failed;
-            // Earlier rows may have been sent, so the statement must not be repeated.
-            return Err(SqlError { retry_reason: None, ..error });
         }
+        // After an error, the batch has used up its inputs, so the portal stays failed.
+        let PortalState::Suspended { deferred: Some(mut deferred), tag, .. } =
+            std::mem::replace(state, PortalState::Failed)
+        else {
+            unreachable!("the portal has deferred rows");
+        };
+        // Earlier rows may have been sent, so the statement must not be repeated.
+        let without_retry = |error| SqlError { retry_reason: None, ..error };
+        let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
+        let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
+        let batch = Box::pin(deferred.next_batch(&mut frontend, wanted)).await;
+        if let Some(batch) = batch.map_err(without_retry)? {
+            let formats = &self.portals.get_mut(name)?.formats;
+            let execution = execution(&self.context, &self.settings, &batch, &[], formats);
+            let to = RowDestination::Portal(&mut rows);
+            execution::run(&mut self.client, &*self.engine, execution, to)
+                .await
+                .map_err(without_retry)?;
+        }
+        let deferred = Some(deferred);
+        self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };
         self.queue_channel_actions().await
     }
 

@@ -24,7 +24,7 @@
 //! | [`sessions`], [`handle`] | the instance's interface to its sessions |
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
-//! | `portal`, `cursors`, `deferred_rows` | prepared statements, portals and cursors |
+//! | `portal`, `cursors`, `deferred_rows`, `deferred_locks` | prepared statements, portals and cursors |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
@@ -62,6 +62,7 @@ mod client_stream;
 mod context;
 mod copy;
 pub mod cursors;
+mod deferred_locks;
 mod deferred_rows;
 pub mod engine;
 mod execution;

@@ -87,7 +87,7 @@ impl Locker {
 /// The outcome of a lock wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockWaitOutcome {
-    /// No conflicting holder remains.
+    /// The holders that the request waited for are gone. It may have to wait again.
     Granted,
     /// The waiter was chosen as a deadlock victim.
     Deadlock,
@@ -524,16 +524,20 @@ impl RowLocks {
     ) {
         self.work.add(WorkKind::Lock, 1);
         let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
+        // If the holder has removed the row, a waiter may no longer need the key that the first waiter
+        // now gets. All waiters therefore retry, and queue again in the same order if they still do.
+        let may_be_removed = lock.is_written && *mode == RowLock::Update;
         lock.release(Grant { id: transaction, mode: *mode });
         for waiter in std::mem::take(&mut lock.waiting) {
             let id = waiter.locker.id;
-            if !lock.is_available(Some(id), waiter.mode) {
+            let is_available = lock.is_available(Some(id), waiter.mode);
+            if !is_available && !may_be_removed {
                 lock.waiting.push_back(waiter);
                 continue;
             }
             let wanted = self.wanted_locks.remove(&id).expect("a queued transaction has a request");
             assert!(wanted.1.key == *key, "{id:?} is queued for the wrong row");
-            if lock.grant(Grant { id, mode: waiter.mode }) {
+            if is_available && lock.grant(Grant { id, mode: waiter.mode }) {
                 self.held.entry(id).or_default().push(wanted);
             }
             waiter.resolver.resolve(LockWaitOutcome::Granted);

@@ -40,6 +40,7 @@ fn is_blind(prepared: &Prepared) -> bool {
         && scan.filter.is_none()
         && update.returning.is_none()
         && update.checks.is_empty()
+        && update.policies.is_empty()
         && prepared.subqueries.is_empty()
         && prepared.foreign_keys.is_none()
         && !access.is_volatile

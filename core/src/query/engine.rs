@@ -21,7 +21,7 @@ use basalt_session::audit::LoginAttempt;
 use basalt_session::{
     Authenticator, Call, Channels, CommandCompletion, CommitBarrier, Credentials, Engine,
     FastPathResult, Interrupt, LockReleaseScope, LockWait, Notice, Notification, Outcome,
-    ReplicationCall, ReplicationClient, Role, SessionContext, SessionDatabase, Tag, Transaction,
+    ReplicationCall, ReplicationClient, Role, SessionContext, SessionDatabase, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::function_def::FunctionVolatility;
@@ -35,7 +35,7 @@ use super::route::Route;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
 use super::steps::{self, ExecutionResult, as_notices, statement_of};
-use super::{batched, local, login};
+use super::{local, login, oversized};
 use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
@@ -490,7 +490,7 @@ fn try_execute_on_leader(
         }
     };
     let needs_other_path = |error: &SqlError| {
-        error.is_bucket_not_owned() || batched::plan_after(call, error).is_some()
+        error.is_bucket_not_owned() || oversized::plan_after(call, error).is_some()
     };
     if local_result.0.as_ref().is_err_and(needs_other_path) {
         rows.restart();
@@ -501,37 +501,29 @@ fn try_execute_on_leader(
     FastPathResult::Done(state.outcome(local_result, barrier, call, began))
 }
 
-/// Executes a statement as a whole or, if its writes do not fit in memory, in [batches](batched).
+/// Executes a statement, and repeats it if it turns out to be [`oversized`].
 async fn execute_any_size(
     instance: &InstanceHandle,
     call: &Call<'_>,
     rows: &mut dyn RowSink,
 ) -> Outcome {
-    let run_part = async |call: &Call<'_>, rows: &mut dyn RowSink| {
-        let (effects, route) = (SideEffects::default(), Cell::new(None));
-        let count = |tag: Tag| tag.rows.unwrap_or(0);
-        match run_and_finish(instance, call, &effects, &route, rows).await {
-            ExecutionResult::Local((tag, _), barrier) => {
-                (tag.map(|tag| count(tag.into())), barrier)
-            }
-            ExecutionResult::Remote(outcome) => (outcome.result.map(|done| count(done.tag)), None),
+    let plan = match oversized::plan_at_random(call).map(Arc::new) {
+        Some(plan) => plan,
+        None => {
+            let outcome = execute(instance, call, rows).await;
+            let error = outcome.result.as_ref().err();
+            let plan = error.and_then(|error| oversized::plan_after(call, error)).map(Arc::new);
+            let Some(plan) = plan else { return outcome };
+            boxed(|| oversized::undo_attempt(instance, call)).await;
+            plan
         }
     };
-    if let Some(plan) = batched::plan_at_random(call) {
-        let outcome = boxed(|| batched::run(instance, call, plan, rows, &run_part)).await;
-        // The whole statement would have been retried after a conflict.
-        let is_conflict = |error: &SqlError| {
-            matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected)
-        };
-        if call.context.transaction.is_some() || !outcome.result.as_ref().is_err_and(is_conflict) {
-            return outcome;
-        }
+    basalt_runtime::sometimes!("statement: runs as a query and batches of writes");
+    let handler = instance.borrow().routine_handler;
+    if let Err(error) = instance.borrow().check_cluster_writable(call.prepared, call.context) {
+        return failed(error);
     }
-    let outcome = execute(instance, call, rows).await;
-    match outcome.result.as_ref().err().and_then(|error| batched::plan_after(call, error)) {
-        Some(plan) => boxed(|| batched::run(instance, call, plan, rows, &run_part)).await,
-        None => outcome,
-    }
+    handler(instance, &Call { prepared: &plan, ..*call }, rows).await
 }
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other

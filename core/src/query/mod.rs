@@ -11,7 +11,7 @@
 //! | [`forward`] | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
 //!
-//! A statement whose writes do not fit in memory runs again as several, which [`batched`] derives.
+//! A statement whose writes do not fit in memory runs again as an [`oversized`] one.
 //!
 //! If the session's `read_preference` allows it, a query is first offered to
 //! [followers](crate::follower).
@@ -20,7 +20,6 @@
 //! only after a conflict, once its [`side_effects`] have been rolled back.
 
 pub mod attempt;
-mod batched;
 mod blind_update;
 mod bucket_function;
 pub mod call_context;
@@ -36,6 +35,7 @@ mod forwarded_settings;
 pub mod local;
 pub mod local_slice;
 mod login;
+mod oversized;
 pub mod planning;
 pub mod point_query;
 pub mod random_stream;

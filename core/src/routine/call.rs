@@ -226,7 +226,7 @@ fn run_transaction<T>(
     let is_plugin =
         matches!(&prepared.plan, Plan::Call(plan) if plan.procedure.body == FunctionBody::Plugin);
     loop {
-        if is_plugin {
+        if is_plugin || prepared.needs_serializable() {
             host.begin(false)
         } else {
             host.begin_for_session();

@@ -33,6 +33,8 @@ pub struct Frames {
     pub is_applying_changes: bool,
     /// The tables that the running hosted statements change. Their definitions must stay as they are.
     pub tables_in_use: Vec<TableRef>,
+    /// The running hosted statements. The tables that they read must stay as they are too.
+    pub statements: Vec<Arc<Prepared>>,
     /// Whether user code may have written to one of `tables_in_use`.
     pub has_nested_writes: bool,
     /// The `SET` values at the start of the transaction, if the host has begun it for a session.
@@ -62,6 +64,10 @@ pub struct SnapshotScope {
     /// The snapshot, or `None` until a table is accessed. It then gets `extent`.
     pub snapshot: Option<StatementSnapshot>,
     pub extent: SnapshotExtent,
+    /// The last statement whose writes the snapshot shows, or `None` for all that precede it.
+    pub command_id: Option<u64>,
+    /// The number of completed statements when the snapshot was taken.
+    pub started_after: u64,
     /// Whether any query has read the snapshot, and whether the last one has had a conflict.
     pub is_read: bool,
     pub has_failed: bool,
@@ -69,7 +75,14 @@ pub struct SnapshotScope {
 
 impl SnapshotScope {
     pub fn new(extent: SnapshotExtent) -> SnapshotScope {
-        SnapshotScope { snapshot: None, extent, is_read: false, has_failed: false }
+        SnapshotScope {
+            snapshot: None,
+            extent,
+            command_id: None,
+            started_after: 0,
+            is_read: false,
+            has_failed: false,
+        }
     }
 }
 

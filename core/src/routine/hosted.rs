@@ -66,7 +66,8 @@ impl SqlHost<'_> {
             return tag;
         }
         let mut is_restart = false;
-        self.with_snapshot(&mut |host| {
+        let command_id = prepared.hosted.as_ref().and_then(|plan| plan.command_id);
+        self.with_snapshot(command_id, &mut |host| {
             if std::mem::replace(&mut is_restart, true) {
                 rows.restart();
             }
@@ -95,6 +96,7 @@ impl SqlHost<'_> {
         let steps_before = self.draft_steps();
         let outer_tables = self.frames.tables_in_use.len();
         self.frames.tables_in_use.extend(plan.tables.iter().map(|changed| changed.table.clone()));
+        self.frames.statements.push(prepared.clone());
         let result = self.with_callbacks(prepared, params, |host, eval| {
             let statement = HostedStatement { prepared, plan, host, reader: host, eval, memory };
             if let Plan::Ddl(ddl, _) = &prepared.plan {
@@ -118,6 +120,7 @@ impl SqlHost<'_> {
             Ok(tag.into())
         });
         let result = result.and_then(|tag| self.check_own_definitions(prepared).map(|()| tag));
+        self.frames.statements.pop();
         self.frames.tables_in_use.truncate(outer_tables);
         self.frames.has_nested_writes &= outer_tables > 0;
         result.map_err(|error| {
@@ -165,7 +168,7 @@ impl SqlHost<'_> {
         transaction.draft.borrow().as_ref().map_or(0, |draft| draft.step_count())
     }
 
-    /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement changes.
+    /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement uses.
     pub(super) fn check_tables_not_in_use(&self, prepared: &Prepared) -> SqlResult<()> {
         let Plan::Ddl(ddl, _) = &prepared.plan else { return Ok(()) };
         let Some(request) = &ddl.request else { return Ok(()) };
@@ -181,7 +184,12 @@ impl SqlHost<'_> {
                 _ => false,
             }
         };
-        let Some(table) = self.frames.tables_in_use.iter().find(is_affected) else { return Ok(()) };
+        let state = self.instance.borrow();
+        let ring = state.ring_for(&self.context)?;
+        let read = self.frames.statements.iter().flat_map(|running| &running.access.direct_reads);
+        let mut tables =
+            self.frames.tables_in_use.iter().chain(read.filter_map(|id| ring.catalog.by_id(*id)));
+        let Some(table) = tables.find(is_affected) else { return Ok(()) };
         let command = if ddl.tag == "TRUNCATE TABLE" { "TRUNCATE" } else { ddl.tag };
         let message = format!(
             "cannot {command} \"{}\" because it is being used by active queries in this session",
@@ -250,7 +258,7 @@ impl SqlHost<'_> {
             .ok_or_else(|| SqlError::internal("the query is not an expression"))?;
         self.read_definitions(&query.access.definition_reads)?;
         if query.hosted.is_some() {
-            return self.with_snapshot(&mut |host| {
+            return self.with_snapshot(None, &mut |host| {
                 host.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval))
             });
         }

@@ -54,6 +54,9 @@ impl SqlHost<'_> {
             return invalid(&format!("cannot {verb} while a subtransaction is active"));
         }
         self.require_session()?;
+        self.with_runner(&mut NullSink, async |frontend| {
+            runner::hold_pinned_cursors(frontend).await
+        })?;
         if commits {
             self.commit_durably()?;
             self.frames.has_committed = true;

@@ -9,7 +9,7 @@ use basalt_exec::{Memory, NullSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
 use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace, TransactionEnd};
-use basalt_session::cursors::{CursorDefinition, no_cursor};
+use basalt_session::cursors::{CursorDefinition, LoopBatch, no_cursor};
 use basalt_session::runner;
 use basalt_session::{Engine, Notice};
 use basalt_types::composite::CompositeType;
@@ -131,9 +131,17 @@ impl RoutineHost for SqlHost<'_> {
     }
 
     fn open_cursor(&mut self, cursor: OpenCursor) -> SqlResult<Arc<str>> {
-        let OpenCursor { name, query, params, scroll, is_pinned } = cursor;
+        let OpenCursor { name, query, params, scroll, is_pinned, is_query_loop } = cursor;
+        // As in PostgreSQL, a loop does not prefetch rows if its body can end the transaction.
+        let batch = if self.frames.current.owns_transaction {
+            LoopBatch::Single
+        } else {
+            LoopBatch::Prefetched
+        };
+        let query_loop = is_query_loop.then_some(batch);
         let options = CursorOptions { scroll, is_binary: false, with_hold: false };
-        let definition = CursorDefinition { text: query.text.clone(), query, options, is_pinned };
+        let definition =
+            CursorDefinition { text: query.text.clone(), query, options, is_pinned, query_loop };
         self.with_runner(&mut NullSink, async |frontend| {
             runner::open_cursor(frontend, name.as_deref(), definition, &params).await.map(Arc::from)
         })

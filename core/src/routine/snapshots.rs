@@ -32,16 +32,22 @@ impl<'h> SqlHost<'h> {
 
     /// Runs a hosted statement with one snapshot. At READ COMMITTED, rolls it back and runs it again
     /// if it cannot continue on that snapshot. It keeps its row locks, so each attempt gets further.
+    /// `command_id` is as in [`SnapshotScope`].
     ///
     /// # Errors
     /// The error of the last attempt, which is `40001` if a restart would repeat a lasting effect.
-    pub(super) fn with_snapshot<T>(&mut self, attempt: Attempt<'_, 'h, T>) -> SqlResult<T> {
+    pub(super) fn with_snapshot<T>(
+        &mut self,
+        command_id: Option<u64>,
+        attempt: Attempt<'_, 'h, T>,
+    ) -> SqlResult<T> {
+        let new_scope = |extent| SnapshotScope { command_id, ..SnapshotScope::new(extent) };
         if self.inherits_snapshot() {
             return attempt(self);
         }
         let transaction = self.transaction()?;
         if !transaction.is_read_committed() {
-            return self.in_scope(SnapshotScope::new(SnapshotExtent::Optimistic), attempt).0;
+            return self.in_scope(new_scope(SnapshotExtent::Optimistic), attempt).0;
         }
         let (mut failures, mut attempts) = (RetryPolicy::new(RetryScope::ReadCommitted), 0_u32);
         loop {
@@ -55,14 +61,14 @@ impl<'h> SqlHost<'h> {
             };
             let statements = self.context.routines.statements.borrow().clone();
             let outer_mark = self.context.routines.cursors.borrow_mut().begin_statement();
-            let (result, scope) = self.in_scope(SnapshotScope::new(extent), attempt);
+            let (result, scope) = self.in_scope(new_scope(extent), attempt);
             self.context.routines.cursors.borrow_mut().end_statement(outer_mark);
-            let (error, command_id) = match (result, &scope.snapshot) {
-                (Err(error), Some(snapshot))
+            let error = match (result, &scope.snapshot) {
+                (Err(error), Some(_))
                     if error.is_statement_outdated()
                         || scope.has_failed && failures.allows(&error, true) =>
                 {
-                    (error, snapshot.command_id)
+                    error
                 }
                 (result, _) => {
                     self.release(scope, &transaction);
@@ -80,9 +86,9 @@ impl<'h> SqlHost<'h> {
             self.interrupt.check()?;
             // Leaders undo a schema change by the number of its statement, together with its locks.
             if self.draft_steps() == draft_steps {
-                transaction.roll_back_keeping_locks(command_id);
+                transaction.roll_back_keeping_locks(scope.started_after);
             } else {
-                transaction.roll_back_to(command_id);
+                transaction.roll_back_to(scope.started_after);
             }
             self.engine().rollback_to_savepoint(&transaction);
             self.frames.pending.clear();
@@ -155,7 +161,9 @@ impl<'h> SqlHost<'h> {
         self.frames.scopes.extend(new);
         let transaction = written.and_then(|()| self.transaction())?;
         for scope in &mut self.frames.scopes[first..] {
-            scope.snapshot = Some(transaction.new_snapshot(scope.extent));
+            let snapshot = scope.snapshot.insert(transaction.new_snapshot(scope.extent));
+            scope.started_after = snapshot.command_id;
+            snapshot.command_id = scope.command_id.unwrap_or(snapshot.command_id);
         }
         Ok(())
     }

@@ -65,13 +65,37 @@ fn statements_larger_than_memory_are_atomic() {
         session.expect("insert into t select id + 300, v, note from t", "INSERT 0 300");
         session.expect("update t set v = v + 1 where id > 100", "UPDATE 500");
         session.expect("select count(*), sum(v) from t", "600 | 90800");
-        // These cannot be divided without changing their results.
         let upsert = "on conflict (id) do update set v = 0";
-        session.expect(&format!("{} {upsert}", insert("1000")), "ERROR 53200");
+        session.expect(&format!("{} {upsert}", insert("1000")), "INSERT 0 300");
+        session.expect(&format!("{} {upsert}", insert("299")), "ERROR 21000");
+        session.expect("update t set v = 1 from t o where o.id = t.id + 1", "UPDATE 599");
+        // These cannot be divided without changing their results.
+        session.expect("update t set id = id + 1", "ERROR 53200");
         session.expect("begin isolation level read committed; update t set v = 0", "ERROR 53200");
         session.run("rollback");
         session.world.check_stores();
     }
+}
+
+#[test]
+fn statement_larger_than_memory_enforces_its_foreign_keys() {
+    let mut session = Session::new();
+    limit_memory(&mut session.world);
+    session.run(
+        "create table parent (id int primary key) using vinyl;
+         create table child (id int primary key, parent int references parent) using vinyl;
+         create table note (id int primary key references parent on delete cascade) using vinyl",
+    );
+    session.expect("insert into parent select generate_series(1, 8000)", "INSERT 0 8000");
+    session.expect("insert into note select generate_series(100, 8000, 100)", "INSERT 0 80");
+    let insert =
+        |parent| format!("insert into child select g, {parent} from generate_series(1, 8000) g");
+    session.expect(&insert("g / 100"), "ERROR 23503");
+    session.expect(&insert("(8000 - g + 99) / 100"), "ERROR 23503");
+    session.expect(&insert("g / 100 + 1"), "INSERT 0 8000");
+    session.expect("delete from parent where id > 80", "ERROR 23503");
+    session.expect("delete from parent where id > 100", "DELETE 7900");
+    session.expect("select count(*) from note", "\n1\n");
 }
 
 #[test]

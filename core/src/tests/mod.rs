@@ -41,6 +41,7 @@ mod isolation;
 mod isolation_under_load;
 mod job_queue;
 mod large_commit;
+mod locks_on_demand;
 mod long_statements;
 mod lost_responses;
 mod membership;

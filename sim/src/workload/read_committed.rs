@@ -104,6 +104,13 @@ impl RaceScript {
             .collect()
     }
 
+    /// Returns whether an increment locks its row through a cursor. At READ COMMITTED, the fetch must
+    /// notice a change since the declaration.
+    fn uses_cursor(&self) -> bool {
+        let RaceAction::Increment { upserted, locked } = self.race.action else { return false };
+        self.race.is_read_committed && self.race.ddl.is_none() && (upserted + locked) % 2 == 0
+    }
+
     /// Returns the statements of the block's action.
     fn body(&self) -> Vec<Statement> {
         let statement = |sql, parameters: &[Option<i64>]| Statement {
@@ -115,12 +122,18 @@ impl RaceScript {
                 let upsert = "INSERT INTO counters (k, v) VALUES ($1, 1) \
                               ON CONFLICT (k) DO UPDATE SET v = counters.v + 1 RETURNING k, v";
                 let lock = "SELECT k, v + 1 FROM counters WHERE k = $1 FOR UPDATE";
+                let declare = "DECLARE counter CURSOR FOR SELECT k, v + 1 FROM counters WHERE k = $1 FOR UPDATE";
                 let next = self.counters.get(1).and_then(|(_, value)| *value);
-                vec![
-                    statement(upsert, &[Some(upserted)]),
-                    statement(lock, &[Some(locked)]),
-                    statement("UPDATE counters SET v = $2 WHERE k = $1", &[Some(locked), next]),
-                ]
+                let mut statements = vec![statement(upsert, &[Some(upserted)])];
+                if self.uses_cursor() {
+                    statements.push(statement(declare, &[Some(locked)]));
+                    statements.push(Statement::plain("FETCH counter"));
+                } else {
+                    statements.push(statement(lock, &[Some(locked)]));
+                }
+                let update = "UPDATE counters SET v = $2 WHERE k = $1";
+                statements.push(statement(update, &[Some(locked), next]));
+                statements
             }
             RaceAction::Claim { id, u } => {
                 vec![statement("INSERT INTO claims (id, u) VALUES ($1, $2)", &[Some(id), Some(u)])]
@@ -144,7 +157,9 @@ impl Script for RaceScript {
     }
 
     fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
-        let reads_counter = matches!(at.checked_sub(self.prologue().len()), Some(0 | 1));
+        let reads = [0, 1 + usize::from(self.uses_cursor())];
+        let reads_counter =
+            at.checked_sub(self.prologue().len()).is_some_and(|at| reads.contains(&at));
         if matches!(self.race.action, RaceAction::Increment { .. }) && reads_counter {
             match rows(reply)?.as_slice() {
                 [counter] => self.counters.push(*counter),

@@ -6,7 +6,8 @@
 //!
 //! After a lock wait, PostgreSQL rechecks only the locked row, whereas Basalt restarts the
 //! statement. A difference is therefore accepted if PostgreSQL has Basalt's results when it receives
-//! each such statement at the time of its restart.
+//! each such statement at the time of its restart. [`incidental_wait`] lists the waits of PostgreSQL
+//! that Basalt does not imitate.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -266,11 +267,37 @@ fn last_start(history: &[Event], at: usize) -> usize {
     }
 }
 
+/// Returns the reason if PostgreSQL's wait at position `at` of its `history` is a side effect of its row
+/// storage. `found` is the event on Basalt.
+fn incidental_wait(history: &[Event], at: usize, found: &Event) -> Option<&'static str> {
+    let (step, text) = (&found.step, &found.step.text);
+    if history[at].completion.is_some() || found.completion.is_none() {
+        return None;
+    }
+    let own = history[..at].iter().rev().filter(|event| event.step.session == step.session);
+    let mut transaction = own.take_while(|event| !event.step.is_end() && !step.is_autocommit);
+    let writes_child =
+        |text: &str| text.starts_with("update child") || text.starts_with("insert into child");
+    if text.contains("for key share") && (text.ends_with("skip locked") || text.ends_with("nowait"))
+    {
+        Some("PostgreSQL waits for a newer row version in spite of SKIP LOCKED or NOWAIT")
+    } else if text.starts_with("update child set v")
+        && transaction.any(|event| writes_child(&event.step.text))
+    {
+        Some("PostgreSQL checks the unchanged foreign key of a row that is written twice")
+    } else if found.label() == "23503" && !text.contains("child") {
+        Some("a foreign key check finds an unlocked child before a locked one")
+    } else {
+        None
+    }
+}
+
 enum Verdict {
     Same,
     /// Both servers detected a deadlock. They may choose different victims.
     Deadlock,
-    Restart,
+    /// The difference has this accepted cause.
+    Explained(&'static str),
     Different {
         key: String,
         transcript: String,
@@ -301,11 +328,17 @@ impl Comparison {
                 return Ok(Verdict::Deadlock);
             }
             let mut pairs = postgres.history.iter().zip(&basalt.history);
-            if let Some((expected, found)) = pairs.find(|(a, b)| a.completion != b.completion) {
+            if let Some(at) = pairs.position(|(a, b)| a.completion != b.completion) {
+                let (expected, found) = (&postgres.history[at], &basalt.history[at]);
+                if let Some(reason) = incidental_wait(&postgres.history, at, found) {
+                    return Ok(Verdict::Explained(reason));
+                }
                 let (template, expected) = (found.step.template, expected.label());
                 let key = format!("{} instead of {expected}: {template}", found.label());
                 let different = Verdict::Different { key, transcript: self.transcript() };
-                return Ok(if self.is_due_to_restart()? { Verdict::Restart } else { different });
+                let restart =
+                    Verdict::Explained("a restarted statement has the result of a serial order");
+                return Ok(if self.is_due_to_restart()? { restart } else { different });
             }
         }
         Ok(Verdict::Same)
@@ -387,9 +420,8 @@ pub fn run(urls: [&str; 2], variant: Variant, seed: u64, report: &mut Report) ->
         match verdict {
             Verdict::Same => {}
             Verdict::Deadlock => report.record_coverage("schedule with a deadlock"),
-            Verdict::Restart => {
-                let reason = "a restarted statement has the result of a serial order";
-                report.record_explained(reason, &QueryResponse::default());
+            Verdict::Explained(reason) => {
+                report.record_explained(reason, &QueryResponse::default())
             }
             Verdict::Different { key, transcript } => report.add_program(&key, || {
                 let (tables, enter) = (variant.definitions(seed), variant.enter());

@@ -217,12 +217,12 @@ impl PendingWrites {
     pub(crate) fn upsert(
         hosted: &Prepared,
         table: &Arc<ChangedTable>,
-        row: &[Datum],
+        rows: Vec<Row>,
         target: ConflictTarget,
     ) -> Arc<Prepared> {
         let mut access = TableAccess { locks_conflicts: true, ..TableAccess::default() };
         access.add_with_indexes(&table.table, true);
-        let step = Step::Upsert { table: table.clone(), row: row.to_vec(), target };
+        let step = Step::Upsert { table: table.clone(), rows, target };
         Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
     }
 }

@@ -7,10 +7,11 @@
 //! | module | contents |
 //! |---|---|
 //! | `interface` | the host, and the data that passes through it |
-//! | `runner`, `lazy_cte` | subqueries, CTEs and parts, which run on demand |
+//! | `runner`, `lazy_cte`, `part_rows` | subqueries, CTEs and parts, which run on demand |
 
 mod interface;
 mod lazy_cte;
+mod part_rows;
 mod runner;
 
 use std::task::{Poll, ready};

@@ -12,17 +12,17 @@ use basalt_expr::context::NoRow;
 use basalt_expr::function::Function;
 use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::explain::Instrumentation;
-use basalt_plan::hosted::{PART_PARAM, Part};
+use basalt_plan::hosted::PART_PARAM;
 use basalt_plan::{Physical, Plan, Prepared, SubqueryKind};
 use basalt_types::Datum;
 
 use super::interface::{HostedContext, HostedStatement, StatementHost};
 use super::lazy_cte::LazyCtes;
-use crate::memory::row_bytes;
+use super::part_rows::PartRows;
 use crate::operator::{Row, open};
 use crate::subquery::SubqueryExec;
 use crate::time_slice::SLICE_ROWS;
-use crate::{CteRows, ExecContext, ReturningSink, Slice, VirtualRows};
+use crate::{CteRows, ExecContext, Slice, VirtualRows};
 
 pub struct Runner<'a> {
     pub statement: HostedStatement<'a>,
@@ -34,7 +34,7 @@ pub struct Runner<'a> {
     /// The `RETURNING` rows of the data-modifying CTEs that have run.
     pub cte_rows: CteRows,
     /// The latest rows of each part.
-    parts: Vec<RefCell<Option<Vec<Row>>>>,
+    parts: Vec<RefCell<Option<PartRows>>>,
     pub instrumentation: Instrumentation,
 }
 
@@ -72,7 +72,7 @@ impl<'a> Runner<'a> {
             reader,
             eval: EvalContext { params: &self.params, catalog: Some(self), ..eval },
             memory,
-            slice: &if plan.calls_functions { slice.row_by_row() } else { slice },
+            slice: &if plan.is_row_by_row { slice.row_by_row() } else { slice },
             cte_rows: &self.cte_rows,
             virtual_cache: &VirtualRows::default(),
             instrumentation: prepared.analyze.map(|_| &self.instrumentation),
@@ -85,7 +85,8 @@ impl<'a> Runner<'a> {
         self.statement.eval.catalog.expect("a host evaluates functions")
     }
 
-    fn run_part(&self, part: &Part, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
+    fn start_part(&self, index: usize, context: &ExecContext<'_>) -> SqlResult<PartRows> {
+        let part = &self.statement.plan.parts[index];
         let arguments = part.arguments.iter().zip(&part.statement.params);
         let params =
             arguments.map(|(&index, &ty)| Expr::Param { index, ty }.eval(&NoRow, &context.eval));
@@ -96,10 +97,7 @@ impl<'a> Runner<'a> {
         {
             embed_ctes(plan, &part.inputs, context)?;
         }
-        let mut rows = Vec::new();
-        let sink = &mut ReturningSink { rows: &mut rows, memory: context.memory };
-        self.statement.host.read(&statement, &params, sink)?;
-        Ok(rows)
+        Ok(PartRows::new(part, statement, params, self.is_main_source(index)))
     }
 
     fn part_batch(
@@ -107,29 +105,22 @@ impl<'a> Runner<'a> {
         index: usize,
         at: usize,
         context: &ExecContext<'_>,
-    ) -> SqlResult<Option<Vec<Row>>> {
+    ) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let (part, result) = (&self.statement.plan.parts[index], &self.parts[index]);
+        // A scan asks again after `Pending`, but only for the rows of a temporary file, which never
+        // include the first.
         if at == 0 && (part.is_repeated || result.borrow().is_none()) {
-            let previous = result.replace(Some(self.run_part(part, context)?));
-            let rows = previous.iter().flatten();
-            context.memory.release(rows.map(|row| row_bytes(row)).sum());
+            let previous = result.replace(Some(self.start_part(index, context)?));
+            context.memory.release(previous.as_ref().map_or(0, PartRows::bytes));
         }
-        let mut result = result.borrow_mut();
-        let rows = result.as_mut().and_then(|rows| rows.get_mut(at..)).unwrap_or_default();
-        let rows = rows.iter_mut().take(context.slice.batch_rows());
-        let batch: Vec<Row> = if self.is_main_source(index) {
-            rows.map(std::mem::take).inspect(|row| context.memory.release(row_bytes(row))).collect()
-        } else {
-            rows.map(|row| row.clone()).collect()
-        };
-        context.slice.charge_rows(batch.len());
-        Ok((!batch.is_empty()).then_some(batch))
+        result.borrow_mut().as_mut().expect("the part has started").batch_at(at, context)
     }
 
     /// Returns whether the part at `index` is the source of the main plan, which reads it only once.
     fn is_main_source(&self, index: usize) -> bool {
         let source = self.statement.prepared.plan.source();
-        matches!(source, Some(Physical::CteScan(scan)) if scan.param == PART_PARAM + index)
+        let last = std::iter::successors(source, |plan| plan.streamed_input()).last();
+        matches!(last, Some(Physical::CteScan(scan)) if scan.param == PART_PARAM + index)
     }
 }
 
@@ -147,7 +138,7 @@ impl HostedContext for Runner<'_> {
         match param.checked_sub(PART_PARAM) {
             None => self.queries.batch_at(param, at, context),
             Some(_) if context.slice.is_exhausted() => Some(Poll::Pending),
-            Some(index) => Some(Poll::Ready(self.part_batch(index, at, context))),
+            Some(index) => Some(self.part_batch(index, at, context)),
         }
     }
 }

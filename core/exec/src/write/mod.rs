@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `statement`, `row_query` | the commands, with `ON CONFLICT` and `RETURNING` |
 //! | `table_writer`, `partitions` | the path of one row into a table, or into its partition |
+//! | `upsert_batch` | batches of `ON CONFLICT` in a hosted statement |
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
 //! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
@@ -32,6 +33,7 @@ pub mod statement;
 mod table_writer;
 pub mod triggers;
 mod unique_key;
+mod upsert_batch;
 pub mod write_set;
 
 use std::task::Poll;
@@ -79,6 +81,8 @@ pub struct StatementWrites<'p> {
     pub deferred_checks: Vec<DeferredFkCheck>,
     /// The memory of the changes that a hosted statement has queued since it last wrote them.
     queued_bytes: usize,
+    /// The memory of the foreign key work in `events`.
+    key_bytes: usize,
     /// The writes that have left `sets`.
     output: Vec<RowWrite>,
 }
@@ -92,6 +96,7 @@ impl<'p> StatementWrites<'p> {
             modes,
             deferred_checks: Vec::new(),
             queued_bytes: 0,
+            key_bytes: 0,
             output: Vec::new(),
         }
     }

@@ -23,9 +23,9 @@ use crate::operator::Row;
 use crate::{ExecContext, NullSink, constraint_errors};
 
 /// A row in the columns of its leaf, with the leaf's position.
-struct LeafRow {
-    leaf: usize,
-    row: Row,
+pub(super) struct LeafRow {
+    pub leaf: usize,
+    pub row: Row,
 }
 
 fn rules_of(leaf: &Leaf) -> RowRules<'_> {
@@ -45,7 +45,7 @@ fn stored(
 
 impl<'p> TableWriter<'p> {
     /// Returns the writer for the leaf at `position` of this table's `partitions`.
-    fn leaf(
+    pub(super) fn leaf(
         &mut self,
         partitions: &'p ChangedPartitions,
         position: usize,
@@ -99,7 +99,7 @@ impl<'p> TableWriter<'p> {
     }
 
     /// Returns the new `row` as its leaf will store it.
-    fn place(
+    pub(super) fn place(
         &self,
         partitions: &ChangedPartitions,
         row: &Row,
@@ -217,8 +217,7 @@ impl<'p> TableWriter<'p> {
     ) -> SqlResult<Insertion> {
         let mut new = self.place(partitions, row, context)?;
         let leaf = &partitions.routing.leaves[new.leaf];
-        let arbiter = target.arbiter.map(|key| leaf.own_key(key).ok_or_else(no_arbiter));
-        let target = ConflictTarget { arbiter: arbiter.transpose()?, ..target };
+        let target = leaf_target(leaf, target)?;
         let writer = self.leaf(partitions, new.leaf, writes);
         let mut insertion = writer.insert_unless_conflict(&mut new.row, target, writes, context)?;
         *row = leaf.routed_row(&new.row);
@@ -251,6 +250,12 @@ impl<'p> TableWriter<'p> {
         }
         Ok(is_changed)
     }
+}
+
+/// Returns the `target` of a partitioned table in terms of the keys of its `leaf`.
+pub(super) fn leaf_target(leaf: &Leaf, target: ConflictTarget) -> SqlResult<ConflictTarget> {
+    let arbiter = target.arbiter.map(|key| leaf.own_key(key).ok_or_else(no_arbiter));
+    Ok(ConflictTarget { arbiter: arbiter.transpose()?, ..target })
 }
 
 fn no_arbiter() -> SqlError {

@@ -101,20 +101,13 @@ impl<'p> RowRules<'p> {
         }
     }
 
-    /// Checks the policies and constraints of a `row` whose generated columns are computed.
+    /// Checks the constraints of a `row` whose generated columns are computed.
     pub fn check_row(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
-        for check in self.checks.iter().filter(|check| check.kind == CheckKind::Policy) {
-            if !check.condition.eval_condition(row, &context.eval)? {
-                return Err(constraint_errors::policy(&check.name));
-            }
-        }
         let columns = self.table.columns.iter().zip(row);
         if let Some((column, _)) = columns.into_iter().find(|(c, v)| !c.nullable && v.is_null()) {
             return Err(constraint_errors::not_null(self.table, &column.name, row));
         }
-        let is_constraint =
-            |of: &&RowCheckStep| of.generates.is_none() && of.kind != CheckKind::Policy;
-        for check in self.checks.iter().filter(is_constraint) {
+        for check in self.checks.iter().filter(|check| check.generates.is_none()) {
             if check.condition.eval(row, &context.eval)? == Datum::Bool(false) {
                 return Err(match &check.domain {
                     Some(domain) => {

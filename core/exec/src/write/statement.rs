@@ -13,11 +13,11 @@ use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::TriggerEvent;
 
-use super::StatementWrites;
 use super::row_builder::RowBuilder;
 use super::row_query::RowQueryExec;
 use super::row_rules::RowRules;
 use super::table_writer::{Insertion, KeyDependence, TableWriter, WriteMode};
+use super::{StatementWrites, final_stages};
 use crate::operator::{ExecNode, Row, eval_exprs, open};
 use crate::prefetch::{self, Lookahead, announce_nextval};
 use crate::vectorized_plan::BatchOutput;
@@ -103,7 +103,8 @@ impl<'p> DmlExec<'p> {
             keys: command.key_dependence(prepared.hosted.is_some()),
             revisits_old_rows: has_others
                 || !matches!(plan, Plan::Insert(_)) && !prepared.yields_rows_once(source),
-            revisits_new_rows: has_others || matches!(command, Command::Upsert(..)),
+            revisits_new_rows: has_others
+                || matches!(plan, Plan::Insert(Insert { on_conflict: OnConflict::Update(_), .. })),
         };
         let encoded = match plan {
             Plan::Insert(insert) if prepared.access.has_packed_rows => {
@@ -177,6 +178,9 @@ impl<'p> DmlExec<'p> {
                 ready!(self.finish_clause(writes, context, sink))?;
             } else if let Some(row) = self.pending.next() {
                 self.change_row(row, writes, context, sink)?;
+                if writes.prepared.is_oversized() {
+                    final_stages::enforce_keys_early(&self.writer, writes, context)?;
+                }
             } else if let Some(rows) = self.encoded.as_mut().filter(|rows| rows.has_next()) {
                 rows.write_next(&mut self.writer, writes, context)?;
             } else if ready!(self.read_batch(writes, context))? {
@@ -219,6 +223,9 @@ impl<'p> DmlExec<'p> {
             None => ready!(next_batch(&mut self.source, context))?,
         };
         let Some(batch) = batch else { return Poll::Ready(Ok(false)) };
+        if let Command::Upsert(_, target) = self.command {
+            self.writer.insert_ahead(&batch, target, writes, context)?;
+        }
         self.pending = batch.into_iter();
         Poll::Ready(Ok(true))
     }

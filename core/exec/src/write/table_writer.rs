@@ -1,7 +1,7 @@
 //! The path of one row into a table: its `BEFORE` triggers, its policies and constraints, and the
 //! write set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
@@ -15,12 +15,17 @@ use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 
 use super::row_query::RowQueryExec;
 use super::row_rules::RowRules;
+use super::upsert_batch::{self, UpsertOutcome};
 use super::write_set::{Change, KeyCheck, ROUTING_ROWS};
 use super::{StatementWrites, exclusions};
-use crate::hosted::PendingWrites;
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_BYTES, Row};
-use crate::{ExecContext, constraint_errors};
+use crate::operator::Row;
+use crate::{ExecContext, Memory, constraint_errors};
+
+/// The maximum size of a hosted statement's batch of changes, in bytes and as a fraction of its memory
+/// limit. Each batch visits all buckets, so a few large batches cost less than many small ones.
+const BATCH_BYTES_MAX: usize = 32 << 20;
+const BATCHES_PER_LIMIT: usize = 8;
 
 /// The properties of a command that determine how its rows are buffered.
 #[derive(Clone, Copy, Default)]
@@ -51,7 +56,7 @@ pub struct TableWriter<'p> {
     pub(super) policies: &'p [PolicyCheck],
     pub(super) mode: WriteMode,
     /// The triggers, partitions and exclusion constraints, which only a hosted statement has.
-    hosted: Option<&'p Arc<ChangedTable>>,
+    pub(super) hosted: Option<&'p Arc<ChangedTable>>,
     /// The table's position in the statement's foreign key plan, if it is listed there.
     related: Option<usize>,
     /// The trigger groups that have begun, in the order of their `BEFORE` statement triggers.
@@ -62,6 +67,9 @@ pub struct TableWriter<'p> {
     pub(super) routed: Option<&'p Leaf>,
     /// The writers for the leaves that have had rows, by position.
     pub(super) leaves: BTreeMap<usize, TableWriter<'p>>,
+    /// The outcomes of the next rows of an `ON CONFLICT` command, if they were [inserted
+    /// ahead](super::upsert_batch).
+    pub(super) inserted_ahead: VecDeque<UpsertOutcome>,
     /// The number of changed rows.
     pub count: u64,
 }
@@ -95,6 +103,7 @@ impl<'p> TableWriter<'p> {
             assigned: Vec::new(),
             routed: None,
             leaves: BTreeMap::new(),
+            inserted_ahead: VecDeque::new(),
             count: 0,
         }
     }
@@ -252,22 +261,24 @@ impl<'p> TableWriter<'p> {
         if let Some(partitions) = self.partitions() {
             return self.insert_routed(partitions, row, target, writes, context);
         }
-        if !self.fire_before(None, Some(row), writes, context)? {
-            return Ok(Insertion::Skipped);
-        }
-        self.complete(row, CheckedRow::Inserted, context)?;
-        let existing = match self.hosted {
-            None => writes.sets.of(self.rules).insert_unless_conflict(row, target, context)?,
-            Some(table) => {
+        let existing = if let Some(outcome) = self.inserted_ahead.pop_front() {
+            *row = outcome.row;
+            outcome.existing
+        } else {
+            if !self.fire_before(None, Some(row), writes, context)? {
+                return Ok(Insertion::Skipped);
+            }
+            self.complete(row, CheckedRow::Inserted, context)?;
+            if let Some(table) = self.hosted {
                 // The outcome decides which triggers fire, so the row cannot wait for a batch.
                 writes.flush(context)?;
                 if exclusions::is_excluded(table, target.arbiter, row, context)? {
                     return Ok(Insertion::Skipped);
                 }
-                let step = PendingWrites::upsert(writes.prepared, table, row, target);
-                let mut found: Vec<Row> = Vec::new();
-                context.host()?.run(&step, &[], &mut found)?;
-                found.pop()
+                let mut outcomes = upsert_batch::run(table, vec![row.clone()], target, context)?;
+                outcomes.pop().and_then(|outcome| outcome.existing)
+            } else {
+                writes.sets.of(self.rules).insert_unless_conflict(row, target, context)?
             }
         };
         if let Some(existing) = existing {
@@ -371,7 +382,9 @@ impl<'p> TableWriter<'p> {
         context.memory.reserve(bytes)?;
         writes.queued_bytes += bytes;
         context.host()?.queue(table, RowChange::new(change.old, change.new))?;
-        if writes.queued_bytes >= batch_bytes() && self.mode.keys != KeyDependence::Simultaneous {
+        let is_full = writes.queued_bytes >= batch_bytes(context.memory)
+            || context.memory.should_spill(writes.queued_bytes);
+        if is_full && self.mode.keys != KeyDependence::Simultaneous {
             writes.flush(context)?;
         }
         Ok(())
@@ -388,7 +401,8 @@ impl<'p> TableWriter<'p> {
             self.check_policies(CheckedRow::Written, row, context)?;
         }
         if let (Some(table), Some(plan)) = (self.related, &writes.prepared.foreign_keys) {
-            writes.events.keys.add(plan, table, change, context)?;
+            let (keys, bytes) = (&mut writes.events.keys, &mut writes.key_bytes);
+            context.memory.track(bytes, || keys.add(plan, table, change, context))?;
         }
         if self.hosted.is_some() && !self.is_view() {
             let old = change.old.filter(|_| self.mode.revisits_old_rows);
@@ -414,11 +428,11 @@ impl<'p> TableWriter<'p> {
 }
 
 /// Returns the size of the rows at which a hosted statement writes a batch.
-fn batch_bytes() -> usize {
+fn batch_bytes(memory: &Memory) -> usize {
     if basalt_runtime::buggify!("statement: a batch of writes ends early") {
         0
     } else {
-        BATCH_BYTES
+        BATCH_BYTES_MAX.min(memory.limit() / BATCHES_PER_LIMIT)
     }
 }
 

@@ -59,6 +59,8 @@ pub enum KeyCheck {
 
 /// An existing row that has the same unique key as a new row.
 pub struct Conflict {
+    /// The first unique key in which the rows are equal.
+    pub key: Arbiter,
     pub location: RowLocation,
     pub row: Row,
 }
@@ -245,7 +247,7 @@ impl<'p> WriteSet<'p> {
             if let Some(location) = location
                 && let Some(row) = self.current_row(&location, context)?
             {
-                return Ok(Some(Conflict { location, row }));
+                return Ok(Some(Conflict { key, location, row }));
             }
         }
         Ok(None)
@@ -261,10 +263,20 @@ impl<'p> WriteSet<'p> {
         target: ConflictTarget,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Row>> {
-        let Some(Conflict { location, row }) = self.conflict(target.arbiter, row, context)? else {
+        let Some(conflict) = self.conflict(target.arbiter, row, context)? else {
             self.apply(Change::new(None, Some(row)), KeyCheck::Immediate, context)?;
             return Ok(None);
         };
+        let Conflict { key: found_in, location, row: existing } = conflict;
+        if target.arbiter.is_none() && target.lock.is_some() {
+            // PostgreSQL checks the keys in order, and waits for an uncommitted row in each.
+            for key in unique_keys(self.rules.table).take_while(|key| *key != found_in) {
+                let unique = UniqueKey::new(self.rules, key);
+                if let (Some(table), Some(entry)) = (unique.entry_table(), unique.locate(row)?) {
+                    context.reader.lock_row(table, entry.0, &entry.1, RowLock::Instant.into())?;
+                }
+            }
+        }
         // Even if the row stays as it is, the decision must not rest on a version that another
         // transaction is replacing.
         if let Some(mode) = target.lock
@@ -272,7 +284,7 @@ impl<'p> WriteSet<'p> {
         {
             context.reader.lock_row(self.rules.table, location.0, &location.1, mode.into())?;
         }
-        Ok(Some(row))
+        Ok(Some(existing))
     }
 
     /// Buffers `change`, whose new row must have passed its own constraints.

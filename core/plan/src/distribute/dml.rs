@@ -29,13 +29,20 @@ struct Modification<'p> {
 
 impl<'p> Modification<'p> {
     fn of(plan: &'p Plan) -> Option<Modification<'p>> {
-        let (table, checks, returning) = match plan {
-            Plan::Insert(plan) => (&plan.table, &plan.checks[..], &plan.returning),
-            Plan::Update(plan) => (&plan.table, &plan.checks[..], &plan.returning),
-            Plan::Delete(plan) => (&plan.table, &[][..], &plan.returning),
+        let (table, checks, policies, returning) = match plan {
+            Plan::Insert(plan) => {
+                (&plan.table, &plan.checks[..], &plan.policies[..], &plan.returning)
+            }
+            Plan::Update(plan) => {
+                (&plan.table, &plan.checks[..], &plan.policies[..], &plan.returning)
+            }
+            Plan::Delete(plan) => (&plan.table, &[][..], &[][..], &plan.returning),
             _ => return None,
         };
         let mut exprs: Vec<&Expr> = returning.iter().flatten().collect();
+        for policy in policies {
+            exprs.push(policy.condition()?);
+        }
         let assignments = match plan {
             Plan::Update(plan) => &plan.assignments[..],
             Plan::Insert(plan) => match &plan.on_conflict {

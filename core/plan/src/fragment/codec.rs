@@ -23,6 +23,7 @@ use crate::physical::{
     Motion, MotionKind, NestedLoop, Physical, PhysicalProjectSet, RangeExprs, Receive, TableScan,
     TopN,
 };
+use crate::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use crate::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind, Windows};
 use crate::{
     Arbiter, CheckKind, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep, Update,
@@ -386,13 +387,29 @@ code_struct!(FrameOffset { distance, follows, limit });
 code_enum!(Exclusion { 1 = Nothing, 2 = CurrentRow, 3 = Group, 4 = Ties, });
 
 // A statement with row queries sees its own writes, and so is never a fragment.
-code_struct!(Insert { table, source, on_conflict, checks, returning; policies = Vec::new(), layout = table_layout(&table), returning_query = None });
-code_struct!(Update { table, source, assignments, checks, returning; policies = Vec::new(), layout = table_layout(&table), returning_query = None });
+code_struct!(Insert { table, source, on_conflict, checks, policies, returning; layout = table_layout(&table), returning_query = None });
+code_struct!(Update { table, source, assignments, checks, policies, returning; layout = table_layout(&table), returning_query = None });
 code_struct!(Delete { table, source, returning; layout = table_layout(&table), returning_query = None });
 code_enum!(OnConflict { 1 = Error, 2 = Nothing(arbiter), 3 = Update(update), });
 code_struct!(ConflictUpdate { arbiter, assignments, condition; query = None });
 code_enum!(Arbiter { 1 = PrimaryKey, 2 = Index(at), });
-code_enum!(CheckKind { 1 = Constraint, 2 = Policy, 3 = Partition, });
+code_enum!(CheckKind { 1 = Constraint, 3 = Partition, });
+code_struct!(PolicyCheck { row, violation, test });
+code_enum!(CheckedRow { 1 = Inserted, 2 = Updated, 3 = ToUpdate, 4 = ToDelete, 5 = Written, });
+
+impl Code for PolicyTest<Physical> {
+    fn put(&self, e: &mut Encoder<'_>) {
+        let PolicyTest::Condition(condition) = self else {
+            unreachable!("a policy with a query makes its statement hosted");
+        };
+        condition.put(e);
+    }
+
+    fn get(d: &mut Decoder<'_>) -> CodecResult<Self> {
+        Code::get(d).map(PolicyTest::Condition)
+    }
+}
+
 code_struct!(RowCheckStep { kind, generates, name, domain, condition });
 
 code_struct!(ForeignKeyPlan { tables, keys } if has_tables);

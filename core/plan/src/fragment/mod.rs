@@ -146,6 +146,7 @@ impl EncodedFragment {
         decoder.r.finish()?;
         let mut statement = Prepared {
             hosted: None,
+            oversized: None,
             text: "".into(),
             query_id: 0,
             declared_params: Vec::new(),

@@ -14,13 +14,14 @@
 //! only for the rows that reach it.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::Expr;
 use basalt_expr::tree::Truth;
+use basalt_expr::{CaseArm, CompareOp, Expr};
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::row_security::{CheckedRow, PolicyCheck};
 use basalt_plan::{Logical, MergeAction, MergeClause, RowCheckStep};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
+use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{self, MergeClauseKind, MergeInsertKind, MergeUpdateKind, TableWithJoins};
 
 use super::foreign_key::DmlKind;
@@ -37,6 +38,39 @@ pub struct BoundMerge {
     pub checks: Vec<RowCheckStep>,
     pub policies: Vec<PolicyCheck<Logical>>,
     pub clauses: Vec<MergeClause>,
+}
+
+impl BoundMerge {
+    /// Makes the source choose the clause for each matched row, and omit the rows that get no action.
+    /// A hosted statement locks every row of its source, and must not lock those.
+    pub fn choose_actions_in_source(&mut self) {
+        let has_action = |clause: &MergeClause| !matches!(clause.action, MergeAction::Nothing);
+        let first = self.clauses.iter().find(|clause| clause.is_matched);
+        if first.is_some_and(|clause| clause.condition.is_none() && has_action(clause)) {
+            return;
+        }
+        let (types, ty) = (self.source.types(), SqlType::Int4);
+        let number = |number: i32| Expr::constant(Datum::Int4(number), ty);
+        let chosen = || Box::new(Expr::column(types.len(), ty));
+        // Primary key columns are never NULL, so a NULL means that no target row matched.
+        let key = self.target_offset + usize::from(self.table.primary_key[0]);
+        let input = Box::new(Expr::column(key, types[key]));
+        let mut arms =
+            vec![CaseArm { when: Expr::IsNull { input, negated: false }, then: number(0) }];
+        for (at, clause) in (1..).zip(&mut self.clauses).filter(|(_, clause)| clause.is_matched) {
+            let (op, right) = (CompareOp::Eq, Box::new(number(at)));
+            let condition = clause.condition.replace(Expr::Compare { op, left: chosen(), right });
+            let then = if has_action(clause) { number(at) } else { Expr::null(ty) };
+            arms.push(CaseArm { when: condition.unwrap_or(Expr::bool(true)), then });
+        }
+        let mut exprs: Vec<Expr> =
+            (0..).zip(&types).map(|(at, ty)| Expr::column(at, *ty)).collect();
+        exprs.push(Expr::Case { operand: None, arms, otherwise: None, ty });
+        let input = Box::new(std::mem::replace(&mut self.source, Logical::one_row()));
+        let input = Box::new(Logical::Project { input, exprs });
+        let conditions = vec![Expr::IsNull { input: chosen(), negated: true }];
+        self.source = Logical::Filter { input, conditions };
+    }
 }
 
 impl Binder<'_> {

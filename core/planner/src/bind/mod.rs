@@ -188,7 +188,7 @@ pub struct Binder<'a> {
     /// Whether the statement calls a user-defined function that is not inlined.
     pub calls_user_code: bool,
     /// Whether the statement must be hosted for another reason than user code.
-    needs_host: bool,
+    pub needs_host: bool,
     /// Whether SQL functions are called instead of inlined, because no subquery can be planned.
     forbids_inlining: bool,
     /// Whether no user code can run, so that even simple PL/pgSQL functions are inlined.

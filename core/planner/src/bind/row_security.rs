@@ -146,8 +146,6 @@ impl Binder<'_> {
                 )?);
             }
         }
-        // Without a host, all rows of a statement have the same checks.
-        self.needs_host |= rows.len() > 1;
         Ok(checks)
     }
 
@@ -167,7 +165,6 @@ impl Binder<'_> {
                 _ => self.checks_of(&target.secured, *row, command_of(*row), "target")?,
             });
         }
-        self.needs_host = true;
         Ok(checks)
     }
 

@@ -45,9 +45,9 @@ impl ColumnPruner<'_> {
         mut tables: Vec<LockedTable>,
         needed: &[bool],
     ) -> (Logical, ColumnMap) {
-        // Above user code, all columns are compared with the locked version of the row.
-        let is_rechecked = input.calls_user_code();
-        for locked in tables.iter_mut().filter(|locked| locked.routing.is_none() && !is_rechecked) {
+        let calls_user_code = input.calls_user_code();
+        for locked in tables.iter_mut().filter(|locked| !calls_user_code && locked.needs_only_key())
+        {
             for (column, position) in (0..).zip(&mut locked.positions) {
                 position.take_if(|_| !locked.table.primary_key.contains(&column));
             }

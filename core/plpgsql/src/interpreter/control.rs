@@ -2,8 +2,10 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::Fetch;
+use basalt_types::composite::CompositeType;
 use basalt_types::{Array, Datum, SqlType};
 
+use super::sql::LoopRows;
 use super::{Flow, Interpreter};
 use crate::ast::{
     Block, Handlers, LabelId, LoopKind, Query, Slot, Sql, Statement, StatementKind, Target,
@@ -243,18 +245,37 @@ impl Interpreter<'_> {
         query: &Query,
         iteration: &mut Iteration<'_>,
     ) -> SqlResult<()> {
-        let (plan, buffer) = self.buffer(query)?;
+        let (plan, rows) = self.start_loop(query)?;
         let ty = plan.row_type()?;
-        if buffer.rows.is_empty() {
-            return self.assign_row(targets, ty, None);
+        match rows {
+            LoopRows::Buffered(buffer) => {
+                let mut rows = buffer.rows.into_iter();
+                self.loop_while(targets, ty, iteration, |_| Ok(rows.next()))
+            }
+            LoopRows::Cursor(name) => {
+                let next =
+                    |this: &mut Self| Ok(this.host.fetch_cursor(&name, Fetch::Forward(1))?.row);
+                let done = self.loop_while(targets, ty, iteration, next);
+                done.and(self.host.close_cursor(&name))
+            }
         }
-        for row in buffer.rows {
+    }
+
+    /// Runs an iteration for each row of type `ty` that `next` returns.
+    fn loop_while(
+        &mut self,
+        targets: &[Target],
+        ty: CompositeType,
+        iteration: &mut Iteration<'_>,
+        mut next: impl FnMut(&mut Self) -> SqlResult<Option<Vec<Datum>>>,
+    ) -> SqlResult<()> {
+        while let Some(row) = next(self)? {
             self.assign_row(targets, ty, Some(row))?;
             if !self.iterate(iteration)? {
                 break;
             }
         }
-        Ok(())
+        if iteration.has_run { Ok(()) } else { self.assign_row(targets, ty, None) }
     }
 
     fn loop_over_cursor(

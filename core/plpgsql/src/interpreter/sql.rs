@@ -37,6 +37,13 @@ impl RowSink for RowBuffer {
     }
 }
 
+/// The rows of a `FOR` loop over a query.
+pub enum LoopRows {
+    Buffered(RowBuffer),
+    /// The name of the cursor that computes them.
+    Cursor(Arc<str>),
+}
+
 /// A statement that has run.
 pub struct Executed {
     /// Its plan, or `None` if the text of `EXECUTE` was empty.
@@ -240,27 +247,54 @@ impl Interpreter<'_> {
     pub(super) fn open(&mut self, cursor: Slot, source: &CursorSource) -> SqlResult<()> {
         match source {
             CursorSource::Bound(arguments) => self.open_bound(cursor, arguments, false),
-            CursorSource::Query { query: Query::Static(sql), scroll } => {
-                let bound = self.quoting(sql.kind, &sql.source, |this| this.bind(sql, None))?;
-                self.register(cursor, new_cursor(bound, *scroll)?)
-            }
-            CursorSource::Query { query: Query::Dynamic { text, using }, scroll } => {
-                let (text, using) = self.evaluate_dynamic(text, using)?;
-                let bound =
-                    self.quoting(
-                        "SQL statement",
-                        &Rc::from(&*text),
-                        |this| match &Vec::from_iter(split_statements(&text)?.take(2))[..] {
-                            [span] => this.bind_dynamic(&text[span.range.clone()], &using),
-                            _ => Err(SqlError::new(
-                                SqlState::InvalidCursorDefinition,
-                                "cannot open multi-query plan as cursor",
-                            )),
-                        },
-                    )?;
+            CursorSource::Query { query, scroll } => {
+                let (bound, ..) = self.bind_query(query)?;
                 self.register(cursor, new_cursor(bound, *scroll)?)
             }
         }
+    }
+
+    /// Plans the `query` of a cursor or a loop. Also returns its kind and text, for error reports.
+    fn bind_query(&mut self, query: &Query) -> SqlResult<(Bound, &'static str, Rc<str>)> {
+        let (text, using) = match query {
+            Query::Static(sql) => {
+                let bound = self.quoting(sql.kind, &sql.source, |this| this.bind(sql, None))?;
+                return Ok((bound, sql.kind, sql.source.clone()));
+            }
+            Query::Dynamic { text, using } => self.evaluate_dynamic(text, using)?,
+        };
+        let (kind, source) = ("SQL statement", Rc::from(&*text));
+        let bound = self.quoting(kind, &source, |this| {
+            match &Vec::from_iter(split_statements(&text)?.take(2))[..] {
+                [span] => this.bind_dynamic(&text[span.range.clone()], &using),
+                _ => Err(SqlError::new(
+                    SqlState::InvalidCursorDefinition,
+                    "cannot open multi-query plan as cursor",
+                )),
+            }
+        })?;
+        Ok((bound, kind, source))
+    }
+
+    /// Starts the `query` of a `FOR` loop. It needs a cursor only if it matters when its rows are computed.
+    pub(super) fn start_loop(&mut self, query: &Query) -> SqlResult<(Rc<CachedPlan>, LoopRows)> {
+        let (bound, kind, source) = self.bind_query(query)?;
+        let (plan, prepared) = (query_plan(Some(bound.plan.clone()))?, &bound.plan.prepared);
+        let calls_routines = prepared.hosted.is_some() && prepared.access.is_volatile;
+        let is_lazy = matches!(prepared.plan, Plan::Query(_))
+            && prepared.access.direct_writes.is_empty()
+            && (prepared.access.locks_any_rows() || calls_routines);
+        let rows = self.quoting(kind, &source, |this| {
+            if !is_lazy {
+                let mut buffer = RowBuffer { rows: Vec::new(), memory: this.host.memory() };
+                return this.execute(&bound, &mut buffer).map(|_| LoopRows::Buffered(buffer));
+            }
+            this.check_volatility(&plan.prepared)?;
+            let cursor = new_cursor(bound, None)?;
+            let cursor = OpenCursor { is_pinned: true, is_query_loop: true, ..cursor };
+            this.host.open_cursor(cursor).map(LoopRows::Cursor)
+        })?;
+        Ok((plan, rows))
     }
 
     /// Opens a cursor with the query of its declaration.
@@ -336,7 +370,14 @@ impl Interpreter<'_> {
 
 fn new_cursor(bound: Bound, scroll: Option<bool>) -> SqlResult<OpenCursor> {
     let query = query_plan(Some(bound.plan))?.prepared.clone();
-    Ok(OpenCursor { name: None, query, params: bound.params, scroll, is_pinned: false })
+    Ok(OpenCursor {
+        name: None,
+        query,
+        params: bound.params,
+        scroll,
+        is_pinned: false,
+        is_query_loop: false,
+    })
 }
 
 /// Returns the plan of a statement that was expected to return rows.

@@ -1,7 +1,5 @@
 //! Opening, fetching and closing [cursors](crate::cursors), in SQL and in PL/pgSQL.
 
-use std::sync::Arc;
-
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
@@ -11,7 +9,7 @@ use super::checks::{Caller, only_in_block};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
 use crate::cursors::{Cursor, CursorDefinition, CursorRows, ValueRows, duplicate, no_cursor};
-use crate::deferred_rows::{DeferredRows, calls_per_row, premature_effects};
+use crate::deferred_rows::{DeferredRows, Demand, Premature};
 use crate::engine::{Engine, Tag};
 use crate::portal::cannot_run;
 
@@ -47,8 +45,13 @@ pub(super) async fn declare(
         let message = "DECLARE CURSOR must not contain data-modifying statements in WITH";
         return Err(SqlError::new(SqlState::FeatureNotSupported, message));
     }
-    let definition =
-        CursorDefinition { query, text: declared.text.clone(), options, is_pinned: false };
+    let definition = CursorDefinition {
+        query,
+        text: declared.text.clone(),
+        options,
+        is_pinned: false,
+        query_loop: None,
+    };
     open_cursor(frontend, Some(name), definition, params).await.map(drop)
 }
 
@@ -66,21 +69,30 @@ pub async fn open_cursor(
     routines.cursors.borrow().check_new(name, limit)?;
     // PostgreSQL too computes all rows of a holdable cursor, when its transaction commits.
     let (query, is_complete) = (&definition.query, definition.options.with_hold);
-    let deferred = if is_complete { None } else { defer_rows(frontend, query, params).await? };
-    let effects_before = routines.side_effects.get();
-    let rows = match deferred {
-        Some(_) => CursorRows::Values(ValueRows::new(frontend.memory())),
-        None => frontend.materialize(query, params).await?,
+    let first_rows = definition.query_loop.map(|batch| batch.computed_at(1));
+    let demand = Demand { rows: first_rows.unwrap_or(0), is_loop: first_rows.is_some() };
+    let deferred = if is_complete {
+        None
+    } else {
+        DeferredRows::open(frontend, query, params, demand).await?
     };
-    if !is_complete
-        && routines.side_effects.get() != effects_before
-        && calls_per_row(query, &volatility(frontend))
-    {
-        return Err(premature_effects());
-    }
+    let (rows, premature) = match &deferred {
+        Some(deferred) => {
+            (CursorRows::Values(ValueRows::new(frontend.memory())), deferred.premature)
+        }
+        None => {
+            let effects_before = routines.side_effects.get();
+            let rows = frontend.materialize(query, params).await?;
+            let premature = Premature::of(frontend, query, effects_before, rows.count() as usize);
+            (rows, premature.filter(|_| !is_complete))
+        }
+    };
+    // A loop usually reads all rows, so it fails only if it ends early.
+    premature.filter(|_| !demand.is_loop).map_or(Ok(()), |work| work.check(0))?;
     let is_committed = frontend.context().transaction.is_none();
     let cursor = Cursor {
         deferred,
+        premature,
         is_committed,
         ..Cursor::new(definition, rows, frontend.engine().wall())
     };
@@ -90,30 +102,28 @@ pub async fn open_cursor(
     Ok(cursors.add(name, cursor))
 }
 
-/// Runs `query` without the volatile calls of its select list, which the result makes on demand.
-/// Returns `None`, and runs nothing, if there are no such calls.
-pub(crate) async fn defer_rows(
-    frontend: &mut impl Frontend,
-    query: &Arc<Prepared>,
-    params: &[Datum],
-) -> SqlResult<Option<Box<DeferredRows>>> {
-    let Some((source, mut deferred)) =
-        DeferredRows::split(query, &volatility(frontend), frontend.memory())
-    else {
-        return Ok(None);
-    };
-    let effects_before = frontend.context().routines.side_effects.get();
-    frontend.collect(&source, params, &mut deferred.inputs).await?;
-    if frontend.context().routines.side_effects.get() != effects_before
-        && calls_per_row(&source, &volatility(frontend))
-    {
-        return Err(premature_effects());
+/// Computes the remaining rows of the cursors that loops are reading, because their transaction is
+/// about to end.
+///
+/// # Errors
+/// The errors of their functions and locks.
+pub async fn hold_pinned_cursors(frontend: &mut impl Frontend) -> SqlResult<()> {
+    let routines = frontend.context().routines.clone();
+    let mut names = Vec::new();
+    for (name, cursor) in routines.cursors.borrow_mut().by_name.iter_mut() {
+        if cursor.is_pinned {
+            cursor.premature = None;
+            names.extend(cursor.deferred.is_some().then(|| name.clone()));
+        }
     }
-    Ok(Some(Box::new(deferred)))
-}
-
-fn volatility(frontend: &impl Frontend) -> impl Fn(u32) -> bool {
-    |oid| frontend.engine().is_volatile(frontend.context(), oid)
+    for name in names {
+        let (name, mut cursor) = take(frontend.context(), &name)?;
+        let computed = compute_rows(frontend, &name, &mut cursor, usize::MAX).await;
+        cursor.deferred = None;
+        routines.cursors.borrow_mut().by_name.insert(name, cursor);
+        computed?;
+    }
+    Ok(())
 }
 
 /// Executes `FETCH`, or `MOVE` if `is_move` is set, and returns the command tag with the row count.
@@ -160,9 +170,14 @@ pub async fn fetch_first(
     fetched
 }
 
-/// Closes the cursor `name`. Fails with SQLSTATE 34000 if it does not exist.
+/// Closes the cursor `name`.
+///
+/// # Errors
+/// 34000 if it does not exist, or 0A000 if a loop leaves rows unread for which work has been done.
 pub fn close_cursor(context: &SessionContext, name: &str) -> SqlResult<()> {
-    take(context, name).map(drop)
+    let (_, cursor) = take(context, name)?;
+    let unread = cursor.premature.zip(cursor.query_loop);
+    unread.map_or(Ok(()), |(work, batch)| work.check(batch.computed_at(cursor.position)))
 }
 
 /// Executes `CLOSE ALL`. Fails with SQLSTATE 24000 if a loop is reading a cursor.
@@ -196,24 +211,40 @@ async fn advance(
     cursor: &mut Cursor,
     fetch: Fetch,
 ) -> SqlResult<Option<(usize, usize)>> {
+    compute_rows(frontend, name, cursor, cursor.rows_needed(fetch)).await?;
+    cursor.advance(fetch)
+}
+
+/// Computes the first `needed` rows of the cursor `name`, or all if there are fewer.
+async fn compute_rows(
+    frontend: &mut impl Frontend,
+    name: &str,
+    cursor: &mut Cursor,
+    needed: usize,
+) -> SqlResult<()> {
     if cursor.has_failed {
         return Err(cannot_run(name));
     }
-    let needed = cursor.rows_needed(fetch);
-    while let (Some(deferred), CursorRows::Values(values)) =
-        (&mut cursor.deferred, &mut cursor.rows)
-        && let Some(batch) = deferred.next_batch(needed.saturating_sub(values.rows.len()))
-    {
-        values.keep();
-        if let Err(error) = frontend.collect(&batch, &[], values).await {
-            // The batch has used up its inputs, so no later fetch could return the right rows.
-            cursor.has_failed = true;
-            // A routine that is repeated opens its cursor again, but a client's `FETCH` cannot.
-            let retry_reason = error.retry_reason.filter(|_| frontend.caller() != Caller::Client);
-            return Err(SqlError { retry_reason, ..error });
+    let (Some(deferred), CursorRows::Values(values)) = (&mut cursor.deferred, &mut cursor.rows)
+    else {
+        return Ok(());
+    };
+    let computed: SqlResult<()> = async {
+        loop {
+            let wanted = needed.saturating_sub(values.rows.len());
+            let Some(batch) = deferred.next_batch(frontend, wanted).await? else { return Ok(()) };
+            values.keep();
+            frontend.collect(&batch, &[], values).await?;
         }
     }
-    cursor.advance(fetch)
+    .await;
+    computed.map_err(|error| {
+        // The batch has used up its inputs, so no later fetch could return the right rows.
+        cursor.has_failed = true;
+        // A routine that is repeated opens its cursor again, but a client's `FETCH` cannot.
+        let retry_reason = error.retry_reason.filter(|_| frontend.caller() != Caller::Client);
+        SqlError { retry_reason, ..error }
+    })
 }
 
 /// Delivers the rows of `cursor` from number `first` to number `last`, in either direction.

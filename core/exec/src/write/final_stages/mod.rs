@@ -12,6 +12,8 @@ use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask};
 
 pub use checks::KeyTaskExec;
 
+use super::foreign_keys::KeyQueue;
+use super::table_writer::{KeyDependence, TableWriter};
 use super::{StatementWrites, exclusions};
 use crate::operator::Row;
 use crate::{ExecContext, ReturningSink};
@@ -72,6 +74,42 @@ impl<'p> FinalStages<'p> {
             self.running.pop();
         }
     }
+}
+
+/// Enforces the foreign keys for the changes of an oversized statement so far, if they take too much
+/// memory and the result cannot depend on its later changes. `writer` belongs to its main command.
+///
+/// # Errors
+/// As [`FinalStages::advance`].
+pub(super) fn enforce_keys_early<'p>(
+    writer: &TableWriter<'p>,
+    writes: &mut StatementWrites<'p>,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
+    let Some(plan) = &writes.prepared.foreign_keys else { return Ok(()) };
+    if !context.memory.should_spill(writes.key_bytes) {
+        return Ok(());
+    }
+    // In a cycle, a row could reference, or be changed through, a later row.
+    let is_target = |at: usize| plan.tables[at].table.id == writer.rules.table.id;
+    let may_be_in_cycle = plan.keys.iter().any(|key| is_target(key.parent))
+        && plan.keys.iter().any(|key| is_target(key.child));
+    if may_be_in_cycle
+        || writer.mode.keys == KeyDependence::Simultaneous
+        || writes.prepared.has_modifying_cte()
+    {
+        return Ok(());
+    }
+    writes.flush(context)?;
+    writes.events.keys.end_command();
+    // The actions change only other tables, so they get write sets that are freed with them.
+    let own_sets = std::mem::take(&mut writes.sets);
+    let (kept_bytes, mut stages) =
+        (context.memory.used() - writes.key_bytes, FinalStages::default());
+    context.drive(|context| stages.enforce_foreign_keys(plan, writes, context))?;
+    (writes.sets, writes.events.keys, writes.key_bytes) = (own_sets, KeyQueue::default(), 0);
+    context.memory.shrink_to(kept_bytes);
+    Ok(())
 }
 
 impl<'p> KeyStage<'p> {

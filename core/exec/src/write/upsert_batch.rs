@@ -1,0 +1,123 @@
+//! Batches of `INSERT … ON CONFLICT` in a hosted statement.
+//!
+//! The outcome of each row decides which stages come next, so a hosted statement normally needs an
+//! internal statement for every row. If no user code runs between two rows, however, nothing can tell
+//! that later rows are already inserted. One internal statement per table then finds the outcomes of a
+//! whole batch, and the rows pass through the other stages afterward.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::SqlResult;
+use basalt_plan::hosted::{ChangedTable, ConflictTarget};
+use basalt_plan::preserves_keys;
+use basalt_plan::row_security::CheckedRow;
+use basalt_types::trigger::TriggerTiming;
+
+use super::StatementWrites;
+use super::partitions::leaf_target;
+use super::table_writer::TableWriter;
+use crate::ExecContext;
+use crate::hosted::PendingWrites;
+use crate::operator::Row;
+
+/// The result of trying to insert one row.
+pub struct UpsertOutcome {
+    /// The proposed row, with its generated columns.
+    pub row: Row,
+    /// The row that it conflicts with, or `None` if it was inserted.
+    pub existing: Option<Row>,
+}
+
+/// Tries to insert the complete `rows` into `table`, and returns the outcome of each.
+pub fn run(
+    table: &Arc<ChangedTable>,
+    rows: Vec<Row>,
+    target: ConflictTarget,
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<UpsertOutcome>> {
+    let (host, mut found) = (context.host()?, Vec::<Row>::new());
+    host.run(
+        &PendingWrites::upsert(host.statement(), table, rows.clone(), target),
+        &[],
+        &mut found,
+    )?;
+    assert_eq!(found.len(), rows.len(), "each row has an outcome");
+    let outcome = |(row, found): (Row, Row)| UpsertOutcome {
+        row,
+        existing: (!found.is_empty()).then_some(found),
+    };
+    Ok(rows.into_iter().zip(found).map(outcome).collect())
+}
+
+impl<'p> TableWriter<'p> {
+    /// Finds the outcomes of as many leading `rows` as can be inserted ahead of their turn.
+    pub fn insert_ahead(
+        &mut self,
+        rows: &[Row],
+        target: ConflictTarget,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        if self.hosted.is_none() || rows.len() < 2 || !writes.prepared.access.calls.is_empty() {
+            return Ok(());
+        }
+        let mut batches = BTreeMap::<Option<usize>, Vec<Row>>::new();
+        for row in rows {
+            match self.complete_ahead(row, writes, context) {
+                Ok(Some((leaf, row))) => batches.entry(leaf).or_default().push(row),
+                Err(error) if !error.state.is_data_error() => return Err(error),
+                // The row fails again in its turn, unless an earlier row does.
+                Ok(None) | Err(_) => break,
+            }
+        }
+        writes.flush(context)?;
+        for (leaf, rows) in batches {
+            let writer = match leaf {
+                Some(leaf) => self.leaves.get_mut(&leaf).expect("the leaf has completed a row"),
+                None => &mut *self,
+            };
+            let target = writer.routed.map_or(Ok(target), |leaf| leaf_target(leaf, target))?;
+            let table = writer.hosted.expect("only a hosted table inserts ahead");
+            assert!(writer.inserted_ahead.is_empty(), "the previous batch has been used");
+            writer.inserted_ahead = run(table, rows, target, context)?.into();
+        }
+        Ok(())
+    }
+
+    /// Returns the position of the leaf for `row`, if the table is partitioned, and the complete row.
+    /// Returns `None` if the row must wait for its turn.
+    fn complete_ahead(
+        &mut self,
+        row: &Row,
+        writes: &StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<(Option<usize>, Row)>> {
+        let (writer, leaf, mut row) = match self.partitions() {
+            Some(partitions) => {
+                let placed = self.place(partitions, row, context)?;
+                (self.leaf(partitions, placed.leaf, writes), Some(placed.leaf), placed.row)
+            }
+            None => (self, None, row.clone()),
+        };
+        if !writer.has_independent_rows() {
+            return Ok(None);
+        }
+        writer.complete(&mut row, CheckedRow::Inserted, context)?;
+        Ok(Some((leaf, row)))
+    }
+
+    /// Returns whether no stage of one row can affect, or observe, the conflicts of later rows.
+    fn has_independent_rows(&self) -> bool {
+        let Some(changed) = self.hosted else { return false };
+        let runs_later = changed.triggers.iter().all(|trigger| {
+            (!trigger.def.is_per_row || trigger.def.timing == TriggerTiming::After)
+                && !trigger.condition.as_ref().is_some_and(|when| when.calls_user_code())
+        });
+        let assigned = self.assigned.iter().copied();
+        runs_later
+            && changed.exclusions.is_empty()
+            && !self.rules.checks.iter().any(|check| check.condition.calls_user_code())
+            && (self.assigned.is_empty() || preserves_keys(self.rules.table, assigned))
+    }
+}

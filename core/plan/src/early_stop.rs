@@ -1,0 +1,119 @@
+//! The work that a plan can leave undone if its consumer stops early.
+//!
+//! PostgreSQL computes rows on demand. A `LIMIT`, an `EXISTS` or a cursor that reads only some rows
+//! therefore also determines which rows are locked. That holds through *streaming* operators, which
+//! produce each output row from one input row. Below a join, it depends on the plan.
+
+use basalt_expr::Expr;
+use basalt_types::{Datum, SqlType};
+
+use crate::hosted::PART_PARAM;
+use crate::logical::LockedTable;
+use crate::lower::add_limit;
+use crate::physical::LockPhase;
+use crate::{Logical, Physical, Plan, Prepared, SubqueryKind};
+
+impl Logical {
+    /// Returns the input of a streaming operator, or `None` for any other.
+    pub fn streamed_input(&self) -> Option<&Logical> {
+        match self {
+            Logical::Project { input, .. }
+            | Logical::Filter { input, .. }
+            | Logical::Barrier { input }
+            | Logical::Limit { input, .. }
+            | Logical::LockRows { input, .. } => Some(input),
+            Logical::Mark(mark) => Some(&mark.input),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the plan locks rows as they are read from it.
+    pub fn locks_on_demand(&self) -> bool {
+        matches!(self, Logical::LockRows { .. })
+            || self.streamed_input().is_some_and(Logical::locks_on_demand)
+    }
+}
+
+impl Physical {
+    /// Returns the input of a streaming operator, or `None` for any other.
+    pub fn streamed_input(&self) -> Option<&Physical> {
+        match self {
+            Physical::Project { input, .. }
+            | Physical::Filter { input, .. }
+            | Physical::Limit { input, .. }
+            | Physical::LockRows { input, .. } => Some(input),
+            Physical::Mark(mark) => Some(&mark.input),
+            _ => None,
+        }
+    }
+
+    /// Returns a plan for the first `count` rows of this one.
+    #[must_use]
+    pub fn first_rows(self, count: u64) -> Physical {
+        let count = Datum::Int8(i64::try_from(count).unwrap_or(i64::MAX));
+        add_limit(self, Some(Expr::constant(count, SqlType::Int8)), None)
+    }
+
+    /// Returns a plan that locks the `tables` of `rows`, which an earlier statement has read, and outputs
+    /// the statuses that `phase` describes.
+    pub fn recheck(rows: &[Vec<Datum>], tables: &[LockedTable], phase: LockPhase) -> Physical {
+        let constant = |value: &Datum| Expr::constant(value.clone(), SqlType::Unknown);
+        let rows = rows.iter().map(|row| row.iter().map(constant).collect()).collect();
+        let input = Box::new(Physical::Values { rows });
+        Physical::LockRows { input, tables: tables.to_vec(), top: None, phase }
+    }
+
+    /// Returns whether the plan reads the CTE `param` to its end. `may_stop` tells whether the plan's own
+    /// consumer may stop early.
+    fn exhausts(&self, param: usize, may_stop: bool) -> bool {
+        if let Physical::CteScan(scan) = self {
+            return scan.param == param && !may_stop;
+        }
+        let may_stop = may_stop || matches!(self, Physical::Limit { limit: Some(_), .. });
+        let is_streamed = |input| self.streamed_input().is_some_and(|own| std::ptr::eq(own, input));
+        self.inputs().into_iter().any(|input| input.exhausts(param, may_stop && is_streamed(input)))
+    }
+}
+
+impl Prepared {
+    /// Returns whether `plan`, which belongs to this statement, locks rows as they are read from it.
+    pub fn locks_on_demand(&self, plan: &Physical) -> bool {
+        let Physical::CteScan(scan) = plan else {
+            return matches!(plan, Physical::LockRows { .. })
+                || plan.streamed_input().is_some_and(|input| self.locks_on_demand(input));
+        };
+        let parts = self.hosted.as_ref().map_or(&[][..], |hosted| &hosted.parts);
+        if let Some(part) = scan.param.checked_sub(PART_PARAM).and_then(|at| parts.get(at)) {
+            // The CTEs of a part have the numbers of the hosted statement, and are read completely.
+            let source = part.statement.plan.source().filter(|_| part.inputs.is_empty());
+            return source.is_some_and(|source| part.statement.locks_on_demand(source));
+        }
+        let cte = scan.param.checked_sub(self.params.len()).and_then(|at| self.subqueries.get(at));
+        cte.is_some_and(|cte| matches!(&cte.plan, Plan::Query(plan) if self.locks_on_demand(plan)))
+    }
+
+    /// Returns the parameter numbers of the materialized CTEs that lock rows, and that no scan is certain
+    /// to read to the end.
+    pub fn partly_read_locking_ctes(&self) -> Vec<usize> {
+        if !self.access.locks_any_rows() {
+            return Vec::new();
+        }
+        let is_exhausted = |param: usize| {
+            let others = self.subqueries.iter().map(|subquery| (&subquery.plan, subquery.kind));
+            let mut parts = self.hosted.iter().flat_map(|hosted| &hosted.parts);
+            others.chain([(&self.plan, SubqueryKind::Rows)]).any(|(plan, kind)| {
+                plan.source().is_some_and(|plan| plan.exhausts(param, kind == SubqueryKind::Exists))
+            }) || parts.any(|part| part.inputs.contains(&param))
+        };
+        let mut found = Vec::new();
+        for (param, subquery) in (self.params.len()..).zip(&self.subqueries) {
+            if let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind)
+                && self.locks_on_demand(plan)
+                && !is_exhausted(param)
+            {
+                found.push(param);
+            }
+        }
+        found
+    }
+}

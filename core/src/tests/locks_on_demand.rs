@@ -1,0 +1,93 @@
+//! Tests that cursors, loops and limits lock rows and call functions only on demand, on one replica set
+//! and on three.
+
+use super::isolation::{Cluster, on_both};
+
+const SETUP: &str = "
+    a: set default_transaction_isolation = 'read committed' => SET
+    b: set default_transaction_isolation = 'read committed' => SET
+    c: create table job (id int primary key, v int) => CREATE
+    c: create table part (id int primary key, v int) partition by range (id) => CREATE
+    c: create table low partition of part for values from (1) to (3) => CREATE
+    c: create table high partition of part default => CREATE
+    c: insert into part select g, 0 from generate_series(1, 9) g => INSERT
+    c: create function same(n int) returns int stable language plpgsql as \
+       'begin loop return n; end loop; end' => CREATE
+    c: create function count_call() returns int language plpgsql as \
+       'begin update job set v = v + 1 where id = 1; return 1; end' => CREATE
+    c: create function stop_at(n int) returns void language plpgsql as 'declare r record; begin \
+       for r in select id from job order by id for update loop exit when r.id = n; end loop; \
+       end' => CREATE
+    c: create function calls_until(n int) returns void language plpgsql as 'declare r record; \
+       begin for r in select id, count_call() from job order by id loop exit when r.id = n; \
+       end loop; end' => CREATE";
+
+const RESET: &str =
+    "c: delete from job; insert into job select g, 0 from generate_series(1, 100) g => INSERT";
+
+/// Replaces `LOCKED t` in `line` with a query for the locked rows of `t`.
+fn expand(line: &str) -> String {
+    let Some((client, rest)) = line.split_once("LOCKED ") else { return line.to_owned() };
+    let (table, expected) = rest.split_once(' ').expect("a result follows the table");
+    format!(
+        "{client}select coalesce('<' || min(id) || ' ' || max(id) || ' ' || count(*) || '>', '<none>') \
+         from {table} where id not in (select id from {table} for update skip locked) {expected}"
+    )
+}
+
+fn run_case(cluster: &mut Cluster, script: &str) {
+    let lines = script.lines().filter(|line| !line.starts_with('#')).map(expand);
+    cluster.run(RESET);
+    cluster.run(&lines.collect::<Vec<_>>().join("\n"));
+    cluster.run("a: rollback => ROLLBACK\nb: rollback => ROLLBACK");
+}
+
+#[test]
+fn only_the_rows_that_are_read_are_locked() {
+    on_both(|cluster| {
+        cluster.run(SETUP);
+        for script in include_str!("locks_on_demand.txt").split("\n\n") {
+            run_case(cluster, script);
+        }
+    });
+}
+
+#[test]
+fn work_that_cannot_wait_for_a_fetch_is_an_error_if_rows_stay_unread() {
+    on_both(|cluster| {
+        cluster.run(SETUP);
+        let locks = "select id from (select id from job limit 12 for update) j where id > 0";
+        let calls = "select id from job where id <= 12 and count_call() > 0";
+        for query in [locks, calls] {
+            let loop_until = |last: u32| {
+                format!(
+                    "do 'declare r record; n int = 0; begin for r in {query} loop n = n + 1; \
+                     exit when n = {last}; end loop; end'"
+                )
+            };
+            let (partial, whole) = (loop_until(5), loop_until(12));
+            let script = format!(
+                "a: {partial} => 0A000
+                 a: {whole} => DO
+                 a: begin; declare c cursor for {query} => 0A000"
+            );
+            run_case(cluster, &script);
+        }
+    });
+}
+
+#[test]
+fn a_waiter_does_not_wait_for_the_next_row_with_a_deleted_key() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    run_case(
+        &mut cluster,
+        "c: begin isolation level read committed; delete from job where id = 3 => DELETE 1
+         a: begin => BEGIN
+         a: insert into job values (3, 2) on conflict (id) do update set v = 1 => ...
+         b: update job set v = 3 where id = 3 and v = 0 => ...
+         c: commit => COMMIT
+         a => INSERT 0 1
+         b => UPDATE 0",
+    );
+}
