@@ -206,6 +206,7 @@ impl Instance {
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);
             upgrade::advance(&self.state);
+            crate::analyze::refresh::advance(&self.state);
             readiness::advance(&self.state);
             crate::rpc::notifications::advance(&self.state);
             plugin::supervisor::advance(&self.state);

@@ -21,6 +21,7 @@
 //! | [`plugin`] | the lifecycle of plugins, and their services |
 //! | `logical` | PostgreSQL's logical replication protocol, as a publisher and as a subscriber |
 //! | `advisory` | cluster-wide advisory locks |
+//! | `analyze` | sampled statistics of tables, for the planner |
 //! | `feed` | replication slots, the merged feed of committed changes, and the server side of backups |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
 //! | `cold` | tables on disk: waiting for blocks, flushes, compaction, throttling and repair |
@@ -53,6 +54,7 @@
 //! even in the same process.
 
 mod advisory;
+mod analyze;
 mod clients;
 mod cold;
 pub mod config;

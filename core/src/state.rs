@@ -26,6 +26,7 @@ use basalt_storage::SpillSpace;
 use basalt_storage::disk::DiskHandle;
 
 use crate::advisory::state::AdvisoryState;
+use crate::analyze::state::AnalyzeState;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::config::Config;
@@ -102,6 +103,7 @@ pub struct State {
     pub cold: ColdState,
     pub feed: FeedState,
     pub query: QueryState,
+    pub analyze: AnalyzeState,
     pub followers: FollowerState,
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
@@ -175,6 +177,7 @@ impl State {
             cold,
             feed: FeedState::default(),
             query: QueryState::new(resources),
+            analyze: AnalyzeState::default(),
             followers: FollowerState::default(),
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),

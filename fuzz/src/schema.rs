@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use basalt_core::base::{CatalogVersion, IndexId, TableId, UserId};
 use basalt_core::plan::catalog::{Catalog, Relation};
+use basalt_core::plan::selectivity::TableProfile;
 use basalt_core::planner::BindContext;
 use basalt_core::types::schema::{
     ColumnDef, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod, RelationKind,
@@ -159,10 +160,10 @@ impl Catalog for Schema {
         (name == "admin").then_some(UserId(1))
     }
 
-    /// Returns a made-up size in bytes for table `id`. The sizes differ widely, so that the planner
-    /// uses different join strategies.
-    fn table_bytes(&self, id: TableId) -> Option<u64> {
-        Some(1 << (id.0 % 3 * 15))
+    /// Returns a made-up number of rows for table `id`. The sizes differ widely, so that the
+    /// planner uses different join strategies.
+    fn table_profile(&self, id: TableId) -> Option<TableProfile> {
+        Some(TableProfile { rows: f64::from(1 << (id.0 % 3 * 10)), statistics: None })
     }
 
     fn is_distributed(&self) -> bool {

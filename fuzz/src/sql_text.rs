@@ -49,7 +49,7 @@ fn explain_all(prepared: Prepared) {
     }
     let of = Arc::new(prepared);
     for json in [false, true] {
-        let explain = Explain { statement: of.clone(), buckets: true, json };
+        let explain = Explain { statement: of.clone(), buckets: true, json, costs: true };
         assert!(!explain::lines(&explain, None).is_empty());
     }
 }

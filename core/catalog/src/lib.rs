@@ -10,6 +10,7 @@
 //! | [`access`] | privileges, their checks, and the statements that change them |
 //! | [`ddl`] | resolution of DDL requests into the schema changes that shards apply |
 //! | [`roles`] | roles, their attributes and memberships |
+//! | [`statistics`] | the distribution of a table's values, for the optimizer and `pg_stats` |
 //! | [`tier`] | the classes of instances in which tables are placed |
 //! | [`index_deparse`] | index keys and generated columns as SQL text |
 //!
@@ -35,4 +36,5 @@ pub mod plugins;
 pub mod published_tables;
 pub mod replication;
 pub mod roles;
+pub mod statistics;
 pub mod tier;

@@ -82,10 +82,14 @@ impl<'p> ApplyExec<'p> {
             announce_subplan(&self.plan.right, &self.plan.arguments, rows, context);
         }
         let Some(row) = self.pending.next() else { return Poll::Ready(Ok(false)) };
+        let mut right = open(&self.plan.right);
+        if self.plan.kind.is_left_only() {
+            right.start_small(1);
+        }
         self.current = Some(OuterRow {
             params: bind_arguments(&self.plan.arguments, &row, context)?,
             row,
-            right: open(&self.plan.right),
+            right,
             has_match: false,
             reserved_bytes: 0,
         });
@@ -158,6 +162,10 @@ impl Operator for ApplyExec<'_> {
         }
         let batch = std::mem::take(&mut self.ready);
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+    }
+
+    fn start_small(&mut self, count: usize) {
+        self.left.start_small(count);
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {

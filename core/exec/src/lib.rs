@@ -21,7 +21,8 @@
 //! |---|---|
 //! | [`operator`], [`time_slice`], [`memory`] | the operator interface, time slices and memory limits |
 //! | [`storage_reader`], [`sink`] | the source of stored rows and the destination of results |
-//! | `scan`, [`point_query`], `count`, [`key_encoding`] | scans, their fast paths and key encoding |
+//! | `scan`, [`point_query`], `count` | scans and their fast paths |
+//! | [`key_encoding`], `key_ranges` | the keys and key ranges that a scan reads |
 //! | `join`, `apply`, `mark_join`, `hash_table` | joins |
 //! | `aggregate`, `distinct`, `set_op`, `window` | grouping, set operations and windows |
 //! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
@@ -67,6 +68,7 @@ mod host;
 pub mod hosted;
 mod join;
 pub mod key_encoding;
+mod key_ranges;
 mod lock_rows;
 mod mark_join;
 pub mod memory;

@@ -206,6 +206,10 @@ impl Operator for MarkJoinExec<'_> {
         Poll::Ready(Ok(Some(std::mem::take(&mut self.marked))))
     }
 
+    fn start_small(&mut self, count: usize) {
+        self.input.start_small(count);
+    }
+
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
         if self.plan.is_volatile {
             return 0;

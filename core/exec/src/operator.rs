@@ -62,6 +62,10 @@ pub trait Operator {
     /// at least `count` rows if there are that many.
     fn expect_rows(&mut self, _count: usize) {}
 
+    /// Tells the operator, before the first call of [`Operator::next`], that its consumer will
+    /// probably stop after `count` rows, so that scans start with batches of that size.
+    fn start_small(&mut self, _count: usize) {}
+
     /// Tells the operator, before the first call of [`Operator::next`], that its consumer needs
     /// only the first `wanted` rows in the order of `columns`. Returns the number of leading
     /// columns that [`Operator::narrow_range`] can use, or 0 if narrowing has no effect.
@@ -139,6 +143,11 @@ impl<'p> ExecNode<'p> {
     /// Tells the operator that its consumer will read at least `count` rows if there are that many.
     pub fn expect_rows(&mut self, count: usize) {
         self.operator.expect_rows(count);
+    }
+
+    /// See [`Operator::start_small`].
+    pub fn start_small(&mut self, count: usize) {
+        self.operator.start_small(count);
     }
 
     /// Tells the operator that its consumer needs only the first `wanted` rows in the sort order
@@ -239,9 +248,10 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Limit { input, limit, offset } => {
             Box::new(LimitExec::new(open_with_limit(input, true), limit.as_ref(), offset.as_ref()))
         }
-        Physical::Append { left, right } => {
-            Box::new(AppendExec { inputs: [Some(open(left)), Some(open(right))] })
-        }
+        Physical::Append { left, right } => Box::new(AppendExec {
+            inputs: [Some(open(left)), Some(open(right))],
+            bound_columns: [0; 2],
+        }),
         Physical::SetOperation { kind, all, left, right, types } => {
             Box::new(SetOpExec::new(*kind, *all, open(left), open(right), types))
         }
@@ -386,6 +396,10 @@ struct FilterExec<'p> {
 }
 
 impl Operator for FilterExec<'_> {
+    fn start_small(&mut self, count: usize) {
+        self.input.start_small(count);
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         self.deferred_error.raise()?;
         loop {
@@ -451,6 +465,10 @@ impl ProjectExec<'_> {
 }
 
 impl Operator for ProjectExec<'_> {
+    fn start_small(&mut self, count: usize) {
+        self.input.start_small(count);
+    }
+
     fn expect_rows(&mut self, count: usize) {
         self.input.expect_rows(count);
     }
@@ -589,8 +607,9 @@ impl Operator for LimitExec<'_> {
             None => {
                 let skip = offset_value(self.offset, context)?;
                 let limit = limit_value(self.limit, context)?;
-                self.input
-                    .expect_rows(usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX));
+                let count = usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX);
+                self.input.expect_rows(count);
+                self.input.start_small(count);
                 self.remaining.insert((skip, limit))
             }
         };
@@ -611,9 +630,32 @@ impl Operator for LimitExec<'_> {
 
 struct AppendExec<'p> {
     inputs: [Option<ExecNode<'p>>; 2],
+    /// The number of sort columns by which each input can skip rows.
+    bound_columns: [usize; 2],
 }
 
 impl Operator for AppendExec<'_> {
+    fn start_small(&mut self, count: usize) {
+        self.inputs.iter_mut().flatten().for_each(|input| input.start_small(count));
+    }
+
+    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
+        let push = |input: &mut Option<ExecNode<'_>>| {
+            input.as_mut().map_or(0, |input| input.push_top_n(columns, wanted))
+        };
+        self.bound_columns = self.inputs.each_mut().map(push);
+        self.bound_columns[0].max(self.bound_columns[1])
+    }
+
+    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
+        for (input, count) in self.inputs.iter_mut().zip(self.bound_columns) {
+            let usable = &values[..count.min(values.len())];
+            if let Some(input) = input.as_mut().filter(|_| count > 0) {
+                input.narrow_range(usable, excludes_equal && usable.len() == values.len());
+            }
+        }
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         for input in &mut self.inputs {
             let Some(open) = input else { continue };

@@ -110,7 +110,7 @@ fn read_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'_>) -> S
 /// Appends the scans of `plan` that look up keys by equality to `scans`.
 fn collect_lookups<'p>(plan: &'p Physical, scans: &mut Vec<&'p TableScan>) {
     match plan {
-        Physical::Scan(scan) => scans.extend(scan.is_lookup().then_some(scan)),
+        Physical::Scan(scan) => scans.extend(scan.access.is_lookup().then_some(scan)),
         Physical::Motion(_) => {}
         plan => plan.inputs().into_iter().for_each(|input| collect_lookups(input, scans)),
     }

@@ -5,14 +5,14 @@ use std::rc::Rc;
 use std::task::{Poll, ready};
 
 use basalt_base::codec::Writer;
-use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, Wire};
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState, Wire};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
-use basalt_plan::access_path;
+use basalt_plan::access_path::{self, ProvidedOrder};
 use basalt_plan::explain::Carrier;
 use basalt_plan::inverted_search::Searchable;
 use basalt_plan::logical::Series;
-use basalt_plan::physical::{Access, BoundExpr, Buckets, RangeExprs, TableScan, VirtualScan};
+use basalt_plan::physical::{Access, Buckets, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
 use basalt_types::inverted::{InvertedColumn, OperatorClass};
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
@@ -21,7 +21,8 @@ use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 use super::ExecContext;
 use super::operator::{BATCH_ROWS, DeferredError, Operator, Row, project};
 use crate::global_index::IndexTable;
-use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
+use crate::key_encoding::{self, KeyCoercion, coerce_key};
+use crate::key_ranges::{PrefixedRange, ScannedKey, candidate_values};
 use crate::storage_reader::{
     FirstRows, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
@@ -48,6 +49,8 @@ pub struct TableScanExec<'p> {
     top_n: Option<TopNScan>,
     /// The rows that suffice for the consumer, if the key order is its sort order.
     first_rows: Option<FirstRows>,
+    /// The number of keys to read in the next step. It doubles each time.
+    step_rows: usize,
 }
 
 enum ScanState<'p> {
@@ -58,8 +61,7 @@ enum ScanState<'p> {
     },
     Range {
         request: ScanRequest<'p>,
-        /// The encoded values of the leading key columns that are fixed by equality conditions.
-        /// Every key in the range starts with them.
+        /// The [prefix](PrefixedRange::prefix) of the current range.
         prefix: Vec<u8>,
         position: ScanPosition,
         /// The ranges to scan after this one.
@@ -87,14 +89,6 @@ enum ScanStep<T> {
     Copied,
 }
 
-/// A key range to scan.
-struct PrefixedRange {
-    source: ScanSource,
-    /// The encoded values of the leading key columns that equality conditions fix for the range.
-    prefix: Vec<u8>,
-    range: KeyRange,
-}
-
 /// The state of a scan that feeds a top-N sort (`ORDER BY … LIMIT`) on the key columns that follow
 /// those fixed by equality conditions. The sort keeps the best N rows and uses the last of them to
 /// narrow the key range:
@@ -105,15 +99,32 @@ struct PrefixedRange {
 ///                             bucket 2:             stops before 3
 /// ```
 struct TopNScan {
-    columns: Vec<(SqlType, KeyOrder)>,
-    /// Whether the sort order is the reverse of the key order.
-    is_reversed: bool,
-    /// The number of rows to read in the next step. It doubles each time.
-    batch_rows: usize,
+    order: ProvidedOrder,
+    /// The number of keys to read first in each range.
+    first_step_rows: usize,
+    /// The encoded sort columns beyond which no row is needed, and whether equal rows are not
+    /// either.
+    cutoff: Option<(Vec<u8>, bool)>,
 }
 
-/// The minimum size of the first batch of a top-N scan.
-const TOP_N_BATCH_ROWS_MIN: usize = 16;
+impl TopNScan {
+    /// Removes the keys beyond the cutoff from `range`, whose keys all start with `prefix`.
+    fn narrow(&self, prefix: &[u8], range: &mut KeyRange) {
+        let Some((cutoff, excludes_equal)) = &self.cutoff else { return };
+        let equal = key_encoding::prefix_range([prefix, cutoff].concat());
+        let KeyRange { start, end } = range;
+        if self.order.is_reversed {
+            let first = if *excludes_equal { equal.end.unwrap_or_default() } else { equal.start };
+            *start = std::mem::take(start).max(first);
+        } else {
+            let last = if *excludes_equal { Some(equal.start) } else { equal.end };
+            *end = last.into_iter().chain(end.take()).min();
+        }
+    }
+}
+
+/// The minimum size of the first batch of a scan that may stop early.
+const FIRST_STEP_ROWS_MIN: usize = 16;
 
 /// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
 /// paths.
@@ -132,6 +143,7 @@ impl<'p> TableScanExec<'p> {
             deferred_error: DeferredError::default(),
             top_n: None,
             first_rows: None,
+            step_rows: BATCH_ROWS,
         }
     }
 
@@ -244,6 +256,27 @@ impl<'p> TableScanExec<'p> {
         has_more
     }
 
+    fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        // A narrowed range would not match the pages that were requested in advance.
+        if context.reader.supports_filters() && !self.plan.is_paged {
+            self.top_n = None;
+        }
+        let order = self.top_n.as_ref().map(|top| &top.order);
+        self.state = start(self.plan, order, context)?;
+        if self.state.has_several_reads() && !self.plan.is_paged {
+            prefetch::announce_scan(self.plan, context.eval.params, context);
+        }
+        if let (Some(top), ScanState::Range { request, prefix, position, .. }) =
+            (&self.top_n, &mut self.state)
+        {
+            // Scan backward only within one bucket or index. Across all buckets each one is
+            // small, and a forward scan is faster.
+            position.backwards = top.order.is_reversed && is_in_key_order(request);
+            top.narrow(prefix, &mut request.range);
+        }
+        Ok(())
+    }
+
     /// Passes the next batch of encoded rows from storage to `found`. Returns false at the end.
     fn fetch_stored<'s>(
         &mut self,
@@ -251,17 +284,7 @@ impl<'p> TableScanExec<'p> {
         context: &ExecContext<'s>,
     ) -> SqlResult<bool> {
         if matches!(self.state, ScanState::New) {
-            self.state = start(self.plan, context)?;
-            if self.state.has_several_reads() {
-                prefetch::announce_scan(self.plan, context.eval.params, context);
-            }
-            if let (Some(first), ScanState::Range { request, position, .. }) =
-                (&self.top_n, &mut self.state)
-            {
-                // Scan backward only within one bucket or index. Across all buckets each one is
-                // small, and a forward scan is faster.
-                position.backwards = first.is_reversed && is_in_key_order(request);
-            }
+            self.start(context)?;
         }
         let table: &'p TableDef = &self.plan.table;
         match &mut self.state {
@@ -291,6 +314,10 @@ impl<'p> TableScanExec<'p> {
                         (next.source, next.prefix, next.range);
                     let backwards = position.backwards;
                     *position = ScanPosition { backwards, ..ScanPosition::default() };
+                    if let Some(top) = &self.top_n {
+                        top.narrow(prefix, &mut request.range);
+                        self.step_rows = top.first_step_rows;
+                    }
                 }
                 // The reader must count only rows that pass the filter, and read them in key order.
                 let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
@@ -301,13 +328,16 @@ impl<'p> TableScanExec<'p> {
                 if position.after.is_none() && is_unordered && position.claim_mode.is_none() {
                     position.index_use = crate::IndexUse::Optional;
                 }
-                let mut limit = context.slice.batch_rows();
-                if let Some(first) = &mut self.top_n {
-                    limit = limit.min(first.batch_rows);
-                    first.batch_rows = limit * 2;
+                let limit = context.slice.batch_rows().min(self.step_rows);
+                self.step_rows = limit * 2;
+                position.is_paged = self.plan.is_paged && self.top_n.is_some();
+                if position.is_paged {
+                    let (count, backwards) = (limit as u32, position.backwards);
+                    position.first_rows = Some(FirstRows { count, backwards });
                 }
                 let examined = context.reader.scan(request, position, limit, found)?;
-                context.slice.charge_rows(examined);
+                // An empty range costs a search too, and there can be many of them.
+                context.slice.charge_rows(examined.max(usize::from(others.len() > 0)));
                 Ok(true)
             }
         }
@@ -366,51 +396,50 @@ impl Operator for TableScanExec<'_> {
         self.next_with(context, |batch, _| batch.to_copies())
     }
 
+    fn start_small(&mut self, count: usize) {
+        self.step_rows = count.clamp(FIRST_STEP_ROWS_MIN, BATCH_ROWS);
+    }
+
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        let plan = self.plan;
-        if plan.filter.as_ref().is_some_and(Expr::is_volatile) {
+        let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
+        let Some(order) = provided_order(self.plan, columns).filter(|_| !is_volatile) else {
             return 0;
-        }
-        let wanted_columns = columns.iter().map(|(at, order)| (plan.columns[*at], *order));
-        let found = access_path::matching_key_order(&plan.table, &plan.access, wanted_columns);
-        let Some((columns, is_reversed)) = found else { return 0 };
-        let count = columns.len();
-        let batch_rows = wanted.clamp(TOP_N_BATCH_ROWS_MIN, BATCH_ROWS);
-        self.top_n = Some(TopNScan { columns, is_reversed, batch_rows });
+        };
+        self.start_small(wanted);
+        let count = order.columns.len();
+        self.top_n = Some(TopNScan { order, first_step_rows: self.step_rows, cutoff: None });
         count
     }
 
     fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
-        let plan = self.plan;
-        let order = columns.iter().map(|(at, order)| (plan.columns[*at], *order));
-        if let Some((matched, backwards)) =
-            access_path::matching_key_order(&plan.table, &plan.access, order)
-            && matched.len() == columns.len()
+        if let Some(order) = provided_order(self.plan, columns)
+            && order.columns.len() == columns.len()
         {
+            let backwards = order.is_reversed;
             self.first_rows =
                 u32::try_from(wanted).ok().map(|count| FirstRows { count, backwards });
         }
     }
 
     fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        let Some(TopNScan { columns, is_reversed, .. }) = &self.top_n else { return };
-        let ScanState::Range { request, prefix, .. } = &mut self.state else { return };
-        let mut equal = prefix.clone();
-        for ((ty, order), value) in columns.iter().zip(values) {
-            if memcomparable::encode(*ty, value, *order, &mut equal).is_err() {
+        let Some(top) = &mut self.top_n else { return };
+        let mut cutoff = Vec::new();
+        for ((ty, order), value) in top.order.columns.iter().zip(values) {
+            if memcomparable::encode(*ty, value, *order, &mut cutoff).is_err() {
                 return;
             }
         }
-        let KeyRange { start, end } = &mut request.range;
-        let equal = key_encoding::prefix_range(equal);
-        if *is_reversed {
-            let first = if excludes_equal { equal.end.unwrap_or_default() } else { equal.start };
-            *start = std::mem::take(start).max(first);
-        } else {
-            let last = if excludes_equal { Some(equal.start) } else { equal.end };
-            *end = last.into_iter().chain(end.take()).min();
+        top.cutoff = Some((cutoff, excludes_equal));
+        if let ScanState::Range { request, prefix, .. } = &mut self.state {
+            top.narrow(prefix, &mut request.range);
         }
     }
+}
+
+/// Returns the part of the order of the output `columns` that the access path of `plan` provides.
+fn provided_order(plan: &TableScan, columns: &[(usize, KeyOrder)]) -> Option<ProvidedOrder> {
+    let wanted: Vec<_> = columns.iter().map(|(at, order)| (plan.columns[*at], *order)).collect();
+    access_path::matching_key_order(&plan.table, &plan.access, &wanted)
 }
 
 /// Returns whether a replica set reads the whole range of `request` in key order, because the range
@@ -419,10 +448,16 @@ fn is_in_key_order(request: &ScanRequest<'_>) -> bool {
     request.source != ScanSource::AllBuckets || request.table.distribution_columns().is_empty()
 }
 
-/// Evaluates the access path's expressions to get the keys or key ranges to scan.
-fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanState<'p>> {
+/// Evaluates the access path's expressions to get the keys or key ranges to scan. `order` is the
+/// order in which a top-N sort needs them.
+fn start<'p>(
+    plan: &'p TableScan,
+    order: Option<&ProvidedOrder>,
+    context: &ExecContext<'_>,
+) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
-    let ranges = match &plan.access {
+    let skipped = order.map_or(0, |order| order.skipped);
+    let mut ranges = match &plan.access {
         Access::Get { keys } => {
             return Ok(ScanState::Keys { keys: point_keys(table, keys, context)?, at: 0 });
         }
@@ -438,30 +473,35 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
             };
             buckets.iter().map(whole).collect()
         }
-        Access::KeyRange { range, buckets } => {
+        Access::KeyRange { spans, buckets } => {
             let ascending = |&column| IndexColumn { column, descending: false, nulls_first: false };
             let columns: Vec<IndexColumn> = table.primary_key.iter().map(ascending).collect();
-            ScannedKey { table, index: None, columns: &columns }.ranges(range, buckets, context)?
+            let key = ScannedKey { table, index: None, columns: &columns };
+            key.ranges(spans, buckets, skipped, context)?
         }
-        Access::Index { index, range, buckets } => {
+        Access::Index { index, spans, buckets } => {
             let def = &table.indexes[*index];
             let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
             if uses_global_index(plan, context)
                 && let Some(hidden) = IndexTable::of(table, def)
             {
-                let keys = key.fixed_values(range, context)?;
+                let keys = spans.iter().map(|span| key.prefixes(span, context));
+                let keys = keys.collect::<SqlResult<Vec<_>>>()?.concat();
                 let declared = keys.iter().map(|key| &key[usize::from(def.is_partial)..]);
                 return Ok(ScanState::Keys {
                     keys: find_rows(table, hidden, declared, context)?,
                     at: 0,
                 });
             }
-            key.ranges(range, buckets, context)?
+            key.ranges(spans, buckets, skipped, context)?
         }
         Access::Inverted { index, conditions, buckets } => {
             Vec::from_iter(search(table, &table.indexes[*index], conditions, buckets, context)?)
         }
     };
+    if order.is_some_and(|order| order.is_reversed) {
+        ranges.reverse();
+    }
     let mut others = ranges.into_iter();
     let Some(PrefixedRange { source, prefix, range }) = others.next() else {
         return Ok(ScanState::Keys { keys: Vec::new(), at: 0 });
@@ -489,7 +529,7 @@ fn search(
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<PrefixedRange>> {
     let bucket = match buckets {
-        Buckets::One(values) => match bucket_of(table, values, context)? {
+        Buckets::One(values) => match crate::key_ranges::bucket_of(table, values, context)? {
             None => return Ok(None),
             bucket => bucket,
         },
@@ -603,155 +643,6 @@ fn point_keys(
     found.sort_unstable();
     found.dedup();
     Ok(found)
-}
-
-fn bucket_of(
-    table: &TableDef,
-    exprs: &[Expr],
-    context: &ExecContext<'_>,
-) -> SqlResult<Option<BucketId>> {
-    let columns = table.distribution_columns();
-    let mut values = Vec::with_capacity(exprs.len());
-    for (expr, column) in exprs.iter().zip(columns) {
-        match coerce_key(value(expr, context)?, table.columns[usize::from(*column)].ty) {
-            KeyCoercion::Exact(value) => values.push(value),
-            _ => return Ok(None),
-        }
-    }
-    let of = |column: ColumnIndex| {
-        let at = columns.iter().position(|known| *known == column);
-        &values[at.expect("every distribution column has a value")]
-    };
-    key_encoding::bucket(table, of).map(Some)
-}
-
-/// The primary key or secondary index that a scan reads.
-struct ScannedKey<'a> {
-    table: &'a TableDef,
-    /// The index, or `None` for the primary key.
-    index: Option<IndexId>,
-    columns: &'a [IndexColumn],
-}
-
-impl ScannedKey<'_> {
-    /// Returns the type and sort order of the key column at position `at`.
-    fn column(&self, at: usize) -> SqlResult<(SqlType, KeyOrder)> {
-        let key = self.columns.get(at);
-        let key =
-            key.ok_or_else(|| SqlError::internal("key range has more columns than the key"))?;
-        Ok((self.table.columns[usize::from(key.column)].ty, key.order()))
-    }
-
-    /// Evaluates the equalities and the IN list of `range`, and returns each combination of values
-    /// for the leading key columns that a key can have.
-    fn fixed_values(
-        &self,
-        range: &RangeExprs,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<Vec<Vec<Datum>>> {
-        let mut equal = Vec::with_capacity(range.fixed_columns());
-        for (at, expr) in range.equal.iter().enumerate() {
-            match coerce_key(value(expr, context)?, self.column(at)?.0) {
-                KeyCoercion::Exact(value) => equal.push(value),
-                _ => return Ok(Vec::new()),
-            }
-        }
-        if range.in_list.is_empty() {
-            return Ok(vec![equal]);
-        }
-        let ((ty, _), mut all) = (self.column(equal.len())?, Vec::new());
-        for expr in &range.in_list {
-            let values = candidate_values(expr, ty, context)?.into_iter();
-            all.extend(values.map(|value| equal.iter().cloned().chain([value]).collect()));
-        }
-        Ok(all)
-    }
-
-    /// Evaluates `range` to sorted ranges of encoded keys in `buckets`. The result is empty if no key
-    /// can match.
-    fn ranges(
-        &self,
-        range: &RangeExprs,
-        buckets: &Buckets,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<Vec<PrefixedRange>> {
-        let common_bucket = match buckets {
-            Buckets::One(values) => match bucket_of(self.table, values, context)? {
-                None => return Ok(Vec::new()),
-                bucket => bucket,
-            },
-            Buckets::All | Buckets::PerValue | Buckets::FromGlobalIndex | Buckets::Listed(_) => {
-                None
-            }
-        };
-        let mut ranges = Vec::new();
-        for values in self.fixed_values(range, context)? {
-            let bucket = match buckets {
-                Buckets::PerValue => Some(self.bucket_of_prefix(&values)?),
-                _ => common_bucket,
-            };
-            let mut prefix = Vec::new();
-            for (at, value) in values.iter().enumerate() {
-                let (ty, order) = self.column(at)?;
-                memcomparable::encode(ty, value, order, &mut prefix)?;
-            }
-            let source = ScanSource::new(self.index, bucket);
-            let bounded = self.range_after(&prefix, range, context)?;
-            ranges.extend(bounded.map(|range| PrefixedRange { source, prefix, range }));
-        }
-        ranges.sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix));
-        ranges.dedup_by(|a, b| a.prefix == b.prefix);
-        Ok(ranges)
-    }
-
-    /// Returns the bucket of the rows whose leading key columns have `values`.
-    fn bucket_of_prefix(&self, values: &[Datum]) -> SqlResult<BucketId> {
-        let of = |column: ColumnIndex| {
-            let at = self.columns.iter().position(|key| key.column == column);
-            &values[at.expect("the range fixes the distribution columns")]
-        };
-        key_encoding::bucket(self.table, of)
-    }
-
-    /// Returns the keys that start with `prefix` and whose next column is within the bounds of
-    /// `range`, or `None` if there are none.
-    fn range_after(
-        &self,
-        prefix: &[u8],
-        range: &RangeExprs,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<Option<KeyRange>> {
-        if range.lower.is_none() && range.upper.is_none() && !range.is_not_null {
-            return Ok(Some(key_encoding::prefix_range(prefix.to_vec())));
-        }
-        let (ty, order) = self.column(range.equal.len())?;
-        let lower = eval_bound(range.lower.as_ref(), context)?;
-        let upper = eval_bound(range.upper.as_ref(), context)?;
-        key_encoding::bounded_range(prefix, ty, order, lower, upper)
-    }
-}
-
-/// Evaluates `expr` into candidate values for a key column of type `ty`. An array yields its
-/// elements unless the column is itself an array. NULL and out-of-range values are omitted.
-fn candidate_values(expr: &Expr, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<Datum>> {
-    let coerce = |value: Datum| match coerce_key(value, ty) {
-        KeyCoercion::Exact(value) => Some(value),
-        _ => None,
-    };
-    Ok(match value(expr, context)? {
-        Datum::Array(elements) if ty.element().is_none() => {
-            elements.iter().cloned().filter_map(coerce).collect()
-        }
-        value => coerce(value).into_iter().collect(),
-    })
-}
-
-fn eval_bound(
-    limit: Option<&BoundExpr>,
-    context: &ExecContext<'_>,
-) -> SqlResult<Option<ValueBound>> {
-    let Some(limit) = limit else { return Ok(None) };
-    Ok(Some(ValueBound { value: value(&limit.value, context)?, inclusive: limit.inclusive }))
 }
 
 /// The operator that scans a virtual table. Such tables are small and are materialized in full.

@@ -39,6 +39,21 @@ impl<'p> DistinctExec<'p> {
 }
 
 impl Operator for DistinctExec<'_> {
+    fn start_small(&mut self, count: usize) {
+        self.input.iter_mut().for_each(|input| input.start_small(count));
+    }
+
+    fn push_top_n(&mut self, columns: &[(usize, basalt_types::KeyOrder)], wanted: usize) -> usize {
+        // Skipping rows by any other column could change the first row of a group.
+        let is_key = |(at, _): &&(usize, _)| self.columns.iter().any(|(key, _)| key == at);
+        let leading = &columns[..columns.iter().take_while(is_key).count()];
+        self.input.as_mut().map_or(0, |input| input.push_top_n(leading, wanted))
+    }
+
+    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
+        self.input.iter_mut().for_each(|input| input.narrow_range(values, excludes_equal));
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         while let Some(input) = &mut self.input {
             ready!(self.distinct.poll_ready(context))?;

@@ -86,12 +86,12 @@ impl<'p> SortExec<'p> {
             }
         }
         let bound_columns = match wanted {
-            Some(wanted) if context.reader.supports_range_narrowing() => {
+            Some(wanted) => {
                 let leading = columns.iter().zip(self.keys);
                 let leading = leading.map_while(|(column, key)| Some(((*column)?, key.order())));
                 self.input.operator.push_top_n(&leading.collect::<Vec<_>>(), wanted)
             }
-            _ => 0,
+            None => 0,
         };
         let sorter = Sorter::new(SortSpec::new(KeyComparator::new(self.keys), columns), wanted);
         let (is_narrowed, input_done) = (false, false);

@@ -167,11 +167,6 @@ pub trait Reader {
         false
     }
 
-    /// Returns whether a scan reads less if its range is narrowed between calls.
-    fn supports_range_narrowing(&self) -> bool {
-        !self.supports_filters()
-    }
-
     /// Returns the means to run fragments, or `None` unless this reader belongs to the coordinator
     /// of a distributed statement.
     fn coordinator(&self) -> Option<&dyn Coordinator> {
@@ -317,6 +312,8 @@ pub struct ScanPosition {
     /// The rows that suffice from each replica set, if the rest of the range is not needed. A
     /// reader may ignore this hint.
     pub first_rows: Option<FirstRows>,
+    /// Whether `first_rows` only ends a page, after which the scan continues.
+    pub is_paged: bool,
     pub index_use: IndexUse,
     /// The mode in which the rows will be claimed with `SKIP LOCKED`. A reader may omit the rows on
     /// which other transactions hold conflicting locks.

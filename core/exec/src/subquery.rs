@@ -33,7 +33,9 @@ pub enum SubqueryResult {
 impl<'p> SubqueryExec<'p> {
     /// Starts an EXISTS subquery.
     pub fn exists(plan: &'p Physical) -> SubqueryExec<'p> {
-        SubqueryExec { operator: open(plan), mode: SubqueryMode::Exists }
+        let mut operator = open(plan);
+        operator.start_small(1);
+        SubqueryExec { operator, mode: SubqueryMode::Exists }
     }
 
     /// Starts a single-column scalar subquery. It yields NULL if there is no row, and fails with

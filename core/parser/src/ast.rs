@@ -663,8 +663,8 @@ pub enum SessionStmt {
         /// The payload, or an empty string if none was specified.
         payload: String,
     },
-    /// A maintenance command such as `VACUUM` or `ANALYZE`. It has no effect, because row versions,
-    /// statistics, indexes and the WAL are maintained automatically.
+    /// A maintenance command such as `VACUUM` or `ANALYZE`. At most it refreshes statistics,
+    /// because row versions, indexes and the WAL are maintained automatically.
     Maintenance(Maintenance, Vec<MaintenanceTarget>),
     /// `SET CONSTRAINTS`.
     SetConstraints {

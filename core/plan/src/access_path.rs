@@ -1,29 +1,56 @@
-//! Access path selection: chooses between point lookups, key ranges and a full scan.
+//! Access paths: the ways in which a scan can find its rows, and their costs.
 //!
-//! A condition of the form `column = value`, `column < value`, `column IN (…)`,
-//! `column = ANY (array)` or `column LIKE 'abc%'` can bound a key if its value is row-independent.
-//! The paths, in order of preference, are:
+//! Each key of a table offers one path, which reads the [spans](crate::spans) that the scan's
+//! conditions select, in the [`Buckets`] that they allow. A sequential scan is always possible.
 //!
-//! 1. Point lookups ([`Access::Get`]), if every primary key column has an equality. At most one may
-//!    have a list of values.
-//! 2. The primary key range or secondary index with the best [`score`]. A unique index with
-//!    equalities on all columns scores double. The primary key wins a tie only if its range is
-//!    confined to known buckets and the index enforces no other condition.
-//! 3. A scan of one bucket, then a full scan.
-//!
-//! A search of an inverted index replaces 2 and 3, unless the range [is selective](is_selective).
-//!
-//! A range of either kind reads only the [`Buckets`] that the conditions allow.
+//! A [small](SMALL_TABLE_ROWS) table is planned as if nothing were known about it. Any path is
+//! cheap then, but a key keeps the read set narrow and stays cheap when the table grows.
 
 use basalt_catalog::ddl::generation_expr;
-use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
+use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
-use basalt_types::{Datum, FormatSettings, KeyOrder, SqlType, memcomparable};
-use itertools::Itertools;
+use basalt_types::{FormatSettings, KeyOrder, SqlType};
 
-use super::physical::{Access, BoundExpr, Buckets, RangeExprs};
+use super::physical::{Access, Buckets};
+use crate::cost::{self, Estimate, PlannerSettings};
 use crate::inverted_search::Searchable;
+use crate::selectivity::{
+    ColumnProfile, KnownValues, SEARCH, SMALL_TABLE_ROWS, Selectivity, TableProfile,
+};
+use crate::spans::{
+    KeySpans, KeyValues, Restriction, Span, equal_value, fixed_columns, is_key_compatible,
+    key_spans,
+};
+
+/// The assumed number of distinct values in the first column of a composite primary key, when the
+/// paths of a table without statistics are compared. Such a column is often a tenant.
+const ASSUMED_TENANTS: f64 = 10.0;
+/// The number of rows that an ordered scan of all buckets reads for each row that is needed,
+/// because its range narrows only gradually.
+const BUCKET_ORDER_FACTOR: f64 = 8.0;
+
+/// The structure through which a scan finds its rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanKey {
+    /// All rows, or those of one bucket.
+    Sequential,
+    Primary,
+    /// The index at this position in the table.
+    Index(usize),
+}
+
+/// The optimizer's decision for a scan.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ScanChoice {
+    pub key: ScanKey,
+    /// Whether the key provides the order of a top-N sort, which is expected to stop the scan
+    /// early.
+    pub stops_early: bool,
+    pub estimate: Estimate,
+    /// The estimated number of rows in the whole table.
+    pub table_rows: f64,
+}
 
 /// An access path and the conditions that it enforces.
 pub struct AccessPath {
@@ -31,63 +58,6 @@ pub struct AccessPath {
     /// The indexes, in the scan's list of conditions, of the conditions that every row found by
     /// this path satisfies. They need not be rechecked by a filter.
     pub enforced: Vec<usize>,
-}
-
-/// The maximum length of an IN list for a primary key scan that is not confined to one bucket. The
-/// limit is low because such a scan searches every bucket once per value.
-const VALUES_IN_ALL_BUCKETS_MAX: usize = 16;
-
-/// The sargable conditions of a scan, that is, the conditions that can bound a key.
-struct SargableConditions<'c> {
-    bounds: Vec<ColumnBound<'c>>,
-    lists: Vec<ListCondition<'c>>,
-}
-
-/// A condition that restricts a column to a list of values.
-struct ListCondition<'c> {
-    /// The index of this condition in the scan's list of `WHERE` conjuncts.
-    at: usize,
-    column: ColumnIndex,
-    /// The allowed values. An array stands for its elements.
-    values: Vec<&'c Expr>,
-}
-
-/// A condition that compares a column with a row-independent value.
-struct ColumnBound<'c> {
-    /// The index of this condition in the scan's list of `WHERE` conjuncts.
-    at: usize,
-    column: ColumnIndex,
-    op: CompareOp,
-    value: &'c Expr,
-}
-
-/// The cost of searching every bucket for a primary key range, in units of one point lookup.
-const ALL_BUCKETS_COST: f64 = 1_000.0;
-
-/// Returns the cost of finding the rows that satisfy `conditions`, in units of one point lookup.
-/// Returns `None` if the chosen access path is a full scan or has no equality on its first key
-/// column.
-pub fn lookup_cost(table: &TableDef, conditions: &[Expr]) -> Option<f64> {
-    choose(table, conditions).lookup_cost()
-}
-
-impl AccessPath {
-    /// Returns the cost of this path as [`lookup_cost`] defines it.
-    pub fn lookup_cost(&self) -> Option<f64> {
-        let (range, cost) = match &self.access {
-            Access::Get { .. } | Access::Inverted { .. } => return Some(1.0),
-            Access::KeyRange { range, buckets: Buckets::All } => (range, ALL_BUCKETS_COST),
-            Access::KeyRange { range, .. } | Access::Index { range, .. } => (range, 1.0),
-            Access::Full => return None,
-        };
-        (!range.equal.is_empty()).then_some(cost)
-    }
-}
-
-/// Returns whether `conditions` confine the rows of a sharded `table` to one bucket.
-pub fn is_in_one_bucket(table: &TableDef, conditions: &[Expr]) -> bool {
-    !table.distribution_columns().is_empty()
-        && one_bucket(table, &SargableConditions::new(table, conditions).bounds).is_some()
 }
 
 /// Replaces indexed expressions in `conditions` with the hidden columns that store them, so that
@@ -112,371 +82,388 @@ pub fn substitute_index_exprs(table: &TableDef, mut conditions: Vec<Expr>) -> Ve
     conditions
 }
 
-/// Chooses the best access path. `conditions` are over the table's columns, and should have been
-/// passed through [`substitute_index_exprs`].
-pub fn choose(table: &TableDef, conditions: &[Expr]) -> AccessPath {
-    let prefixes: Vec<Expr> = conditions.iter().filter_map(like_prefix_bounds).flatten().collect();
-    // Append the bounds implied by LIKE patterns. A path can enforce these bounds, but the pattern
-    // itself must remain a filter.
-    let mut path = match prefixes.is_empty() {
-        true => choose_by(table, conditions),
-        false => choose_by(table, &[conditions, &prefixes].concat()),
-    };
-    let uses_prefix = path.enforced.iter().any(|at| *at >= conditions.len());
-    path.enforced.retain(|at| *at < conditions.len());
-    if uses_prefix || is_selective(table, &path.access) {
-        return path;
-    }
-    inverted_path(table, conditions).unwrap_or(path)
-}
-
-/// Returns whether `access` is expected to find fewer rows than the search of an inverted index. It
-/// must fix a column that has many values and does not merely select a bucket, as a tenant does.
-fn is_selective(table: &TableDef, access: &Access) -> bool {
-    let has_many_values = |column: ColumnIndex| {
-        !table.distribution_columns().contains(&column)
-            && !matches!(table.columns[usize::from(column)].ty, SqlType::Bool | SqlType::Enum(_))
-    };
-    match access {
-        Access::Get { .. } => true,
-        Access::KeyRange { range, .. } => {
-            table.primary_key.iter().copied().take(range.fixed_columns()).any(has_many_values)
+/// Returns the path through `key`, or `None` if it cannot find all rows that satisfy `conditions`,
+/// or if they do not bound a primary key or an inverted index. `conditions` are over the table's
+/// columns, and should have been passed through [`substitute_index_exprs`].
+pub fn path_through(table: &TableDef, key: ScanKey, conditions: &[Expr]) -> Option<AccessPath> {
+    match key {
+        ScanKey::Sequential => {
+            let access = match one_bucket(table, conditions) {
+                Some(buckets) => Access::KeyRange { spans: vec![Span::default()], buckets },
+                None => Access::Full,
+            };
+            Some(AccessPath { access, enforced: Vec::new() })
         }
-        Access::Index { index, range, .. } => {
-            let columns = table.indexes[*index].columns.iter().map(|key| key.column);
-            columns.take(range.fixed_columns()).any(has_many_values)
-        }
-        Access::Inverted { .. } | Access::Full => false,
+        ScanKey::Primary => primary_path(table, conditions),
+        ScanKey::Index(at) if table.indexes[at].is_tree() => index_path(table, at, conditions),
+        ScanKey::Index(at) => inverted_path(table, at, conditions),
     }
 }
 
-/// Returns a search of the inverted index that can use the most `conditions`, if any can.
-pub fn inverted_path(table: &TableDef, conditions: &[Expr]) -> Option<AccessPath> {
-    let usable = table.indexes.iter().enumerate().filter(|(_, def)| {
-        !def.is_tree()
-            && def.predicate().is_none_or(|at| implied_by(table, at, conditions).is_some())
-    });
-    let searches = usable.map(|(index, def)| {
-        let searchable = Searchable::new(table, def, FormatSettings::defaults());
-        let is_useful =
-            |of: &&Expr| searchable.search(of).is_some_and(|search| !search.is_futile());
-        (index, conditions.iter().filter(is_useful).collect::<Vec<_>>())
-    });
-    let (index, searched) = searches.rev().max_by_key(|(_, searched)| searched.len())?;
-    let bucket = one_bucket(table, &SargableConditions::new(table, conditions).bounds);
-    let buckets = bucket.filter(|_| !table.is_global()).unwrap_or(Buckets::All);
-    let conditions: Vec<Expr> = searched.into_iter().cloned().collect();
+fn primary_path(table: &TableDef, conditions: &[Expr]) -> Option<AccessPath> {
+    let KeySpans { spans, enforced } = key_spans(table, &table.primary_key, conditions);
+    if spans.iter().any(Span::is_unbounded) {
+        return None;
+    }
+    let access = if spans.iter().all(|span| span.lists_keys(table.primary_key.len())) {
+        Access::Get { keys: spans.iter().flat_map(listed_keys).collect() }
+    } else {
+        let buckets = buckets_of(table, conditions, &table.primary_key, &spans);
+        Access::KeyRange { spans, buckets }
+    };
+    Some(AccessPath { access, enforced })
+}
+
+/// Returns every combination of the values of a span that [lists keys](Span::lists_keys).
+fn listed_keys(span: &Span) -> Vec<Vec<Expr>> {
+    let mut keys = vec![Vec::new()];
+    for values in &span.prefix {
+        let KeyValues::AnyOf(values) = values else { unreachable!("the span lists keys") };
+        let extend = |key: Vec<Expr>| {
+            values.iter().map(move |value| key.iter().chain([value]).cloned().collect())
+        };
+        keys = keys.into_iter().flat_map(extend).collect();
+    }
+    keys
+}
+
+fn index_path(table: &TableDef, index: usize, conditions: &[Expr]) -> Option<AccessPath> {
+    let def = &table.indexes[index];
+    let implied =
+        def.predicate().map_or(Some(Vec::new()), |at| implied_by(table, at, conditions))?;
+    let KeySpans { mut spans, mut enforced } =
+        key_spans(table, &indexed_columns(table, def), conditions);
+    enforced.extend(implied);
+    for span in spans.iter_mut().filter(|_| def.is_partial) {
+        span.prefix.insert(0, KeyValues::AnyOf(vec![Expr::bool(true)]));
+    }
+    let columns = key_columns(def);
+    let is_global_key = table.global_index(def.id).is_some()
+        && spans.iter().all(|span| span.lists_keys(columns.len()));
+    let buckets = match buckets_of(table, conditions, &columns, &spans) {
+        _ if table.is_global() => Buckets::All,
+        Buckets::All if is_global_key => Buckets::FromGlobalIndex,
+        buckets => buckets,
+    };
+    Some(AccessPath { access: Access::Index { index, spans, buckets }, enforced })
+}
+
+fn key_columns(index: &IndexDef) -> Vec<ColumnIndex> {
+    index.columns.iter().map(|key| key.column).collect()
+}
+
+/// Returns whether the inverted `index` of `table` can search for `condition`.
+pub fn is_searchable(table: &TableDef, index: &IndexDef, condition: &Expr) -> bool {
+    let searchable = Searchable::new(table, index, FormatSettings::defaults());
+    searchable.search(condition).is_some_and(|search| !search.is_futile())
+}
+
+fn inverted_path(table: &TableDef, index: usize, conditions: &[Expr]) -> Option<AccessPath> {
+    let def = &table.indexes[index];
+    if let Some(predicate) = def.predicate() {
+        implied_by(table, predicate, conditions)?;
+    }
+    let buckets = one_bucket(table, conditions).unwrap_or(Buckets::All);
+    let searched = conditions.iter().filter(|condition| is_searchable(table, def, condition));
+    let conditions: Vec<Expr> = searched.cloned().collect();
     let access =
         (!conditions.is_empty()).then_some(Access::Inverted { index, conditions, buckets })?;
     Some(AccessPath { access, enforced: Vec::new() })
 }
 
-/// Derives `column >= 'abc'` and `column < 'abd'` from `column LIKE 'abc%'`. Returns `None` for
-/// other conditions.
-fn like_prefix_bounds(condition: &Expr) -> Option<[Expr; 2]> {
-    let Expr::Like { input, pattern, escape: None, negated: false, case_insensitive: false } =
-        condition
-    else {
-        return None;
-    };
-    let Some(Datum::Text(pattern)) = pattern.as_constant() else { return None };
-    let prefix: String = pattern.chars().take_while(|c| !matches!(c, '%' | '_' | '\\')).collect();
-    let (Expr::Column { .. }, Some(last)) = (&**input, prefix.chars().next_back()) else {
-        return None;
-    };
-    let next = char::from_u32(u32::from(last) + 1)?;
-    let end = format!("{}{next}", &prefix[..prefix.len() - last.len_utf8()]);
-    let compare = |op, value: &str| Expr::Compare {
-        op,
-        left: input.clone(),
-        right: Box::new(Expr::constant(Datum::text(value), SqlType::Text)),
-    };
-    Some([compare(CompareOp::Ge, &prefix), compare(CompareOp::Lt, &end)])
-}
-
-fn choose_by(table: &TableDef, conditions: &[Expr]) -> AccessPath {
-    let sargable = SargableConditions::new(table, conditions);
-    if let Some(path) = point_lookup_path(table, &sargable) {
-        return path;
-    }
-    let (mut key, mut enforced) = range(&sargable, &table.primary_key);
-    let buckets = buckets_of_range(table, &sargable, &table.primary_key, &key);
-    if buckets == Buckets::All && !fits_all_buckets(table, &key) {
-        (key, enforced) =
-            range(&SargableConditions { lists: Vec::new(), ..sargable }, &table.primary_key);
-    }
-    if let Some((path, found)) = best_index(table, conditions) {
-        let enforces_more = path.enforced.iter().any(|at| !enforced.contains(at));
-        // A primary key range that is not confined must be searched in every bucket.
-        let wins_tie = enforces_more || buckets == Buckets::All;
-        if found > score(&key) || found == score(&key) && wins_tie {
-            return path;
-        }
-    }
-    let is_full = buckets == Buckets::All || table.distribution_columns().is_empty();
-    let access = match enforced.is_empty() && is_full {
-        true => Access::Full,
-        false => Access::KeyRange { range: key, buckets },
-    };
-    AccessPath { access, enforced }
-}
-
-/// Returns the buckets that can have rows in `range`, which is a range of a key on `columns`, given
-/// the `sargable` conditions.
-fn buckets_of_range(
+/// Returns the buckets that can have rows in `spans` of a key on `columns`, given the `conditions`.
+fn buckets_of(
     table: &TableDef,
-    sargable: &SargableConditions<'_>,
+    conditions: &[Expr],
     columns: &[ColumnIndex],
-    range: &RangeExprs,
+    spans: &[Span],
 ) -> Buckets {
-    let fixed = &columns[..range.fixed_columns()];
+    let fixed = &columns[..fixed_columns(spans)];
     let is_fixed = table.distribution_columns().iter().all(|column| fixed.contains(column));
-    let others = if is_fixed { Buckets::PerValue } else { Buckets::All };
-    one_bucket(table, &sargable.bounds).unwrap_or(others)
+    one_bucket(table, conditions).unwrap_or(if is_fixed { Buckets::PerValue } else { Buckets::All })
 }
 
-/// Returns the access to `range` of the index at position `index` of `table`. For a partial index,
-/// the range includes the predicate column.
-fn index_access(
-    table: &TableDef,
-    sargable: &SargableConditions<'_>,
-    index: usize,
-    range: RangeExprs,
-) -> Access {
-    let def = &table.indexes[index];
-    let columns: Vec<ColumnIndex> = def.columns.iter().map(|key| key.column).collect();
-    let is_global_key =
-        range.fixed_columns() == columns.len() && table.global_index(def.id).is_some();
-    let buckets = match buckets_of_range(table, sargable, &columns, &range) {
-        _ if table.distribution_columns().is_empty() => Buckets::All,
-        Buckets::All if is_global_key => Buckets::FromGlobalIndex,
-        buckets => buckets,
-    };
-    Access::Index { index, range, buckets }
+/// Returns the one bucket that can hold matching rows if `table` is sharded and `conditions` have
+/// an equality for every distribution column.
+fn one_bucket(table: &TableDef, conditions: &[Expr]) -> Option<Buckets> {
+    let value = |column: &ColumnIndex| equal_value(table, *column, conditions).cloned();
+    let values: Option<Vec<Expr>> = table.distribution_columns().iter().map(value).collect();
+    values.filter(|values| !values.is_empty()).map(Buckets::One)
 }
 
-/// Returns a path that scans the non-partial index at position `index` of `table`, for a query that
-/// needs the index's sort order. `conditions` narrow the key range where possible. If the first
-/// column after the equality prefix has no other bound, an `IS NOT NULL` condition on that column
-/// becomes one.
-pub fn ordered_index_path(table: &TableDef, index: usize, conditions: &[Expr]) -> AccessPath {
-    let columns = indexed_columns(table, &table.indexes[index]);
-    let sargable = SargableConditions::new(table, conditions);
-    let (mut range, mut enforced) = range(&sargable, &columns);
-    let next = columns.get(range.equal.len()).map(|column| usize::from(*column));
-    let is_not_null_test = |condition: &Expr| match condition {
-        Expr::IsNull { input, negated: true } => {
-            matches!(&**input, Expr::Column { index, .. } if Some(*index) == next)
-        }
-        _ => false,
-    };
-    if range.in_list.is_empty() && range.lower.is_none() && range.upper.is_none() {
-        let not_null: Vec<usize> = conditions.iter().positions(is_not_null_test).collect();
-        range.is_not_null = !not_null.is_empty();
-        enforced.extend(not_null);
-    }
-    AccessPath { access: index_access(table, &sargable, index, range), enforced }
+/// Returns whether `conditions` confine the rows of a sharded `table` to one bucket.
+pub fn is_in_one_bucket(table: &TableDef, conditions: &[Expr]) -> bool {
+    one_bucket(table, conditions).is_some()
 }
 
-/// Scores the selectivity of a range: two points per equality column, and one for a bound or list
-/// on the next column.
-fn score(range: &RangeExprs) -> usize {
-    let is_bounded = !range.in_list.is_empty() || range.lower.is_some() || range.upper.is_some();
-    2 * range.equal.len() + usize::from(is_bounded)
+/// The part of a sort order that an access path provides.
+#[derive(Clone, Debug)]
+pub struct ProvidedOrder {
+    /// The number of key columns before the first sort column. They are constant within each range.
+    pub skipped: usize,
+    /// The type and key order of each leading sort column that the key has.
+    pub columns: Vec<(SqlType, KeyOrder)>,
+    /// Whether the sort order is the reverse of the key order.
+    pub is_reversed: bool,
 }
 
-/// Determines how much of the `wanted` sort order `access` provides. Returns the type and key order
-/// of each leading `wanted` column that it provides, and whether the keys must be read backward.
-/// Key columns fixed by equalities are skipped. Returns `None` if no column matches.
+/// Determines how much of the `wanted` sort order `access` provides within each of its ranges.
+/// Returns `None` if no column matches.
 pub fn matching_key_order(
     table: &TableDef,
     access: &Access,
-    wanted: impl Iterator<Item = (ColumnIndex, KeyOrder)>,
-) -> Option<(Vec<(SqlType, KeyOrder)>, bool)> {
+    wanted: &[(ColumnIndex, KeyOrder)],
+) -> Option<ProvidedOrder> {
     let primary = table.primary_key.iter().map(|column| (*column, KeyOrder::ASCENDING));
-    let keys: Vec<(ColumnIndex, KeyOrder)> = match access {
+    let (keys, fixed): (Vec<(ColumnIndex, KeyOrder)>, usize) = match access {
         Access::Get { .. } | Access::Inverted { .. } => return None,
-        Access::Full => primary.collect(),
-        Access::KeyRange { range, .. } => primary.skip(range.fixed_columns()).collect(),
-        Access::Index { index, range, .. } => {
+        Access::Full => (primary.collect(), 0),
+        Access::KeyRange { spans, .. } => (primary.collect(), fixed_columns(spans)),
+        Access::Index { index, spans, .. } => {
             let indexed = table.indexes[*index].columns.iter().map(|c| (c.column, c.order()));
-            indexed.chain(primary).skip(range.fixed_columns()).collect()
+            (indexed.chain(primary).collect(), fixed_columns(spans))
         }
     };
+    let first = wanted.first()?.0;
+    let skipped = keys.iter().take(fixed + 1).position(|(key, _)| *key == first)?;
     let (mut columns, mut is_reversed) = (Vec::new(), None);
-    for ((column, wanted), (key, order)) in wanted.zip(keys) {
-        let def = &table.columns[usize::from(column)];
+    for ((column, wanted), (key, order)) in wanted.iter().zip(&keys[skipped..]) {
+        let def = &table.columns[usize::from(*column)];
         let reverses = wanted.descending != order.descending;
         let has_nulls_there = (wanted.nulls_first != order.nulls_first) == reverses;
         // Key order differs from sort order for arrays with equal elements but different
         // dimensions.
         let is_ordered = def.ty.element().is_none() && (has_nulls_there || !def.nullable);
-        if column != key || !is_ordered || is_reversed.is_some_and(|sargable| sargable != reverses)
-        {
+        if column != key || !is_ordered || is_reversed.is_some_and(|first| first != reverses) {
             break;
         }
         is_reversed = Some(reverses);
-        columns.push((def.ty, order));
+        columns.push((def.ty, *order));
     }
-    Some((columns, is_reversed?))
+    Some(ProvidedOrder { skipped, columns, is_reversed: is_reversed? })
 }
 
-impl<'c> SargableConditions<'c> {
-    fn new(table: &TableDef, conditions: &'c [Expr]) -> SargableConditions<'c> {
-        let conditions = || conditions.iter().enumerate();
-        SargableConditions {
-            bounds: conditions().filter_map(|(at, c)| as_column_bound(table, at, c)).collect(),
-            lists: conditions().filter_map(|(at, c)| as_list_condition(table, at, c)).collect(),
+/// The inputs for choosing the path of one scan.
+#[derive(Clone, Copy)]
+pub struct PathChooser<'a> {
+    pub table: &'a TableDef,
+    /// The conditions, as for [`path_through`].
+    pub conditions: &'a [Expr],
+    pub profile: &'a TableProfile,
+    pub values: KnownValues<'a>,
+    pub settings: PlannerSettings,
+    /// The order of the top-N sort that consumes the rows. Empty if there is none.
+    pub order: &'a [(ColumnIndex, KeyOrder)],
+    /// The fraction of the rows that the consumer needs.
+    pub fraction: f64,
+}
+
+/// A path with its estimate.
+pub struct CostedPath {
+    pub key: ScanKey,
+    pub path: AccessPath,
+    pub estimate: Estimate,
+    /// Whether the path provides the [wanted order](PathChooser::order), or none is wanted.
+    pub is_ordered: bool,
+    /// The cost by which the path was chosen.
+    pub rank: f64,
+    /// Whether other statistics or settings could lead to another path.
+    pub has_alternatives: bool,
+}
+
+impl<'a> PathChooser<'a> {
+    /// Creates a chooser for all rows of a table about which nothing is known.
+    pub fn without_statistics(table: &'a TableDef, conditions: &'a [Expr]) -> PathChooser<'a> {
+        PathChooser {
+            table,
+            conditions,
+            profile: &TableProfile::UNKNOWN,
+            values: KnownValues::default(),
+            settings: PlannerSettings::default(),
+            order: &[],
+            fraction: 1.0,
         }
     }
-}
 
-/// Recognizes `condition` as `column IN (…)` or `column = ANY (array)` with values that can be used
-/// as keys, or returns `None`. `at` is the condition's index in the scan's list, and is stored in
-/// the result.
-fn as_list_condition<'c>(
-    table: &TableDef,
-    at: usize,
-    condition: &'c Expr,
-) -> Option<ListCondition<'c>> {
-    let (input, values): (&Expr, Vec<&Expr>) = match condition {
-        Expr::InList { input, list, negated: false } => (input, list.iter().collect()),
-        Expr::AnyArray { left, op: OperatorAction::Compare(CompareOp::Eq), array, all: false } => {
-            (left, vec![array])
-        }
-        _ => return None,
-    };
-    let Expr::Column { index, .. } = input.without_equivalent_collation() else { return None };
-    let ty = table.columns.get(*index)?.ty;
-    let fits = |value: &&Expr| {
-        let of_list = value.ty().element().filter(|_| matches!(condition, Expr::AnyArray { .. }));
-        let is_fixed = value.is_row_independent() && !value.is_volatile();
-        is_fixed && ty.element().is_none() && is_key_compatible(ty, of_list.unwrap_or(value.ty()))
-    };
-    let column = ColumnIndex::try_from(*index).ok()?;
-    values.iter().all(fits).then_some(ListCondition { at, column, values })
-}
-
-/// Recognizes `condition` as a comparison of a column with a row-independent value that can bound a
-/// key range, or returns `None`. `at` is the condition's index in the scan's list, and is stored in
-/// the result.
-fn as_column_bound<'c>(
-    table: &TableDef,
-    at: usize,
-    condition: &'c Expr,
-) -> Option<ColumnBound<'c>> {
-    let Expr::Compare { op, left, right } = condition else { return None };
-    if *op == CompareOp::Ne {
-        return None;
-    }
-    // A volatile expression cannot be a bound, because it has a different value for each row.
-    let is_fixed = |value: &Expr| value.is_row_independent() && !value.is_volatile();
-    let sides = (left.without_equivalent_collation(), right.without_equivalent_collation());
-    let (column, op, value) = match sides {
-        (Expr::Column { index, .. }, value) if is_fixed(value) => (*index, *op, value),
-        (value, Expr::Column { index, .. }) if is_fixed(value) => (*index, op.commuted(), value),
-        _ => return None,
-    };
-    let ty = table.columns.get(column)?.ty;
-    let column = ColumnIndex::try_from(column).ok()?;
-    is_key_compatible(ty, value.ty()).then_some(ColumnBound { at, column, op, value })
-}
-
-/// Returns whether a value of type `value` can be coerced to a key of type `column`, or recognized
-/// as out of range.
-pub fn is_key_compatible(column: SqlType, value: SqlType) -> bool {
-    let is_integer = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
-    let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
-    let has_same_order = column.sort_collation() == value.sort_collation();
-    let (column, value) = (column.uncollated(), value.uncollated());
-    memcomparable::is_orderable(column)
-        && has_same_order
-        && (column == value
-            || (is_integer(column) && is_integer(value))
-            || (is_text(column) && is_text(value)))
-}
-
-fn equal_to<'c, 'b>(
-    bounds: &'b [ColumnBound<'c>],
-    column: ColumnIndex,
-) -> Option<&'b ColumnBound<'c>> {
-    bounds.iter().find(|bound| bound.column == column && bound.op == CompareOp::Eq)
-}
-
-/// Returns a path that fetches rows by their full primary key. Returns `None` unless `sargable` has
-/// an equality for every key column, except that one column may have a list of values instead.
-fn point_lookup_path(table: &TableDef, sargable: &SargableConditions<'_>) -> Option<AccessPath> {
-    let (mut keys, mut enforced) = (vec![Vec::new()], Vec::new());
-    for column in &table.primary_key {
-        if let Some(bound) = equal_to(&sargable.bounds, *column) {
-            keys.iter_mut().for_each(|key| key.push(bound.value.clone()));
-            enforced.push(bound.at);
-            continue;
-        }
-        let list = sargable.lists.iter().find(|list| list.column == *column)?;
-        let [key] = &keys[..] else { return None };
-        let with = |value: &&Expr| key.iter().chain([*value]).cloned().collect();
-        keys = list.values.iter().map(with).collect();
-        enforced.push(list.at);
-    }
-    Some(AccessPath { access: Access::Get { keys }, enforced })
-}
-
-/// Returns the one bucket that can hold matching rows if `bounds` has an equality for every
-/// distribution column of `table`, and `None` otherwise.
-fn one_bucket(table: &TableDef, bounds: &[ColumnBound<'_>]) -> Option<Buckets> {
-    let values: Option<Vec<Expr>> = table
-        .distribution_columns()
-        .iter()
-        .map(|column| equal_to(bounds, *column).map(|bound| bound.value.clone()))
-        .collect();
-    values.map(Buckets::One)
-}
-
-/// Returns whether the IN list of a primary key range, if it has one, is known to be short enough
-/// for a scan of all buckets, which searches each bucket once per value.
-fn fits_all_buckets(table: &TableDef, range: &RangeExprs) -> bool {
-    let Some(column) = table.primary_key.get(range.equal.len()) else { return true };
-    let ty = table.columns[usize::from(*column)].ty;
-    range.in_list.len() <= VALUES_IN_ALL_BUCKETS_MAX
-        && range.in_list.iter().all(|value| is_key_compatible(ty, value.ty()))
-}
-
-/// Builds the key range that the `sargable` conditions select in an index on `columns`: equalities
-/// on the leading columns, then a list or bounds on the next one. Also returns the indexes of the
-/// conditions that the range enforces.
-fn range(sargable: &SargableConditions<'_>, columns: &[ColumnIndex]) -> (RangeExprs, Vec<usize>) {
-    let SargableConditions { bounds, lists } = sargable;
-    let mut range = RangeExprs::default();
-    let mut enforced = Vec::new();
-    for column in columns {
-        if let Some(bound) = equal_to(bounds, *column) {
-            range.equal.push(bound.value.clone());
-            enforced.push(bound.at);
-            continue;
-        }
-        if let Some(list) = lists.iter().find(|list| list.column == *column) {
-            range.in_list = list.values.iter().copied().cloned().collect();
-            enforced.push(list.at);
-            break;
-        }
-        for bound in bounds.iter().filter(|bound| bound.column == *column) {
-            let limit = BoundExpr {
-                value: bound.value.clone(),
-                inclusive: matches!(bound.op, CompareOp::Le | CompareOp::Ge),
+    /// Returns the cheapest path. Among equals, the primary key and then the older index win.
+    pub fn choose(self) -> CostedPath {
+        let is_small = self.profile.rows < SMALL_TABLE_ROWS;
+        let assumed = if is_small { &TableProfile::UNKNOWN } else { self.profile };
+        let assumed_column = |at: usize| {
+            let column = assumed.column(self.table, at);
+            let is_tenant = column.statistics.is_none()
+                && matches!(self.table.primary_key[..], [first, _, ..] if usize::from(first) == at)
+                && column.distinct < column.rows;
+            if is_tenant { ColumnProfile { distinct: ASSUMED_TENANTS, ..column } } else { column }
+        };
+        let costing = Costing::new(self, assumed.rows, &assumed_column);
+        let indexes = (0..self.table.indexes.len()).map(ScanKey::Index);
+        let mut best: Option<CostedPath> = None;
+        let mut count = 0;
+        for key in [ScanKey::Primary, ScanKey::Sequential].into_iter().chain(indexes) {
+            // The work of point lookups is bounded by the statement's size, and they read no other
+            // rows.
+            let has_keys =
+                best.as_ref().is_some_and(|of| matches!(of.path.access, Access::Get { .. }));
+            if key == ScanKey::Sequential && has_keys && self.settings.enable_indexscan {
+                continue;
+            }
+            let Some(path) = path_through(self.table, key, self.conditions) else { continue };
+            let (estimate, is_ordered) = costing.estimate(&path.access);
+            let is_whole_index = matches!(&path.access,
+                Access::Index { spans, .. } if spans.iter().any(Span::is_unbounded));
+            if is_whole_index && (self.order.is_empty() || !is_ordered) {
+                continue;
+            }
+            let rank = match is_ordered {
+                // The absence of a match is only known at the end, so a limit alone favors no path.
+                _ if self.order.is_empty() => estimate.cost_of(self.fraction.max(0.5)),
+                true => estimate.cost_of(self.fraction),
+                false => estimate.total + estimate.rows * cost::TOP_N_ROW,
             };
-            let end = match bound.op {
-                CompareOp::Gt | CompareOp::Ge => &mut range.lower,
-                _ => &mut range.upper,
-            };
-            if end.is_none() {
-                *end = Some(limit);
-                enforced.push(bound.at);
+            let is_point = path.access.is_point();
+            count += 1;
+            if best.as_ref().is_none_or(|best| rank < best.rank) {
+                let has_alternatives = false;
+                best = Some(CostedPath { key, path, estimate, is_ordered, rank, has_alternatives });
+            }
+            if is_point {
+                break;
             }
         }
-        break;
+        let best = best.expect("a sequential scan is always possible");
+        let column = |at: usize| self.profile.column(self.table, at);
+        let (estimate, _) =
+            Costing::new(self, self.profile.rows, &column).estimate(&best.path.access);
+        CostedPath { estimate, has_alternatives: count > 1, ..best }
     }
-    (range, enforced)
+}
+
+/// The estimator of the paths of one scan.
+struct Costing<'a> {
+    scan: PathChooser<'a>,
+    selectivity: Selectivity<'a>,
+    table_rows: f64,
+    /// The number of rows that satisfy all conditions.
+    result_rows: f64,
+}
+
+impl<'a> Costing<'a> {
+    fn new(
+        scan: PathChooser<'a>,
+        table_rows: f64,
+        column: &'a dyn Fn(usize) -> ColumnProfile,
+    ) -> Costing<'a> {
+        let selectivity = Selectivity { column, values: scan.values };
+        let result_rows = table_rows * selectivity.of_all(scan.conditions);
+        Costing { scan, selectivity, table_rows, result_rows }
+    }
+
+    /// Returns the estimate of a scan through `access`, and whether it provides the wanted order.
+    fn estimate(&self, access: &Access) -> (Estimate, bool) {
+        let PathChooser { table, order, settings, .. } = self.scan;
+        let (ranges, examined) = (self.ranges(access), self.rows_examined(access));
+        let block = if table.is_cold() { cost::BLOCK_READ } else { 0.0 };
+        let in_all_buckets = !table.is_global()
+            && matches!(access, Access::Full | Access::KeyRange { buckets: Buckets::All, .. });
+        let per_range = if in_all_buckets { self.all_buckets_cost() } else { cost::SEEK + block };
+        let is_index = matches!(access, Access::Index { .. } | Access::Inverted { .. });
+        let per_row = if is_index { cost::INDEX_ROW + block } else { 1.0 };
+        let (mut startup, mut run) = (ranges * per_range, examined * per_row);
+        if is_index && table.is_cold() && order.is_empty() {
+            // The reader itself replaces an unselective range of a cold index with a table scan.
+            run = run.min(self.table_rows / 2.0);
+        }
+        let provided = matching_key_order(table, access, order);
+        if let Some(provided) = &provided {
+            // The sort needs all rows that tie with its last one in the provided columns.
+            let columns = order.iter().take(provided.columns.len());
+            let distinct = columns.map(|(at, _)| (self.selectivity.column)((*at).into()).distinct);
+            let is_partial = provided.columns.len() < order.len();
+            let ties = if is_partial { 1.0 / distinct.product::<f64>() } else { 0.0 };
+            let repeats = if in_all_buckets { BUCKET_ORDER_FACTOR } else { 1.0 } * ranges.max(1.0);
+            let extra = run * (ties + self.scan.fraction * (repeats - 1.0)).min(1.0);
+            (startup, run) = (startup + extra, run - extra);
+        }
+        let is_enabled = match access {
+            Access::Full => settings.enable_seqscan,
+            Access::KeyRange { spans, .. } if spans.iter().any(Span::is_unbounded) => {
+                settings.enable_seqscan
+            }
+            _ => settings.enable_indexscan || access.is_point(),
+        };
+        let estimate = Estimate::new(self.result_rows.min(examined), startup, run);
+        (estimate.penalized_unless(is_enabled), order.is_empty() || provided.is_some())
+    }
+
+    /// Returns the cost of finding one range in every bucket that has rows.
+    fn all_buckets_cost(&self) -> f64 {
+        let table = self.scan.table;
+        let distinct = |at: &ColumnIndex| (self.selectivity.column)(usize::from(*at)).distinct;
+        let keys: f64 = table.distribution_columns().iter().map(distinct).product();
+        let used = keys.min(self.table_rows).min(f64::from(table.buckets().count()));
+        cost::ALL_BUCKETS + used * cost::BUCKET
+    }
+
+    /// Returns the number of keys or key ranges that `access` reads.
+    fn ranges(&self, access: &Access) -> f64 {
+        let length = |values: &[Expr]| self.scan.values.list_length(values);
+        match access {
+            _ if access.is_point() => 1.0,
+            Access::Get { keys } => {
+                keys.iter().map(|key| key.chunks(1).map(length).product::<f64>()).sum()
+            }
+            Access::KeyRange { spans, .. } | Access::Index { spans, .. } => {
+                let of_column = |values: &KeyValues| match values {
+                    KeyValues::AnyOf(values) => length(values),
+                    KeyValues::NotDistinct(_) => 1.0,
+                };
+                spans.iter().map(|span| span.prefix.iter().map(of_column).product::<f64>()).sum()
+            }
+            Access::Inverted { .. } | Access::Full => 1.0,
+        }
+    }
+
+    fn rows_examined(&self, access: &Access) -> f64 {
+        let table = self.scan.table;
+        let in_spans = |spans: &[Span], columns: &[ColumnIndex]| {
+            spans.iter().map(|span| self.selectivity.of_span(span, columns)).sum::<f64>().min(1.0)
+        };
+        let fraction = match access {
+            Access::Get { .. } => return self.ranges(access),
+            Access::Full => 1.0,
+            Access::KeyRange { spans, buckets } => {
+                in_spans(spans, &table.primary_key) * self.in_bucket(buckets, fixed_columns(spans))
+            }
+            Access::Index { index, spans, .. } => {
+                let (def, columns) = (&table.indexes[*index], key_columns(&table.indexes[*index]));
+                let rows = self.table_rows * in_spans(spans, &columns);
+                let is_unique = def.unique && spans.iter().all(|of| of.lists_keys(columns.len()));
+                // The predicate of a partial index is usually rare, whatever its type suggests.
+                let is_assumed = def.is_partial
+                    && (self.selectivity.column)(columns[0].into()).statistics.is_none();
+                let rows = if is_assumed { rows / 10.0 } else { rows };
+                return if is_unique { rows.min(self.ranges(access)) / 2.0 } else { rows };
+            }
+            Access::Inverted { conditions, buckets, .. } => {
+                SEARCH / conditions.len() as f64 * self.in_bucket(buckets, 0)
+            }
+        };
+        self.table_rows * fraction
+    }
+
+    /// Returns the fraction of rows in `buckets`, among those that have given values in the first
+    /// `fixed` columns of the primary key.
+    fn in_bucket(&self, buckets: &Buckets, fixed: usize) -> f64 {
+        let (Buckets::One(values), table) = (buckets, self.scan.table) else { return 1.0 };
+        let others = table.distribution_columns().iter().zip(values);
+        let others = others.filter(|(column, _)| !table.primary_key[..fixed].contains(column));
+        let equal = |(column, value): (&ColumnIndex, &Expr)| {
+            let prefix = vec![KeyValues::AnyOf(vec![value.clone()])];
+            self.selectivity.of_span(&Span { prefix, ..Span::default() }, &[*column])
+        };
+        others.map(equal).product()
+    }
 }
 
 /// Checks whether `conditions` imply the predicate of a partial index, which is stored as the
@@ -509,14 +496,55 @@ pub fn implied_by(
             let Expr::Compare { left, right, .. } = condition else { return false };
             [left, right].into_iter().any(|side| Some(&**side) == given.as_ref())
         };
-        let part = substitute_index_exprs(table, vec![part]).pop()?;
-        match conditions.iter().position(|condition| condition.is_identical(&part)) {
+        let indexed = substitute_index_exprs(table, vec![part.clone()]).pop()?;
+        match conditions.iter().position(|condition| condition.is_identical(&indexed)) {
             Some(same) => enforced.push(same),
-            None if conditions.iter().any(is_given) => {}
+            None if conditions.iter().any(|of| is_given(of) || implies(of, &part)) => {}
             None => return None,
         }
     }
     Some(enforced)
+}
+
+/// Returns whether `condition` implies `predicate`, if both compare one column with constants.
+fn implies(condition: &Expr, predicate: &Expr) -> bool {
+    if let Expr::Or(branches) = condition {
+        return branches.iter().all(|branch| implies(branch, predicate));
+    }
+    let Some((column, given)) = Restriction::of(condition) else { return false };
+    if let Restriction::List(values) = given {
+        let equal = |value: &Expr| implies_of_column(column, CompareOp::Eq, value, predicate);
+        return values.iter().all(equal);
+    }
+    let Restriction::Compare(op, value) = given else { return false };
+    implies_of_column(column, op, value, predicate)
+}
+
+/// Returns whether `predicate` holds whenever comparing `column` with `value` by `op` is true.
+fn implies_of_column(column: usize, op: CompareOp, value: &Expr, predicate: &Expr) -> bool {
+    let order = |left: &Expr, other: &Expr| {
+        let Expr::Column { index, ty, .. } = *left else { return None };
+        let fits = |side: &Expr| {
+            let constant = side.as_constant().filter(|constant| !constant.is_null())?;
+            (index == column && is_key_compatible(ty, side.ty())).then(|| constant.clone())
+        };
+        Some(compare(ty, &fits(value)?, &fits(other)?))
+    };
+    let is_lower = |op| matches!(op, CompareOp::Gt | CompareOp::Ge);
+    let is_upper = |op| matches!(op, CompareOp::Lt | CompareOp::Le);
+    match predicate {
+        Expr::Or(any) => any.iter().any(|part| implies_of_column(column, op, value, part)),
+        Expr::Compare { op: wanted, left, right } => order(left, right).is_some_and(|order| {
+            let is_same_side =
+                is_lower(op) && is_lower(*wanted) || is_upper(op) && is_upper(*wanted);
+            (op == CompareOp::Eq || is_same_side) && wanted.holds(order)
+        }),
+        Expr::InList { input, list, negated } if op == CompareOp::Eq => {
+            let orders: Option<Vec<_>> = list.iter().map(|other| order(input, other)).collect();
+            orders.is_some_and(|orders| orders.iter().any(|order| order.is_eq()) != *negated)
+        }
+        _ => false,
+    }
 }
 
 /// Returns the leading columns of an index that conditions can bound.
@@ -526,32 +554,4 @@ fn indexed_columns(table: &TableDef, index: &IndexDef) -> Vec<ColumnIndex> {
         !c.descending || table.columns[usize::from(c.column)].ty.element().is_none()
     };
     index.declared_columns().iter().take_while(is_ordered).map(|c| c.column).collect()
-}
-
-/// Chooses the secondary index that `conditions` restrict the most. Returns its access path and its
-/// selectivity [`score`] (higher is better), or `None` if no index is usable.
-fn best_index(table: &TableDef, conditions: &[Expr]) -> Option<(AccessPath, usize)> {
-    let sargable = SargableConditions::new(table, conditions);
-    let mut best: Option<(AccessPath, usize)> = None;
-    for (index, def) in table.indexes.iter().enumerate().filter(|(_, def)| def.is_tree()) {
-        let columns = indexed_columns(table, def);
-        let (mut range, mut enforced) = range(&sargable, &columns);
-        let mut score = score(&range);
-        if def.unique && range.equal.len() == columns.len() {
-            score *= 2;
-        }
-        if let Some(predicate) = def.predicate() {
-            let Some(implied) = implied_by(table, predicate, conditions) else { continue };
-            enforced.extend(implied);
-            range.equal.insert(0, Expr::constant(Datum::Bool(true), SqlType::Bool));
-        }
-        if enforced.is_empty() {
-            continue;
-        }
-        if best.as_ref().is_none_or(|(_, best)| score > *best) {
-            let access = index_access(table, &sargable, index, range);
-            best = Some((AccessPath { access, enforced }, score));
-        }
-    }
-    best
 }

@@ -6,7 +6,8 @@ use basalt_expr::Expr;
 use basalt_types::SqlType;
 
 use crate::hosted::PART_PARAM;
-use crate::physical::{Access, Buckets, RangeExprs};
+use crate::physical::{Access, Buckets};
+use crate::spans::Span;
 use crate::{Insert, OnConflict, Physical, Plan, Prepared};
 
 impl Prepared {
@@ -65,8 +66,8 @@ impl Prepared {
         if scan.access != Access::Full || self.hosted.is_some() || !self.subqueries.is_empty() {
             return None;
         }
-        let (range, buckets) = (RangeExprs::default(), Buckets::Listed(buckets.to_vec()));
-        scan.access = Access::KeyRange { range, buckets };
+        let (spans, buckets) = (vec![Span::default()], Buckets::Listed(buckets.to_vec()));
+        scan.access = Access::KeyRange { spans, buckets };
         (page.access.is_page, page.access.is_internal) = (true, true);
         Some(page)
     }

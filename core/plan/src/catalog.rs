@@ -10,6 +10,9 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
 
+use crate::cost::PlannerSettings;
+use crate::selectivity::{KnownValues, TableProfile};
+
 /// A read-only table generated from cluster state, such as `pg_class` or `_pico_instance`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VirtualTable {
@@ -163,14 +166,22 @@ pub trait Catalog {
         let _ = (table, change);
         Ok(())
     }
-    /// Returns the size in bytes of a table's rows and indexes, or `None` if this instance does not
-    /// store the table.
-    fn table_bytes(&self, id: TableId) -> Option<u64>;
-    /// Estimates the number of distinct distribution keys among the rows that
-    /// [`Catalog::table_bytes`] counts. Returns `None` if it is unknown, or too large to tell.
-    fn distribution_key_count(&self, id: TableId) -> Option<u64> {
+    /// Returns the estimated number of rows of a table in the whole cluster and its statistics, or
+    /// `None` if this instance does not store the table.
+    fn table_profile(&self, id: TableId) -> Option<TableProfile>;
+    /// Returns a number that changes when the table's profile has changed enough to plan again.
+    fn statistics_version(&self, id: TableId) -> u64 {
         let _ = id;
-        None
+        0
+    }
+    /// Returns the session's `enable_*` settings.
+    fn planner_settings(&self) -> PlannerSettings {
+        PlannerSettings::default()
+    }
+    /// Returns the time and the parameter values to plan for. If there are parameter values, the
+    /// plan is valid only for their [class](crate::basis).
+    fn known_values(&self) -> KnownValues<'_> {
+        KnownValues::default()
     }
     /// Returns whether data is distributed over more than one replica set.
     fn is_distributed(&self) -> bool;

@@ -185,7 +185,7 @@ impl Prepared {
             catalog_version: self.catalog_version,
             style: self.style.clone(),
             search_path: self.search_path.clone(),
-            planned_bytes: Vec::new(),
+            basis: Default::default(),
             analyze: None,
             hosted: None,
         };

@@ -154,7 +154,7 @@ impl<'a> Searchable<'a> {
 fn has_matching_terms(column: InvertedColumn, strategy: Strategy, value: SqlType) -> bool {
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
     match (column.class, column.ty.element().zip(value.element())) {
-        (OperatorClass::Scalar, _) => crate::access_path::is_key_compatible(column.ty, value),
+        (OperatorClass::Scalar, _) => crate::spans::is_key_compatible(column.ty, value),
         (OperatorClass::Elements, Some((own, other))) => {
             own == other || is_text(own) && is_text(other)
         }

@@ -9,7 +9,8 @@
 //! | module | contents |
 //! |---|---|
 //! | [`logical`], [`physical`], `lower` | logical and physical plans, and lowering between them |
-//! | [`access_path`], [`point_query`] | the choice of keys and indexes, and point queries |
+//! | [`spans`], [`access_path`], [`point_query`] | key ranges, the choice of a key, and point queries |
+//! | [`selectivity`], [`cost`], [`basis`] | estimates, and the facts that a plan was chosen by |
 //! | [`inverted_search`] | the conditions that an inverted index can search for |
 //! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
@@ -36,12 +37,14 @@
 //! either.
 
 pub mod access_path;
+pub mod basis;
 pub mod batched;
 mod bulk;
 mod call;
 pub mod catalog;
 mod columns_read;
 pub mod copy;
+pub mod cost;
 pub mod ddl;
 pub mod definition_reads;
 pub mod distribute;
@@ -59,9 +62,10 @@ pub mod point_query;
 mod routing_key;
 mod row_lock;
 pub mod row_security;
+pub mod selectivity;
+pub mod spans;
 pub mod window;
 
-pub use access_path::lookup_cost;
 pub use call::{CallArguments, CallPlan, CallRoute};
 pub use columns_read::{ColumnSet, ColumnsRead};
 pub use copy::Copy;
@@ -88,7 +92,6 @@ use basalt_types::schema::{CheckDef, ColumnIndex, Deferral, TableDef, TableRef};
 use basalt_types::user_type::DomainDef;
 use basalt_types::{FormatSettings, SqlType, quote_identifier};
 
-use catalog::Catalog;
 use logical::CorrelatedParam;
 use row_security::{PolicyCheck, SecuredTable};
 
@@ -125,8 +128,8 @@ pub struct Prepared {
     pub style: FormatSettings,
     /// The search path with which names were resolved.
     pub search_path: Arc<[String]>,
-    /// The size in bytes of each table at planning time, if the plan depends on table sizes.
-    pub planned_bytes: Vec<(TableId, u64)>,
+    /// The statistics and settings that the plan was chosen by, if there was a choice.
+    pub basis: basis::BasisSlot,
     /// The options of `EXPLAIN ANALYZE`, which executes the statement and returns its plan with row
     /// counts instead of its rows.
     pub analyze: Option<AnalyzeOptions>,
@@ -138,16 +141,13 @@ pub struct Prepared {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AnalyzeOptions {
     pub json: bool,
+    /// Whether to show the estimates.
+    pub costs: bool,
     /// Whether to append a line that describes the buckets accessed.
     pub buckets: bool,
     /// Whether to append a line with the execution time.
     pub summary: bool,
 }
-
-/// The factor by which a table must grow or shrink to make its plans stale.
-const REPLAN_FACTOR: u64 = 8;
-/// Table sizes below this many bytes are treated as equal when checking for stale plans.
-const SMALL_TABLE_BYTES: u64 = 64 << 10;
 
 impl Prepared {
     /// Returns the type of the statement's result rows.
@@ -195,16 +195,6 @@ impl Prepared {
     pub fn may_defer_keys(&self) -> bool {
         let keys = self.foreign_keys.iter().flat_map(|references| &references.keys);
         keys.into_iter().any(|key| key.deferral != Deferral::NotDeferrable)
-    }
-
-    /// Returns whether a table's size has changed so much since planning that the statement should
-    /// be replanned.
-    pub fn needs_replan(&self, catalog: &dyn Catalog) -> bool {
-        self.planned_bytes.iter().any(|(table, planned)| {
-            let now = catalog.table_bytes(*table).unwrap_or(0).max(SMALL_TABLE_BYTES);
-            let planned = (*planned).max(SMALL_TABLE_BYTES);
-            now / planned >= REPLAN_FACTOR || planned / now >= REPLAN_FACTOR
-        })
     }
 }
 
@@ -378,6 +368,7 @@ pub enum SubqueryKind {
 
 /// The plan of a statement, by kind.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "plans are shared, and not stored in bulk")]
 pub enum Plan {
     Query(Physical),
     Point(PointPlan),
@@ -443,16 +434,6 @@ impl Plan {
         };
         conflict.into_iter().chain(self.returning_query()).map(|query| &*query.plan)
     }
-
-    /// Returns whether the plan contains a top-N sort, whose best access path depends on the table
-    /// size.
-    pub fn has_top_n(&self) -> bool {
-        fn has_top(plan: &Physical) -> bool {
-            matches!(plan, Physical::Sort { top: Some(_), .. })
-                || plan.inputs().into_iter().any(has_top)
-        }
-        self.source().is_some_and(has_top)
-    }
 }
 
 /// The plan of `EXPLAIN` without `ANALYZE`.
@@ -461,6 +442,7 @@ pub struct Explain {
     pub statement: Arc<Prepared>,
     pub buckets: bool,
     pub json: bool,
+    pub costs: bool,
 }
 
 /// The plan of an `INSERT`.

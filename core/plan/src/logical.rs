@@ -9,6 +9,7 @@ use basalt_types::{KeyOrder, SqlType};
 
 use super::window::Windows;
 use crate::RowLocking;
+use crate::access_path::ScanChoice;
 use crate::catalog::Relation;
 use crate::partition::Routing;
 
@@ -92,8 +93,8 @@ pub struct Scan {
     pub columns: Vec<usize>,
     /// The locking clause that applies to the table. A [`Logical::LockRows`] above takes the locks.
     pub locking: Option<RowLocking>,
-    /// The position of an index that the optimizer chose because it provides the order of a top-N.
-    pub index: Option<usize>,
+    /// The access path, once the optimizer has chosen it.
+    pub choice: Option<ScanChoice>,
 }
 
 impl Scan {
@@ -105,7 +106,7 @@ impl Scan {
             conditions: Vec::new(),
             columns: (0..table.columns.len()).collect(),
             locking: None,
-            index: None,
+            choice: None,
         }
     }
 }
@@ -194,6 +195,8 @@ pub struct Join {
     /// The parameters that a LATERAL right side takes from the left row. If there are any, the
     /// right side runs once per left row. Always empty for full joins.
     pub arguments: Vec<CorrelatedParam>,
+    /// The estimated number of output rows, once the optimizer has placed the join.
+    pub rows: Option<f64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -320,6 +323,15 @@ pub struct LogicalAggregate {
     /// The GROUPING SETS, each a list of positions in `keys`. Every input row is aggregated once
     /// per set, with the other keys NULL. An extra last column holds the 1-based set number.
     pub sets: Option<Vec<Vec<usize>>>,
+    /// The estimated number of groups, once the optimizer has planned the input.
+    pub rows: Option<f64>,
+}
+
+impl LogicalAggregate {
+    /// Creates an aggregation without grouping sets.
+    pub fn new(input: Logical, keys: Vec<Expr>, calls: Vec<AggregateCall>) -> LogicalAggregate {
+        LogicalAggregate { input: Box::new(input), keys, calls, sets: None, rows: None }
+    }
 }
 
 /// A call of an aggregate function.
@@ -356,7 +368,8 @@ pub enum SetKind {
 impl Join {
     /// Creates a join without correlated parameters.
     pub fn new(kind: JoinKind, left: Logical, right: Logical, on: Vec<Expr>) -> Join {
-        Join { kind, left: Box::new(left), right: Box::new(right), on, arguments: Vec::new() }
+        let (left, right) = (Box::new(left), Box::new(right));
+        Join { kind, left, right, on, arguments: Vec::new(), rows: None }
     }
 }
 

@@ -1,5 +1,4 @@
-//! Lowers a logical plan to a physical plan, choosing access paths, join algorithms and top-N
-//! sorts.
+//! Lowers a logical plan to a physical plan, choosing join algorithms and top-N sorts.
 
 use std::sync::Arc;
 
@@ -14,7 +13,9 @@ use super::physical::{
     Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
+use crate::access_path::PathChooser;
 use crate::catalog::Relation;
+use crate::selectivity::SMALL_TABLE_ROWS;
 use crate::{RowLocking, access_path};
 
 /// Converts a logical plan to an equivalent physical plan.
@@ -48,6 +49,7 @@ pub fn lower(plan: Logical) -> Physical {
             calls: group.calls,
             phase: AggregatePhase::Single,
             sets: group.sets,
+            rows: group.rows.unwrap_or(1.0),
         }),
         Logical::Window { input, windows } => lower_window(*input, windows),
         Logical::Distinct { input, columns } => {
@@ -108,7 +110,7 @@ pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
 }
 
 fn lower_scan(scan: Scan) -> Physical {
-    let Scan { relation, alias, conditions, columns, locking, index } = scan;
+    let Scan { relation, alias, conditions, columns, locking, choice } = scan;
     let table = match relation {
         Relation::Table(table) => table,
         Relation::Virtual(table) => {
@@ -117,10 +119,14 @@ fn lower_scan(scan: Scan) -> Physical {
         }
     };
     let conditions = access_path::substitute_index_exprs(&table, conditions);
-    let path = match index {
-        Some(index) => access_path::ordered_index_path(&table, index, &conditions),
-        None => access_path::choose(&table, &conditions),
-    };
+    // The conditions can have changed since the choice, for example by the removal of user code.
+    let chosen = choice.and_then(|choice| {
+        Some((access_path::path_through(&table, choice.key, &conditions)?, choice.estimate))
+    });
+    let (path, estimate) = chosen.unwrap_or_else(|| {
+        let best = PathChooser::without_statistics(&table, &conditions).choose();
+        (best.path, best.estimate)
+    });
     let mut enforced = Vec::new();
     let mut left = Vec::new();
     for (at, condition) in conditions.into_iter().enumerate() {
@@ -133,6 +139,10 @@ fn lower_scan(scan: Scan) -> Physical {
         filter: conjunction(left),
         columns: columns.into_iter().map(|at| at as ColumnIndex).collect(),
         enforced,
+        estimate,
+        table_rows: choice.map_or(SMALL_TABLE_ROWS, |choice| choice.table_rows),
+        stops_early: choice.is_some_and(|choice| choice.stops_early),
+        is_paged: false,
         claim_mode: locking.and_then(RowLocking::skipping_mode),
         table,
     })
@@ -230,7 +240,8 @@ fn is_repeatable_scan(plan: &Physical) -> bool {
 }
 
 fn lower_join(join: Join) -> Physical {
-    let Join { kind, left, right, on, arguments } = join;
+    let Join { kind, left, right, on, arguments, rows } = join;
+    let rows = rows.unwrap_or(1.0);
     let (left_width, right_width) = (left.width(), right.width());
     if !arguments.is_empty() {
         return Physical::DependentJoin(DependentJoin {
@@ -241,6 +252,7 @@ fn lower_join(join: Join) -> Physical {
             left_width,
             right_width,
             condition: conjunction(on),
+            rows,
         });
     }
     let (mut left_keys, mut right_keys, mut rest) = (Vec::new(), Vec::new(), Vec::new());
@@ -263,6 +275,7 @@ fn lower_join(join: Join) -> Physical {
             left_width,
             right_width,
             condition,
+            rows,
         });
     }
     Physical::HashJoin(HashJoin {
@@ -274,6 +287,7 @@ fn lower_join(join: Join) -> Physical {
         left_width,
         right_width,
         condition,
+        rows,
     })
 }
 

@@ -14,6 +14,8 @@ use super::logical::{
 };
 use super::window::Windows;
 use crate::catalog::VirtualTable;
+use crate::cost::Estimate;
+use crate::spans::{Span, fixed_columns};
 
 /// A node of a physical plan. Output rows have the same layout as in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
@@ -110,6 +112,13 @@ pub struct TableScan {
     /// The mode in which a [`Physical::LockRows`] above claims the rows with `SKIP LOCKED`, if one
     /// does. The result then depends only on the claimed rows, so the scan is not validated.
     pub claim_mode: Option<crate::RowLock>,
+    pub estimate: Estimate,
+    /// The estimated number of rows in the whole table.
+    pub table_rows: f64,
+    /// Whether a top-N sort on the key's order is expected to stop the scan early.
+    pub stops_early: bool,
+    /// Whether a coordinator fetches the rows in short pages, so that such a sort can stop it.
+    pub is_paged: bool,
 }
 
 /// The role of a [`Physical::LockRows`] node in its statement.
@@ -132,15 +141,15 @@ pub enum Access {
     Get {
         keys: Vec<Vec<Expr>>,
     },
-    /// A primary key range in the given buckets.
+    /// Ranges of the primary key in the given buckets.
     KeyRange {
-        range: RangeExprs,
+        spans: Vec<Span>,
         buckets: Buckets,
     },
-    /// A range of a secondary index, which is identified by its position in the table.
+    /// Ranges of a secondary index, which is identified by its position in the table.
     Index {
         index: usize,
-        range: RangeExprs,
+        spans: Vec<Span>,
         buckets: Buckets,
     },
     /// A search of an inverted index for `conditions`, which are over the table's columns. It can
@@ -154,6 +163,24 @@ pub enum Access {
 }
 
 impl Access {
+    /// Returns whether this is the lookup of a single primary key.
+    pub fn is_point(&self) -> bool {
+        let is_scalar = |value: &Expr| value.ty().element().is_none();
+        let Access::Get { keys } = self else { return false };
+        matches!(&keys[..], [key] if key.iter().all(is_scalar))
+    }
+
+    /// Returns whether the scan finds its rows by equality on a key or index prefix, or by terms.
+    pub fn is_lookup(&self) -> bool {
+        match self {
+            Access::Get { .. } | Access::Inverted { .. } => true,
+            Access::KeyRange { spans, .. } | Access::Index { spans, .. } => {
+                fixed_columns(spans) > 0
+            }
+            Access::Full => false,
+        }
+    }
+
     /// Returns whether the rows can be found through a global unique index.
     pub fn uses_global_index(&self) -> bool {
         matches!(self, Access::Index { buckets: Buckets::FromGlobalIndex, .. })
@@ -166,55 +193,13 @@ pub enum Buckets {
     All,
     /// The single bucket for these values of the distribution columns.
     One(Vec<Expr>),
-    /// One bucket for each value of the range's IN list. The range fixes every distribution column.
+    /// One bucket for each key prefix of the spans, all of which fix every distribution column.
     PerValue,
-    /// The buckets that a global unique index points to. The range fixes all of its columns. A scan
+    /// The buckets that a global unique index points to. The spans fix all of its columns. A scan
     /// of the local index in all buckets finds the same rows.
     FromGlobalIndex,
     /// All rows of these buckets, in this order. Only `COPY` creates such scans, after planning.
     Listed(Vec<BucketId>),
-}
-
-/// The expressions that define key ranges: an equality prefix, then bounds or a list of values for
-/// the next column.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct RangeExprs {
-    pub equal: Vec<Expr>,
-    /// The IN list for the first key column after the equality prefix. An array stands for its
-    /// elements. If the list is not empty, the range has no lower or upper bound.
-    pub in_list: Vec<Expr>,
-    pub lower: Option<BoundExpr>,
-    pub upper: Option<BoundExpr>,
-    /// Whether the range excludes keys that have NULL in the first column after the equality
-    /// prefix. A lower or upper bound excludes such keys too.
-    pub is_not_null: bool,
-}
-
-impl RangeExprs {
-    fn exprs_mut(&mut self) -> Vec<&mut Expr> {
-        let limits = self.lower.iter_mut().chain(&mut self.upper).map(|limit| &mut limit.value);
-        self.equal.iter_mut().chain(&mut self.in_list).chain(limits).collect()
-    }
-
-    /// Returns the number of leading columns that are constant within each scanned range.
-    pub fn fixed_columns(&self) -> usize {
-        self.equal.len() + usize::from(!self.in_list.is_empty())
-    }
-
-    /// Returns whether the range covers all keys.
-    pub fn is_unbounded(&self) -> bool {
-        self.fixed_columns() == 0
-            && self.lower.is_none()
-            && self.upper.is_none()
-            && !self.is_not_null
-    }
-}
-
-/// The lower or upper bound of a key range.
-#[derive(Clone, Debug, PartialEq)]
-pub struct BoundExpr {
-    pub value: Expr,
-    pub inclusive: bool,
 }
 
 /// A scan of a virtual table that outputs the columns listed in `columns`.
@@ -242,6 +227,8 @@ pub struct HashJoin {
     pub left_width: usize,
     /// The residual condition, over the left columns followed by the right columns.
     pub condition: Option<Expr>,
+    /// The estimated number of output rows.
+    pub rows: f64,
 }
 
 impl HashJoin {
@@ -261,6 +248,8 @@ pub struct NestedLoop {
     pub left_width: usize,
     pub right_width: usize,
     pub condition: Option<Expr>,
+    /// The estimated number of output rows.
+    pub rows: f64,
 }
 
 /// A join that re-executes the right input for each left row, with `arguments` bound from that row.
@@ -273,6 +262,8 @@ pub struct DependentJoin {
     pub left_width: usize,
     pub right_width: usize,
     pub condition: Option<Expr>,
+    /// The estimated number of output rows.
+    pub rows: f64,
 }
 
 /// A mark join, which outputs each input row with one extra column that holds the result of a
@@ -322,6 +313,8 @@ pub struct HashAggregate {
     /// The `GROUPING SETS`, each a list of positions in the grouping keys, or `None` for a plain
     /// `GROUP BY`. Only used in single-phase aggregation.
     pub sets: Option<Vec<Vec<usize>>>,
+    /// The estimated number of output rows.
+    pub rows: f64,
 }
 
 /// The role of an aggregation node in single-phase or two-phase aggregation.
@@ -485,6 +478,24 @@ impl Physical {
         }
     }
 
+    /// Returns the scans whose ranges a top-N sort of this plan's rows could narrow.
+    pub fn driving_scans(&mut self) -> Vec<&mut TableScan> {
+        match self {
+            Physical::Scan(scan) => vec![scan],
+            Physical::Filter { input, .. }
+            | Physical::Project { input, .. }
+            | Physical::Distinct { input, .. }
+            | Physical::Mark(MarkJoin { input, .. })
+            | Physical::HashJoin(HashJoin { left: input, .. })
+            | Physical::NestedLoop(NestedLoop { left: input, .. })
+            | Physical::DependentJoin(DependentJoin { left: input, .. }) => input.driving_scans(),
+            Physical::Append { left, right } => {
+                left.driving_scans().into_iter().chain(right.driving_scans()).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the types of the output columns, or `None` for a node that does not record them.
     pub fn output_types(&self) -> Option<Vec<SqlType>> {
         match self {
@@ -519,8 +530,8 @@ impl TableScan {
     fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let of_access = match &mut self.access {
             Access::Get { keys } => keys.iter_mut().flatten().collect(),
-            Access::KeyRange { range, buckets } | Access::Index { range, buckets, .. } => {
-                let mut exprs = range.exprs_mut();
+            Access::KeyRange { spans, buckets } | Access::Index { spans, buckets, .. } => {
+                let mut exprs: Vec<_> = spans.iter_mut().flat_map(Span::exprs_mut).collect();
                 if let Buckets::One(values) = buckets {
                     exprs.extend(values);
                 }
@@ -545,16 +556,5 @@ impl TableScan {
                 | Access::KeyRange { buckets: Buckets::All, .. }
         );
         reads_all_buckets && !self.table.distribution_columns().is_empty()
-    }
-
-    /// Returns whether the scan finds its rows by equality on a key or index prefix, or by terms.
-    pub fn is_lookup(&self) -> bool {
-        match &self.access {
-            Access::Get { .. } | Access::Inverted { .. } => true,
-            Access::KeyRange { range, .. } | Access::Index { range, .. } => {
-                range.fixed_columns() > 0
-            }
-            Access::Full => false,
-        }
     }
 }

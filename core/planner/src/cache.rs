@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, DatabaseId, UserId};
 use basalt_plan::Prepared;
+use basalt_plan::cost::PlannerSettings;
 use basalt_types::{FormatSettings, SqlType};
 
 /// A statement text with all the context that affects its plan.
@@ -27,6 +28,9 @@ pub struct CacheKey {
     pub style: FormatSettings,
     /// Whether `session_replication_role` is `replica`.
     pub is_replica_session: bool,
+    pub settings: PlannerSettings,
+    /// The [class](basalt_plan::basis) of parameter values, or empty for the plan for any values.
+    pub class: Vec<u8>,
 }
 
 /// An LRU cache of prepared statements.
@@ -138,6 +142,8 @@ mod tests {
             params: vec![],
             search_path: Arc::new([]),
             is_replica_session: false,
+            settings: PlannerSettings::default(),
+            class: Vec::new(),
             catalog_version: CatalogVersion(1),
             database: DatabaseId::DEFAULT,
             user: UserId(1),
@@ -161,7 +167,7 @@ mod tests {
             catalog_version: CatalogVersion(1),
             style: FormatSettings::default(),
             search_path: Arc::new([]),
-            planned_bytes: vec![],
+            basis: Default::default(),
             analyze: None,
             hosted: None,
         })

@@ -13,7 +13,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`bind`], `system_relation` | name and type resolution |
-//! | `optimizer` | rewrites of logical plans, including join ordering |
+//! | `optimizer` | rewrites of logical plans, and the search by cost |
 //! | `prepare` | the entry point, which binds, optimizes and lowers a statement |
 //! | [`cache`] | the per-instance plan cache |
 //!
@@ -27,7 +27,7 @@
 //! # Boundaries
 //!
 //! This crate must not know about the executor, storage or which replica set owns a bucket. It sees
-//! the schema and table sizes only through [`basalt_plan::catalog`].
+//! the schema and statistics only through [`basalt_plan::catalog`].
 
 pub mod bind;
 pub mod cache;

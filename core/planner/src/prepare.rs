@@ -25,7 +25,7 @@ use super::bind::{
     BindContext, Binder, BoundCall, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM,
     Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
-use crate::optimizer::rewrite;
+use crate::optimizer::{Estimator, rewrite};
 use crate::parts::Parts;
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
@@ -85,7 +85,7 @@ fn plan_statement(
         catalog_version,
         style: style.clone(),
         search_path: search_path.clone(),
-        planned_bytes: Vec::new(),
+        basis: Default::default(),
         analyze: None,
         hosted: None,
     };
@@ -175,11 +175,13 @@ fn plan_statement(
         catalog_version,
         style: style.clone(),
         search_path: search_path.clone(),
-        planned_bytes: Vec::new(),
+        basis: Default::default(),
         analyze: None,
         hosted: None,
     };
-    Ok(planner.statement(bound, prepared))
+    let mut prepared = planner.statement(bound, prepared);
+    prepared.basis.0 = planner.estimator.basis(context.user).map(Box::new);
+    Ok(prepared)
 }
 
 /// Returns the mode in which an update of the columns `assigned` locks a row of `table` in advance.
@@ -227,6 +229,7 @@ struct PlannedReturning {
 /// inlining, optimization and lowering.
 struct Planner<'a> {
     catalog: &'a dyn Catalog,
+    estimator: Estimator<'a>,
     /// The number of the statement's own parameters.
     statement_params: usize,
     /// All uncorrelated subqueries and CTEs. CTEs that are not materialized are inlined into the
@@ -268,6 +271,7 @@ impl<'a> Planner<'a> {
             (Cell::new(first_outer_param + outer_params), Cell::new(false));
         Planner {
             catalog,
+            estimator: Estimator::new(catalog, statement_params),
             statement_params,
             subqueries,
             positions,
@@ -284,7 +288,7 @@ impl<'a> Planner<'a> {
     fn statement(&self, bound: BoundStatement, mut prepared: Prepared) -> Prepared {
         let access = &prepared.access;
         let (plan, columns) = match bound {
-            BoundStatement::Explain { statement, analyze, buckets, json } => {
+            BoundStatement::Explain { statement, analyze, buckets, json, costs } => {
                 let mut inner = self.statement(*statement, prepared.clone());
                 let column = ResultColumn {
                     name: "QUERY PLAN".into(),
@@ -298,7 +302,7 @@ impl<'a> Planner<'a> {
                     inner.analyze = analyze;
                     return inner;
                 }
-                let plan = Explain { statement: Arc::new(inner), buckets, json };
+                let plan = Explain { statement: Arc::new(inner), buckets, json, costs };
                 (Plan::Explain(plan), Some(vec![column]))
             }
             // A point plan cannot lock rows or run data-modifying CTEs.
@@ -323,10 +327,6 @@ impl<'a> Planner<'a> {
             || self.statement_params > 0
                 && prepared.access.reads.iter().any(|id| self.has_constant_index(*id));
         prepared.outer_params = self.next_param.get() - self.first_outer_param;
-        let by_size = prepared.access.reads.len() > 1 || prepared.plan.has_top_n();
-        let read = prepared.access.reads.iter().filter(|_| by_size);
-        let bytes = |id: &TableId| Some((*id, self.catalog.table_bytes(*id)?));
-        prepared.planned_bytes = read.filter_map(bytes).collect();
         self.add_index_tables(&mut prepared);
         prepared.access.locks_conflicts = self.locks_conflicts(&prepared);
         if let Some(tables) =
@@ -528,7 +528,7 @@ impl<'a> Planner<'a> {
             self.is_volatile.update(|found| found || expr.is_volatile());
             expr.walk(&mut |part| self.record_param_cast(part));
         });
-        let mut plan = rewrite(plan, self.catalog, &self.next_param);
+        let mut plan = rewrite(plan, &self.estimator, &self.next_param);
         collect_partitions(&mut plan, &mut self.partitions.borrow_mut());
         if let Some(targets) = targets {
             plan = Logical::LockRows { input: Box::new(plan), tables: vec![targets] };

@@ -417,7 +417,7 @@ mod tests {
             catalog_version: basalt_base::CatalogVersion(1),
             style: Default::default(),
             search_path: Arc::new([]),
-            planned_bytes: vec![],
+            basis: Default::default(),
             analyze: None,
             hosted: None,
         };

@@ -245,6 +245,21 @@ pub trait Engine: Authenticator + 'static {
         async { Ok(true) }
     }
 
+    /// Refreshes the optimizer's statistics of `tables`, or of the whole database for `None`.
+    /// Returns a warning for each named table that it skips.
+    ///
+    /// # Errors
+    /// Fails if `interrupt` is raised.
+    fn analyze(
+        &self,
+        context: &SessionContext,
+        tables: Option<&[TableId]>,
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<Vec<Notice>>> {
+        let _ = (context, tables, interrupt);
+        async { Ok(Vec::new()) }
+    }
+
     /// Releases the advisory locks of session `pid` that `end` selects. The end of the session also
     /// drops its temporary replication slots.
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {

@@ -32,6 +32,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_parser::{ForwardMode, SetScope};
 use basalt_pgwire::Encoding;
+use basalt_plan::cost::PlannerSettings;
 use basalt_planner::bind::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA};
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
@@ -94,6 +95,7 @@ pub struct Settings {
     read_only: bool,
     is_read_committed: bool,
     is_replica_session: bool,
+    planner: PlannerSettings,
     read_preference: ReadPreference,
     max_staleness: Staleness,
     is_hot_standby: bool,
@@ -189,6 +191,7 @@ impl Settings {
             read_only: false,
             is_read_committed: false,
             is_replica_session: false,
+            planner: PlannerSettings::default(),
             read_preference: ReadPreference::Leader,
             max_staleness: Staleness::Strict,
             is_hot_standby: false,
@@ -610,6 +613,11 @@ impl Settings {
         self.is_replica_session
     }
 
+    /// Returns the `enable_*` settings that the optimizer uses.
+    pub fn planner(&self) -> PlannerSettings {
+        self.planner
+    }
+
     /// Returns the value of `check_function_bodies`.
     pub fn checks_function_bodies(&self) -> bool {
         self.raw(definitions::position("check_function_bodies")) == "on"
@@ -718,12 +726,19 @@ impl Settings {
         let style = value::text_style(|name| self.raw(definitions::position(name)));
         let is_on = |name: &str| self.raw(definitions::position(name)) == "on";
         let forward = ForwardMode::from_name(&self.raw(definitions::position("forward")));
+        let planner = PlannerSettings {
+            enable_seqscan: is_on("enable_seqscan"),
+            enable_indexscan: is_on("enable_indexscan"),
+            enable_hashjoin: is_on("enable_hashjoin"),
+            enable_nestloop: is_on("enable_nestloop"),
+        };
         self.routing = RoutingSettings {
             forward: forward.unwrap_or_default(),
             sends_metadata: is_on("pico_query_metadata"),
             invalidates_statements: is_on("pico_stmt_invalidation"),
             sends_notices: is_on("routing_notices"),
         };
+        self.planner = planner;
         self.version += 1;
         self.timeouts = timeouts;
         self.read_only = read_only;

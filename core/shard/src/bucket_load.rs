@@ -35,9 +35,21 @@ pub struct BucketLoad {
     previous: Counts,
     /// The starts of the previous and the current window, or `None` before the first.
     starts: Option<(Mono, Mono)>,
+    examined: Cell<u64>,
 }
 
 impl BucketLoad {
+    /// Returns the exact number of keys that scans and lookups other than point queries have
+    /// examined.
+    pub fn examined(&self) -> u64 {
+        self.examined.get()
+    }
+
+    #[inline]
+    pub fn count_examined(&self, keys: usize) {
+        self.examined.set(self.examined.get().wrapping_add(keys as u64));
+    }
+
     #[inline]
     pub fn record_read(&self, table: TableId, bucket: BucketId) {
         match self.skipped_reads.get().checked_sub(1) {

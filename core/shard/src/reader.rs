@@ -18,6 +18,7 @@ use std::ops::Bound;
 use basalt_base::{
     BucketId, IndexId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, UserId,
 };
+use basalt_catalog::statistics::StatisticsByTable;
 use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
 use basalt_exec::motion::BlockSource;
@@ -65,8 +66,8 @@ pub struct StoreReader<'a> {
     columns: Option<&'a ColumnsRead>,
     /// The locks to wait for before the statement's error is final, the most recent last.
     error_locks: RefCell<Vec<LockRequest>>,
-    /// The cluster activity and session objects that virtual tables expose.
-    view_context: Option<(&'a Activity, &'a SessionObjects)>,
+    /// The cluster activity, session objects and statistics that virtual tables expose.
+    view_context: Option<(&'a Activity, &'a SessionObjects, &'a StatisticsByTable)>,
     inputs: Option<FragmentInputs<'a>>,
     /// The disk reads that the last failed read of a cold table needs.
     wait: RefCell<Option<Box<ColdWait>>>,
@@ -220,13 +221,14 @@ impl<'a> StoreReader<'a> {
         StoreReader { inputs: Some(inputs), ..self }
     }
 
-    /// Sets the cluster activity and session objects that virtual tables expose.
+    /// Sets the cluster activity, session objects and statistics that virtual tables expose.
     pub fn view_context(
         self,
         activity: &'a Activity,
         session: &'a SessionObjects,
+        statistics: &'a StatisticsByTable,
     ) -> StoreReader<'a> {
-        StoreReader { view_context: Some((activity, session)), ..self }
+        StoreReader { view_context: Some((activity, session, statistics)), ..self }
     }
 
     /// Returns the log index that must commit before the results read so far may be sent.
@@ -359,6 +361,7 @@ impl Reader for StoreReader<'_> {
     ) -> SqlResult<Option<Bytes>> {
         let ShardReplica { store, load, .. } = self.owner_of(table, bucket)?;
         load.record_read(table.id, bucket);
+        load.count_examined(1);
         if let Some(own) = self.overlay
             && let Some(row) = own.row(table.id, bucket, key)
         {
@@ -402,11 +405,12 @@ impl Reader for StoreReader<'_> {
         }
         let table = request.table.id;
         bucket.into_iter().for_each(|bucket| shard.load.record_read(table, bucket));
+        let count = |examined: &usize| shard.load.count_examined(*examined);
         if request.inverted_index().is_some() {
-            return self.scan_inverted(shard, request, position, limit, rows);
+            return self.scan_inverted(shard, request, position, limit, rows).inspect(count);
         }
         if store.is_cold(table) {
-            return self.scan_cold(shard, request, position, limit, rows);
+            return self.scan_cold(shard, request, position, limit, rows).inspect(count);
         }
         let after = position.after.take();
         let resume = after.as_ref().map(|(_, key)| key.as_slice());
@@ -464,6 +468,7 @@ impl Reader for StoreReader<'_> {
             }
         };
         let scanned = batch.scanned;
+        shard.load.count_examined(scanned);
         if !is_full {
             position.done = true;
         }
@@ -516,11 +521,19 @@ impl Reader for StoreReader<'_> {
         let Some(found) = virtual_table::by_oid(table.id.0) else {
             return Err(SqlError::internal(format!("virtual table {} does not exist", table.name)));
         };
-        let Some((activity, session)) = self.view_context else {
+        let Some((activity, session, statistics)) = self.view_context else {
             return Err(SqlError::internal("virtual table read without a session context"));
         };
         let (ring, user, settings, now) = (self.ring, self.user, self.settings, self.now);
-        Ok((found.rows)(&VirtualTableContext { ring, user, settings, session, activity, now }))
+        Ok((found.rows)(&VirtualTableContext {
+            ring,
+            user,
+            settings,
+            session,
+            activity,
+            statistics,
+            now,
+        }))
     }
 }
 

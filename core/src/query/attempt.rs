@@ -257,7 +257,7 @@ impl<'a> StatementAttempt<'a> {
             .with_bucket_changes(self.bucket_changes)
             .with_overlay(overlay)
             .with_access(touches)
-            .view_context(known, &context.objects);
+            .view_context(known, &context.objects, &state.analyze.tables);
         Ok(read(&reader))
     }
 }

@@ -10,26 +10,36 @@ use basalt_catalog::ddl::{named_constraints, namespaces};
 use basalt_catalog::published_tables::RowChange;
 use basalt_cluster::RingState;
 use basalt_plan::catalog::{Catalog, Relation};
+use basalt_plan::cost::PlannerSettings;
 use basalt_plan::definition_reads::{DefinitionKey, NameKind};
+use basalt_plan::selectivity::{KnownValues, TableProfile};
 use basalt_planner::bind::CATALOG_SCHEMA;
-use basalt_storage::Store;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
 
+use crate::state::State;
+
 /// The planner's view of the catalog at the ring's current applied index.
 pub struct CatalogView<'a> {
     pub ring: &'a RingState,
-    /// The local store, used for table size estimates.
-    pub store: Option<&'a Store>,
-    /// The number of buckets that the local store owns.
-    pub owned_buckets: usize,
+    /// The instance, whose replica provides the estimates.
+    pub state: &'a State,
+    pub settings: PlannerSettings,
+    pub values: KnownValues<'a>,
     pub is_distributed: bool,
     pub is_replica_session: bool,
     /// The name of the session user.
     pub session_user: &'a str,
     /// The lookups so far whose results a schema change could affect.
     pub lookups: RefCell<BTreeSet<DefinitionKey>>,
+}
+
+impl State {
+    /// Returns the [version](Catalog::statistics_version) of the statistics of `table`.
+    pub fn statistics_version(&self, table: TableId) -> u64 {
+        self.shard.as_ref().map_or(0, |shard| self.analyze.version(&shard.store, table))
+    }
 }
 
 impl CatalogView<'_> {
@@ -169,14 +179,28 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.check_replica_identity(table, change)
     }
 
-    fn table_bytes(&self, id: TableId) -> Option<u64> {
-        self.store.map(|store| store.table_size(id))
+    fn table_profile(&self, id: TableId) -> Option<TableProfile> {
+        let (store, analyze) = (&self.state.shard.as_ref()?.store, &self.state.analyze);
+        let scale = self.state.scale_of(self.ring.catalog.by_id(id)?)?;
+        let counted = || store.table_keys(id) as f64 * scale;
+        let mut rows = analyze.sampled_rows(store, id).unwrap_or_else(counted);
+        let statistics = analyze.tables.get(&id).cloned();
+        if statistics.is_none() && basalt_runtime::buggify!("analyze: a wrong number of rows") {
+            rows = 1_000.0 * rows + 1.0;
+        }
+        Some(TableProfile { rows, statistics })
     }
 
-    fn distribution_key_count(&self, id: TableId) -> Option<u64> {
-        // While most buckets are empty, few keys share one.
-        let used = self.store?.bucket_count(id);
-        (used > 0 && 2 * used < self.owned_buckets).then_some(used as u64)
+    fn statistics_version(&self, id: TableId) -> u64 {
+        self.state.statistics_version(id)
+    }
+
+    fn planner_settings(&self) -> PlannerSettings {
+        self.settings
+    }
+
+    fn known_values(&self) -> KnownValues<'_> {
+        self.values
     }
 
     fn is_distributed(&self) -> bool {

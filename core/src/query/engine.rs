@@ -196,6 +196,8 @@ impl Engine for InstanceEngine {
         {
             return FastPathResult::MustWait;
         }
+        let better = state.specialize(call.context, call.prepared, call.params);
+        let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };
         let transaction = call.context.transaction.as_ref();
         if transaction.is_some_and(|own| state.transactions.has_unfinished_rollback(own.id())) {
             return FastPathResult::MustWait;
@@ -232,6 +234,9 @@ impl Engine for InstanceEngine {
             if let Some(transaction) = &call.context.transaction {
                 self.wait_for_rollback(transaction).await;
             }
+            let better =
+                self.instance.borrow_mut().specialize(call.context, call.prepared, call.params);
+            let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };
             let reads = &call.context.reads;
             reads.followers_used.borrow_mut().clear();
             let completed = call.context.transaction.as_ref().map(|own| own.completed_statements());
@@ -372,6 +377,15 @@ impl Engine for InstanceEngine {
             commit::rollback_to_savepoint(instance, transaction);
         }
         locked
+    }
+
+    async fn analyze(
+        &self,
+        context: &SessionContext,
+        tables: Option<&[TableId]>,
+        interrupt: &Interrupt,
+    ) -> SqlResult<Vec<Notice>> {
+        boxed(|| crate::analyze::refresh::analyze(&self.instance, context, tables, interrupt)).await
     }
 
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {

@@ -207,6 +207,8 @@ async fn run_request(
     let context = session_context(instance, forwarded, interrupt).await?;
     let planned = plan_forwarded(instance, forwarded, &context, &types, interrupt).await;
     let prepared = check_same_plan(forwarded, planned)?;
+    let better = instance.borrow_mut().specialize(&context, &prepared, &params);
+    let prepared = better.unwrap_or(prepared);
     if forwarded.follower.is_none() && !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
     }

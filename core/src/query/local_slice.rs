@@ -271,10 +271,6 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         false
     }
 
-    fn supports_range_narrowing(&self) -> bool {
-        true
-    }
-
     fn coordinator(&self) -> Option<&dyn Coordinator> {
         None
     }

@@ -1,7 +1,6 @@
 //! Statement planning on an instance: the plan cache, privilege checks, and refreshing a stale
 //! catalog.
 
-use crate::ddl::ring_view::RingView;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_cluster::draft::is_draft_version;
@@ -12,14 +11,16 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::SessionValues;
 use basalt_parser::{SessionStmt, Stmt};
+use basalt_plan::basis::Basis;
 use basalt_plan::definition_reads::DefinitionReads;
+use basalt_plan::selectivity::KnownValues;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::{BindContext, DefinitionContext};
 use basalt_planner::cache::CacheKey;
 use basalt_planner::prepare;
 use basalt_session::settings::LoginInfo;
 use basalt_session::{Channels, Interrupt, SessionContext, Transaction, session_values};
-use basalt_types::SqlType;
+use basalt_types::{Datum, SqlType};
 
 use super::catalog_view::CatalogView;
 use super::forwarded_settings::{ForwardedState, SESSION_USER};
@@ -42,22 +43,70 @@ impl State {
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
-        let ring =
-            RingView::of(self.ring.as_ref(), context.database, context.transaction.as_deref())?;
-        let store = self.shard.as_ref().map(|shard| &shard.store);
-        let is_distributed = self.sole_owner(context.database).is_none();
-        let session_user = &*context.values.session_user;
-        let owned_buckets = self.owned_bucket_count();
-        let is_replica_session = context.settings.borrow().is_replica_session();
-        let catalog = CatalogView {
-            ring: &ring,
-            store,
-            owned_buckets,
-            is_distributed,
-            is_replica_session,
-            session_user,
-            lookups: RefCell::default(),
-        };
+        self.prepare_for(context, sql, types, Vec::new(), &[])
+    }
+
+    /// Returns a better plan than `prepared` for the parameter values `params`, the current
+    /// statistics and the settings of `context`, if there may be one.
+    #[inline]
+    pub fn specialize(
+        &mut self,
+        context: &SessionContext,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+    ) -> Option<Arc<Prepared>> {
+        prepared.basis.0.as_ref().and_then(|basis| self.replan(context, prepared, basis, params))
+    }
+
+    fn replan(
+        &mut self,
+        context: &SessionContext,
+        prepared: &Arc<Prepared>,
+        basis: &Basis,
+        params: &[Datum],
+    ) -> Option<Arc<Prepared>> {
+        let is_current =
+            self.has_statistics_of(basis) && basis.settings == context.settings.borrow().planner();
+        if is_current && basis.guards.is_empty() {
+            return None;
+        }
+        // Planning the text again must not change its meaning.
+        let version = self.ring_for(context).ok()?.catalog.version;
+        if basis.user != context.user
+            || is_draft_version(version)
+            || !basalt_session::runner::is_current(prepared, version, context)
+            || params.len() != prepared.params.len()
+        {
+            return None;
+        }
+        let (sql, types) = (&prepared.text, &prepared.declared_params);
+        let generic =
+            if is_current { prepared.clone() } else { self.prepare(context, sql, types).ok()? };
+        let values = KnownValues { params, now: self.now.wall.since_2000() };
+        let class = generic.basis.0.as_ref().map_or(Vec::new(), |basis| basis.class_of(values));
+        if class.is_empty() {
+            return Some(generic);
+        }
+        self.prepare_for(context, sql, types, class, params).ok()
+    }
+
+    /// Returns whether the statistics that `basis` refers to are still the current ones.
+    fn has_statistics_of(&self, basis: &Basis) -> bool {
+        basis.tables.iter().all(|(table, version)| self.statistics_version(*table) == *version)
+    }
+
+    /// Returns the plan of [`State::prepare`] for the parameter values `params`, whose class is
+    /// `class`. Both are empty for a plan for any values.
+    fn prepare_for(
+        &mut self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+        class: Vec<u8>,
+        params: &[Datum],
+    ) -> SqlResult<Arc<Prepared>> {
+        let (ring, settings) = (self.ring_for(context)?, context.settings.borrow());
+        let is_restoring = ring.slots.restore.is_some();
         let key = CacheKey {
             text: sql.into(),
             params: types.to_vec(),
@@ -66,46 +115,25 @@ impl State {
             database: context.database,
             user: context.user,
             style: context.values.style.clone(),
-            is_replica_session,
+            is_replica_session: settings.is_replica_session(),
+            settings: settings.planner(),
+            class,
         };
+        drop((ring, settings));
         let known = self.query.resources.plans.get(&key);
-        let plan = match known.filter(|plan| !plan.needs_replan(&catalog)) {
+        let is_current = |plan: &Arc<Prepared>| {
+            plan.basis.0.as_ref().is_none_or(|basis| self.has_statistics_of(basis))
+        };
+        let plan = match known.filter(is_current) {
             Some(plan) => {
                 self.monitor.collector.metrics.plan_cache_hits += 1;
                 plan
             }
             None => {
                 self.monitor.collector.metrics.plan_cache_misses += 1;
-                let Some(parsed) = basalt_parser::parse_cached(sql)? else {
-                    return Err(SqlError::internal("cannot plan an empty statement"));
-                };
-                let is_definition = matches!(parsed.stmt, Stmt::Ddl(_) | Stmt::Definition(..));
-                let written_path = is_definition.then(|| context.settings.borrow().search_path());
-                let began = context.transaction.as_ref().map(|transaction| transaction.began());
-                let transaction_time = began.unwrap_or(self.now.wall.since_2000());
-                let bind = BindContext {
-                    definition: written_path
-                        .as_deref()
-                        .map(|search_path| DefinitionContext { transaction_time, search_path }),
-                    catalog: &catalog,
-                    search_path: &context.search_path,
-                    user: context.user,
-                    style: &context.values.style,
-                    checks_function_bodies: context.settings.borrow().checks_function_bodies(),
-                };
-                let source = parsed.source(sql);
-                let mut plan = prepare(&parsed.stmt, &source, bind, types.to_vec())?;
-                ring.catalog.check_statement(context.user, &plan.access.required)?;
-                plan.text = key.text.clone();
-                plan.query_id = basalt_parser::query_id(sql);
-                plan.access.forward = parsed.forward;
-                plan.access.is_replica_session = is_replica_session;
-                if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
-                    let committed = self.committed_catalog(context.database)?;
-                    plan.access.definition_reads =
-                        DefinitionReads::new(catalog.lookups.take(), &committed);
-                }
-                let plan = Arc::new(plan);
+                let plan = Arc::new(self.plan(context, &key, params)?);
+                let tables = plan.basis.0.iter().flat_map(|basis| &basis.tables);
+                self.analyze.wanted.extend(tables.map(|(table, _)| *table));
                 // Do not cache DDL plans, because they can embed the session user and are rarely
                 // repeated.
                 if !matches!(plan.plan, Plan::Ddl(..)) && !is_draft_version(key.catalog_version) {
@@ -114,8 +142,59 @@ impl State {
                 plan
             }
         };
-        if ring.slots.restore.is_some() && !is_allowed_during_restore(&plan, &ring.catalog) {
-            ring.slots.check_not_restoring()?;
+        if is_restoring {
+            let ring = self.ring_for(context)?;
+            if !is_allowed_during_restore(&plan, &ring.catalog) {
+                ring.slots.check_not_restoring()?;
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Plans the statement that `key` identifies for `params`, and checks the user's privileges.
+    fn plan(
+        &self,
+        context: &SessionContext,
+        key: &CacheKey,
+        params: &[Datum],
+    ) -> SqlResult<Prepared> {
+        let (ring, sql) = (self.ring_for(context)?, &*key.text);
+        let catalog = CatalogView {
+            ring: &ring,
+            state: self,
+            settings: key.settings,
+            values: KnownValues { params, now: self.now.wall.since_2000() },
+            is_distributed: self.sole_owner(context.database).is_none(),
+            is_replica_session: key.is_replica_session,
+            session_user: &context.values.session_user,
+            lookups: RefCell::default(),
+        };
+        let Some(parsed) = basalt_parser::parse_cached(sql)? else {
+            return Err(SqlError::internal("cannot plan an empty statement"));
+        };
+        let is_definition = matches!(parsed.stmt, Stmt::Ddl(_) | Stmt::Definition(..));
+        let written_path = is_definition.then(|| context.settings.borrow().search_path());
+        let began = context.transaction.as_ref().map(|transaction| transaction.began());
+        let transaction_time = began.unwrap_or(self.now.wall.since_2000());
+        let bind = BindContext {
+            definition: written_path
+                .as_deref()
+                .map(|search_path| DefinitionContext { transaction_time, search_path }),
+            catalog: &catalog,
+            search_path: &context.search_path,
+            user: context.user,
+            style: &context.values.style,
+            checks_function_bodies: context.settings.borrow().checks_function_bodies(),
+        };
+        let mut plan = prepare(&parsed.stmt, &parsed.source(sql), bind, key.params.clone())?;
+        ring.catalog.check_statement(context.user, &plan.access.required)?;
+        plan.text = key.text.clone();
+        plan.query_id = basalt_parser::query_id(sql);
+        plan.access.forward = parsed.forward;
+        plan.access.is_replica_session = key.is_replica_session;
+        if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
+            let committed = self.committed_catalog(context.database)?;
+            plan.access.definition_reads = DefinitionReads::new(catalog.lookups.take(), &committed);
         }
         Ok(plan)
     }

@@ -132,6 +132,17 @@ impl State {
         bytes.saturating_mul(u64::from(def.buckets().count())) / owned as u64
     }
 
+    /// Returns the ratio of the rows of `table` in the cluster to those on this replica, or `None`
+    /// if the replica stores none of them.
+    pub fn scale_of(&self, table: &basalt_types::schema::TableDef) -> Option<f64> {
+        let shard = self.shard.as_ref().filter(|_| table.has_rows())?;
+        if table.is_global() {
+            return shard.ledger.owns(BucketId::GLOBAL).then_some(1.0);
+        }
+        let owned = shard.ledger.owned_count(table.buckets());
+        (owned > 0).then(|| f64::from(table.buckets().count()) / owned as f64)
+    }
+
     /// Returns the name of this instance's tier.
     pub fn own_tier(&self) -> &str {
         let tier = self.ring.as_ref().and_then(|ring| ring.state.tier_of(self.own_group()));

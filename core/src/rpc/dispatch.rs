@@ -184,6 +184,10 @@ pub async fn dispatch(
             let activity = instance.borrow_mut().activity_with_statistics(statements);
             ResponseKind::Activity(Box::new(activity))
         }
+        RequestKind::Analyze(tables) => {
+            Box::pin(crate::analyze::refresh::analyze_locally(instance, &tables)).await;
+            ResponseKind::Done
+        }
         RequestKind::ResetStatements(filter) => {
             instance.borrow_mut().reset_statements(filter);
             ResponseKind::Done

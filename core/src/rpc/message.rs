@@ -605,7 +605,8 @@ mod tests {
         round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Request(Request { id: 6, boot: None, kind: RequestKind::Activity }));
         let filter = RequestKind::ResetStatements(Default::default());
-        for kind in [RequestKind::Statistics { statements: 50 }, filter] {
+        let analyze = RequestKind::Analyze(vec![basalt_base::TableId(16_384)]);
+        for kind in [RequestKind::Statistics { statements: 50 }, filter, analyze] {
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         }
         crate::advisory::message::examples().into_iter().for_each(|kind| {

@@ -157,6 +157,8 @@ pub enum RequestKind {
     },
     /// Discards the matching statement statistics of the recipient.
     ResetStatements(basalt_cluster::statistics::StatementFilter),
+    /// Has the recipient sample these tables for the optimizer's statistics.
+    Analyze(Vec<basalt_base::TableId>),
 }
 
 impl RequestKind {
@@ -271,6 +273,10 @@ impl RequestKind {
                 w.u8(151);
                 filter.write(w);
             }
+            RequestKind::Analyze(tables) => {
+                w.u8(152);
+                tables.write(w);
+            }
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Call { group, statement, arguments } => {
                 w.u8(50);
@@ -338,6 +344,7 @@ impl RequestKind {
             139 => RequestKind::Cold(Wire::read(r)?),
             150 => RequestKind::Statistics { statements: Wire::read(r)? },
             151 => RequestKind::ResetStatements(Wire::read(r)?),
+            152 => RequestKind::Analyze(Wire::read(r)?),
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {
                 group: Wire::read(r)?,

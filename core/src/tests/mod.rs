@@ -50,6 +50,7 @@ mod motions;
 mod name_resolution;
 mod notifications;
 mod online_migration;
+mod optimizer;
 mod other_dialects;
 mod partitions;
 mod placement;

@@ -102,6 +102,8 @@ pub struct Table {
     /// The bytes of the primary trees, excluding indexes.
     row_bytes: u64,
     newest_write: Timestamp,
+    /// The number of versions that have been inserted, other than by loading a snapshot.
+    pub write_count: u64,
     digests: RefCell<DigestCache>,
     storage_id: u64,
     /// The files of a cold table, for which the fields above are only the write buffer.
@@ -153,6 +155,7 @@ impl Table {
             buckets: SparseBuckets::default(),
             row_bytes: 0,
             newest_write: Timestamp(0),
+            write_count: 0,
             digests: RefCell::default(),
             storage_id,
             cold: None,
@@ -415,6 +418,7 @@ impl Table {
         if !version.is_intent() {
             self.newest_write = self.newest_write.max(version.ts);
         }
+        self.write_count += 1;
         self.digests.get_mut().mark_changed(bucket);
         self.index_version(bucket, key, version);
         let tree = self.buckets.get_or_insert(bucket);
@@ -442,6 +446,7 @@ impl Table {
             if !version.is_intent() {
                 self.newest_write = self.newest_write.max(version.ts);
             }
+            self.write_count += 1;
             self.index_version(bucket, key, version);
             needs_gc
         };

@@ -109,6 +109,7 @@ fn rows(state: &RingState, table: &VirtualTable) -> Vec<Vec<Datum>> {
         ring: state,
         user: ADMIN,
         settings,
+        statistics: &Default::default(),
         session,
         activity,
         now: 0,

@@ -15,6 +15,7 @@ use basalt_base::UserId;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
+use basalt_catalog::statistics::StatisticsByTable;
 use basalt_cluster::activity::Activity;
 use basalt_cluster::ring::RingState;
 use basalt_types::schema::{RelationKind, TableDef, ViewDef};
@@ -36,6 +37,8 @@ pub struct VirtualTableContext<'a> {
     /// The cluster's activity, for the tables in [`ACTIVITY_TABLE_OIDS`]. Empty if the statement
     /// reads none of them.
     pub activity: &'a Activity,
+    /// The optimizer's statistics on this instance.
+    pub statistics: &'a StatisticsByTable,
     /// The current time in microseconds since 2000-01-01 UTC.
     pub now: i64,
 }

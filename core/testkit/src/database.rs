@@ -23,6 +23,7 @@ use basalt_expr::regex::RegexCache;
 use basalt_expr::step_budget::StepBudget;
 use basalt_expr::{CatalogFunctions, EvalContext, SessionValues};
 use basalt_plan::catalog::{Catalog, Relation, VirtualColumn, VirtualTable};
+use basalt_plan::selectivity::TableProfile;
 use basalt_plan::{Ddl, Physical, Plan, PointPlan, Prepared, layout_of};
 use basalt_planner::bind::BindContext;
 use basalt_planner::prepare;
@@ -50,6 +51,8 @@ pub struct TestDb {
     search_path: Vec<String>,
     rng: RefCell<Rng>,
     pub memory_limit: usize,
+    /// A replacement for the number of rows that the planner sees in each table.
+    pub assumed_rows: Option<fn(&TableDef) -> f64>,
     /// The maximum number of rows per scan call. It is small so that tests exercise resumption.
     pub scan_rows: usize,
     /// If set, each statement is repeated with this spill threshold in bytes and must give the same
@@ -78,6 +81,7 @@ impl TestDb {
             search_path: vec!["public".into()],
             rng: RefCell::new(Rng::from_u64(1)),
             memory_limit: 16 << 20,
+            assumed_rows: None,
             scan_rows: 3,
             spill_threshold: None,
         }
@@ -686,9 +690,11 @@ impl Catalog for TestDb {
         (name == "admin").then_some(UserId(1))
     }
 
-    fn table_bytes(&self, id: TableId) -> Option<u64> {
+    fn table_profile(&self, id: TableId) -> Option<TableProfile> {
         let rows = self.rows.range((id, BucketId(0), Vec::new())..);
-        Some(100 * rows.take_while(|((table, _, _), _)| *table == id).count() as u64)
+        let rows = rows.take_while(|((table, _, _), _)| *table == id).count() as f64;
+        let assumed = self.assumed_rows.zip(self.table(id)).map(|(rows, table)| rows(&table));
+        Some(TableProfile { rows: assumed.unwrap_or(rows), statistics: None })
     }
 
     fn is_distributed(&self) -> bool {

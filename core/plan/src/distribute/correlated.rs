@@ -18,8 +18,11 @@ use crate::fragment::nodes_of;
 use crate::logical::{CorrelatedParam, JoinKind, MarkKind};
 use crate::physical::{Access, Buckets, DependentJoin, MarkJoin, Physical, TableScan};
 
-/// The estimated number of rows up to which the coordinator runs the lookups of a replicated plan.
-const FETCHED_ROWS_MAX: f64 = 1_000.0;
+/// The estimated size of the matches up to which the coordinator runs the lookups of a replicated
+/// plan.
+const FETCHED_BYTES_MAX: f64 = 100_000.0;
+/// The least size that is counted for a fetched row.
+const ROW_BYTES_MIN: f64 = 100.0;
 
 /// A subplan that runs once per row of an outer plan.
 struct Correlation<'p> {
@@ -50,12 +53,10 @@ impl Planner<'_> {
             outer_demand: &Demand::All,
             subplan_demand,
         });
+        output.rows = join.rows;
         let (Physical::Scan(scan), false) = (&*join.right, join.kind.is_left_only()) else {
             return output;
         };
-        let matches = self.estimate_scan(scan);
-        output.rows = (output.rows * matches.rows).min(output.rows.max(matches.unfiltered_rows));
-        output.unfiltered_rows = output.unfiltered_rows.max(output.rows);
         if let (Locus::Sharded(partitioning), JoinKind::Inner) = (&mut output.locus, join.kind) {
             // The matches have the same distribution key as their outer row.
             partitioning.merge(Partitioning::of_scan(scan).shifted(join.left_width));
@@ -142,14 +143,18 @@ impl Planner<'_> {
     /// `subplan` for it that a round trip to every replica set is cheaper.
     fn fetches_many_rows(&self, outer: &Output, subplan: &Physical) -> bool {
         let scanned = |node: &Physical| match node {
-            Physical::Scan(scan) if !scan.table.is_global() => self.estimate_scan(scan).rows,
+            Physical::Scan(scan) if !scan.table.is_global() => {
+                let row_bytes =
+                    (self.layout.table_bytes)(&scan.table) as f64 / scan.table_rows.max(1.0);
+                scan.estimate.rows * row_bytes.max(ROW_BYTES_MIN)
+            }
             _ => 0.0,
         };
-        let rows = outer.rows * nodes_of(subplan).into_iter().map(scanned).sum::<f64>();
+        let bytes = outer.rows * nodes_of(subplan).into_iter().map(scanned).sum::<f64>();
         matches!(outer.locus, Locus::Replicated)
             && !self.is_correlated
             && outer.rows > 1.0
-            && (rows > FETCHED_ROWS_MAX
+            && (bytes > FETCHED_BYTES_MAX
                 || basalt_runtime::buggify!("distribute: few lookups run at their owners"))
     }
 

@@ -15,19 +15,18 @@ use crate::logical::AggregateCall;
 use crate::physical::{AggregatePhase, HashAggregate, Physical};
 use crate::window::Windows;
 
-/// The assumed number of rows per group.
+/// The assumed number of rows per distinct value.
 const ROWS_PER_GROUP: f64 = 4.0;
 
 impl Planner<'_> {
     pub fn place_aggregate(&self, node: &mut HashAggregate, mobility: Mobility) -> Output {
         let mut input = self.place(&mut node.input, &Demand::All);
-        let groups = if node.keys.is_empty() { 1.0 } else { input.rows / ROWS_PER_GROUP };
         if !input.is_sharded() || mobility == Mobility::CoordinatorOnly || node.sets.is_some() {
             gather(&mut node.input, &mut input, &Demand::All);
         } else if !input.is_grouped_by(&node.keys) {
             self.bring_groups_together(node, &mut input);
         }
-        Output::new(input.project(&node.keys).locus, groups)
+        Output::new(input.project(&node.keys).locus, node.rows)
     }
 
     /// Rewrites an aggregation over the sharded rows `input`, whose groups span replica sets.
@@ -189,10 +188,10 @@ fn remove_duplicates(node: &mut HashAggregate, input: &mut Output) {
 
 /// Turns `node` into the final phase of an aggregation, and inserts the partial phase below it.
 fn split(node: &mut HashAggregate) {
-    let (keys, calls) = (node.keys.clone(), node.calls.clone());
+    let (keys, calls, rows) = (node.keys.clone(), node.calls.clone(), node.rows);
     wrap(&mut node.input, |input| {
         let phase = AggregatePhase::Partial;
-        Physical::Aggregate(HashAggregate { input, keys, calls, phase, sets: None })
+        Physical::Aggregate(HashAggregate { input, keys, calls, phase, sets: None, rows })
     });
     node.phase = AggregatePhase::Final;
     node.keys.iter_mut().enumerate().for_each(|(at, key)| *key = Expr::column(at, key.ty()));

@@ -29,6 +29,7 @@ struct JoinShape {
     keys: Vec<[Expr; 2]>,
     left_width: usize,
     mobility: Mobility,
+    rows: f64,
 }
 
 enum Strategy {
@@ -46,13 +47,14 @@ impl Planner<'_> {
             is_hash_key(left) && is_hash_key(right) && hashes_alike(left.ty(), right.ty())
         };
         let keys = pairs.filter(is_usable).map(|(l, r)| [l.clone(), r.clone()]).collect();
-        let shape = JoinShape { kind: join.kind, keys, left_width: join.left_width, mobility };
+        let (kind, left_width, rows) = (join.kind, join.left_width, join.rows);
+        let shape = JoinShape { kind, keys, left_width, mobility, rows };
         self.place_join(&shape, [&mut join.left, &mut join.right])
     }
 
     pub fn place_nested_loop(&self, join: &mut NestedLoop, mobility: Mobility) -> Output {
         let (kind, left_width) = (join.kind, join.left_width);
-        let shape = JoinShape { kind, keys: Vec::new(), left_width, mobility };
+        let shape = JoinShape { kind, keys: Vec::new(), left_width, mobility, rows: join.rows };
         self.place_join(&shape, [&mut join.left, &mut join.right])
     }
 
@@ -60,7 +62,8 @@ impl Planner<'_> {
         let mut sides = inputs.each_mut().map(|input| self.place(input, &Demand::All));
         let is_replicated = shape.mobility == Mobility::Anywhere
             && sides.iter().all(|side| matches!(side.locus, Locus::Replicated));
-        let locus = match self.choose_strategy(shape, &sides) {
+        let is_paged = inputs[LEFT].driving_scans().iter().any(|scan| scan.is_paged);
+        let locus = match self.choose_strategy(shape, &sides).filter(|_| !is_paged) {
             None if is_replicated => Locus::Replicated,
             None => {
                 for (input, side) in inputs.into_iter().zip(&mut sides) {
@@ -80,7 +83,7 @@ impl Planner<'_> {
                 Locus::Sharded(joined_partitioning(shape, &sides))
             }
         };
-        joined_output(shape.kind, &sides, locus)
+        Output::new(locus, shape.rows)
     }
 
     /// Returns the cheapest way to join `sides` on the replica sets, or `None` if the coordinator
@@ -175,17 +178,4 @@ fn joined_partitioning(shape: &JoinShape, sides: &[Output; 2]) -> Partitioning {
         joined.equate(left, &shifted(right, shape.left_width));
     }
     joined
-}
-
-/// Estimates the size of a join, assuming that the larger side references the smaller one.
-fn joined_output(kind: JoinKind, [left, right]: &[Output; 2], locus: Locus) -> Output {
-    let fraction = |side: &Output| (side.rows / side.unfiltered_rows.max(1.0)).min(1.0);
-    let larger = left.unfiltered_rows.max(right.unfiltered_rows);
-    let pairs = larger * fraction(left) * fraction(right);
-    let (rows, unfiltered_rows) = match kind {
-        JoinKind::Inner => (pairs, larger),
-        JoinKind::Left | JoinKind::Full => (pairs.max(left.rows), larger),
-        JoinKind::Semi | JoinKind::Anti => (left.rows / 2.0, left.unfiltered_rows),
-    };
-    Output { locus, rows, unfiltered_rows }
 }

@@ -1,22 +1,18 @@
 //! The traversal of a plan, and the placement of scans and of operators that need no co-location.
 
-use basalt_expr::{CompareOp, Expr, function};
+use basalt_expr::{Expr, function};
 use basalt_types::{Datum, SqlType};
 
 use super::partitioning::Partitioning;
 use super::planner::{Demand, Locus, Output, Planner, gather, keep_or_gather, wrap};
 use super::shipping::Mobility;
-use crate::physical::{Access, Physical, TableScan};
+use crate::physical::{Physical, TableScan};
+use crate::selectivity::{ColumnProfile, KnownValues, Selectivity};
 
-/// The assumed size of a stored row in bytes.
-const ROW_BYTES: f64 = 100.0;
 /// The size in bytes up to which the coordinator reads a table itself in a correlated subplan.
 const SMALL_TABLE_BYTES: u64 = 256 << 10;
 /// The assumed number of rows of a source whose size is unknown.
 const DEFAULT_ROWS: f64 = 1_000.0;
-/// The assumed fractions of rows that pass an equality and any other condition.
-const EQUALITY_SELECTIVITY: f64 = 0.05;
-const DEFAULT_SELECTIVITY: f64 = 1.0 / 3.0;
 /// The OID of the addition of two `bigint` values.
 const INT8_ADD: u32 = 463;
 
@@ -65,7 +61,10 @@ impl Planner<'_> {
             }
             Physical::Append { left, right } => self.place_append([left, right]),
             Physical::Sort { input, keys, top } => {
-                let mut output = self.place(input, &Demand::All);
+                let mut output = match top {
+                    Some(_) => self.place_top_n_input(input),
+                    None => self.place(input, &Demand::All),
+                };
                 if top.is_some() && output.is_sharded() && mobility == Mobility::Anywhere {
                     let (keys, top) = (keys.clone(), top.clone());
                     wrap(input, |input| Physical::Sort { input, keys, top });
@@ -76,8 +75,11 @@ impl Planner<'_> {
             Physical::Limit { input, limit, offset } => {
                 let demand = limit_demand(limit.as_ref(), offset.as_ref(), mobility);
                 let output = self.place_on_coordinator(input, &demand);
-                let rows =
-                    if limit.is_some() { output.rows.min(DEFAULT_ROWS) } else { output.rows };
+                let rows = match limit.as_ref().map(Expr::as_constant) {
+                    None => output.rows,
+                    Some(Some(Datum::Int8(count))) => output.rows.min(*count as f64),
+                    Some(_) => output.rows.min(DEFAULT_ROWS),
+                };
                 Output { rows, ..output }
             }
             Physical::RecursiveUnion(node) => {
@@ -98,15 +100,37 @@ impl Planner<'_> {
         output
     }
 
+    /// Plans the `input` of a top-N sort. No sort can stop a scan on the other side of a motion, so
+    /// if one would come between them, the coordinator pages through the scan instead.
+    fn place_top_n_input(&self, input: &mut Physical) -> Output {
+        let stoppable = |plan: &mut Physical| {
+            let scans = plan.driving_scans().into_iter();
+            scans.filter(|scan| scan.stops_early && scan.spans_replica_sets()).count()
+        };
+        let count = stoppable(input);
+        if count == 0 || self.is_correlated || self.is_trial {
+            return self.place(input, &Demand::All);
+        }
+        let mut trial = input.clone();
+        let output = Planner { is_trial: true, ..*self }.place(&mut trial, &Demand::All);
+        if output.is_sharded() && stoppable(&mut trial) == count {
+            *input = trial;
+            return output;
+        }
+        input.driving_scans().into_iter().for_each(|scan| scan.is_paged = scan.stops_early);
+        self.place(input, &Demand::All)
+    }
+
     fn place_scan(&self, scan: &TableScan, mobility: Mobility) -> Output {
         let is_global = scan.table.distribution_columns().is_empty();
         let locus = match mobility {
+            _ if scan.is_paged => Locus::Coordinator,
             Mobility::Anywhere if is_global && self.layout.copies_global_tables => {
                 Locus::Replicated
             }
             // The coordinator batches the lookups of many outer rows into one request, and keeps
             // the pages of a small table. Fragments would run again for each outer row.
-            _ if self.is_correlated && (scan.is_lookup() || self.is_small(scan)) => {
+            _ if self.is_correlated && (scan.access.is_lookup() || self.is_small(scan)) => {
                 Locus::Coordinator
             }
             Mobility::Anywhere | Mobility::OncePerRow if scan.spans_replica_sets() => {
@@ -114,23 +138,12 @@ impl Planner<'_> {
             }
             _ => Locus::Coordinator,
         };
-        Output { locus, ..self.estimate_scan(scan) }
+        Output::new(locus, scan.estimate.rows)
     }
 
     fn is_small(&self, scan: &TableScan) -> bool {
         (self.layout.table_bytes)(&scan.table) <= SMALL_TABLE_BYTES
             && !basalt_runtime::buggify!("distribute: fragments run for each outer row")
-    }
-
-    /// Estimates the size of one execution of `scan` on the coordinator.
-    pub fn estimate_scan(&self, scan: &TableScan) -> Output {
-        let unfiltered_rows = ((self.layout.table_bytes)(&scan.table) as f64 / ROW_BYTES).max(1.0);
-        let conditions = scan.enforced.iter().chain(&scan.filter);
-        let rows = match &scan.access {
-            Access::Get { keys } => keys.len() as f64,
-            _ => unfiltered_rows * conditions.map(selectivity).product::<f64>(),
-        };
-        Output { locus: Locus::Coordinator, rows: rows.max(1.0), unfiltered_rows }
     }
 
     fn place_append(&self, [left, right]: [&mut Physical; 2]) -> Output {
@@ -151,13 +164,8 @@ impl Planner<'_> {
 
 /// Returns the estimated fraction of rows that satisfy `condition`.
 fn selectivity(condition: &Expr) -> f64 {
-    match condition {
-        Expr::And(all) => all.iter().map(selectivity).product(),
-        Expr::Compare { op: CompareOp::Eq, .. } | Expr::Like { negated: false, .. } => {
-            EQUALITY_SELECTIVITY
-        }
-        _ => DEFAULT_SELECTIVITY,
-    }
+    Selectivity { column: &|_| ColumnProfile::UNKNOWN, values: KnownValues::default() }
+        .of(condition)
 }
 
 /// Returns the number of input rows that a `Limit` node with this `mobility` reads.

@@ -52,13 +52,11 @@ impl Locus {
 pub struct Output {
     pub locus: Locus,
     pub rows: f64,
-    /// The estimated number of rows if no table were filtered.
-    pub unfiltered_rows: f64,
 }
 
 impl Output {
     pub fn new(locus: Locus, rows: f64) -> Output {
-        Output { locus, rows, unfiltered_rows: rows }
+        Output { locus, rows }
     }
 
     pub fn is_sharded(&self) -> bool {
@@ -101,11 +99,13 @@ pub struct Planner<'a> {
     pub layout: ClusterLayout<'a>,
     /// Whether the coordinator runs the current subplan once per row of another plan.
     pub is_correlated: bool,
+    /// Whether the current subplan is a copy that may be discarded. Trials do not nest.
+    pub is_trial: bool,
 }
 
 impl<'a> Planner<'a> {
     pub fn new(layout: ClusterLayout<'a>) -> Planner<'a> {
-        Planner { layout, is_correlated: false }
+        Planner { layout, is_correlated: false, is_trial: false }
     }
 
     pub fn may_repartition(&self) -> bool {

@@ -1,4 +1,4 @@
-//! EXPLAIN output, in the format of PostgreSQL's `EXPLAIN (COSTS OFF)`.
+//! EXPLAIN output, in PostgreSQL's format. With `COSTS OFF`, it looks like this:
 //!
 //! ```text
 //!   Sort
@@ -36,6 +36,7 @@
 //! `EXPLAIN ANALYZE` executes the statement and reports the rows and loops of each node, where each
 //! replica set counts as one loop, and the rows and bytes that each motion has moved.
 
+mod estimate;
 mod expr;
 mod instrumentation;
 
@@ -48,11 +49,13 @@ use basalt_expr::Expr;
 use basalt_expr::deparse::DeparseStyle;
 use basalt_types::schema::{ColumnIndex, Distribution, TableDef};
 
+use crate::cost::{self, Estimate};
 use crate::logical::{CorrelatedParam, JoinKind, MarkKind, SetKind, SortKey, WORKING_TABLE};
 use crate::physical::{
     Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
     MotionKind, NestedLoop, Physical, Sender, TableScan,
 };
+use crate::spans::Span;
 use crate::window::WindowKind;
 use crate::{AnalyzeOptions, Explain, Plan, PointPlan, Prepared, SubqueryKind};
 use expr::{format_expr, format_exprs};
@@ -93,7 +96,10 @@ impl Placement {
 /// it lists several replica sets, the statement must be the one that the coordinator executes.
 pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
     let is_distributed = placement.is_some_and(|placement| placement.replica_sets.len() > 1);
-    let root = statement(&explain.statement, is_distributed);
+    let mut root = statement(&explain.statement, is_distributed);
+    if explain.costs {
+        root.add_estimates(&explain.statement);
+    }
     if explain.json {
         let mut json = serde_json::Map::from_iter([("Plan".to_owned(), root.json())]);
         json.extend(placement.into_iter().flat_map(Placement::json));
@@ -122,7 +128,12 @@ pub fn analyze_lines(
     if let Plan::Point(_) = prepared.plan {
         root.actual = Some(NodeStats { rows, loops: 1, disk_bytes: 0 });
     }
-    let Some(AnalyzeOptions { json, buckets, .. }) = prepared.analyze else { return Vec::new() };
+    let Some(AnalyzeOptions { json, buckets, costs, .. }) = prepared.analyze else {
+        return Vec::new();
+    };
+    if costs {
+        root.add_estimates(prepared);
+    }
     if json {
         let json = serde_json::json!([{ "Plan": root.json() }]);
         return vec![serde_json::to_string_pretty(&json).unwrap_or_default()];
@@ -141,6 +152,8 @@ struct Node<'p> {
     /// The corresponding plan node, if there is one.
     plan: Option<&'p Physical>,
     actual: Option<NodeStats>,
+    /// The estimate and the width of a row in bytes, unless `COSTS` is off.
+    estimate: Option<(Estimate, usize)>,
     /// The part of the plan that moves this node's rows between instances, if any.
     carrier: Option<Carrier<'p>>,
     /// The traffic of `carrier`, for `EXPLAIN ANALYZE`.
@@ -167,6 +180,7 @@ impl<'p> Node<'p> {
             title: title.into(),
             plan,
             actual,
+            estimate: None,
             carrier: None,
             moved: None,
             notes,
@@ -206,6 +220,44 @@ impl<'p> Node<'p> {
         self.notes.push(("Motion", motion.to_owned()));
         self.carrier = Some(carrier);
         vec![motion]
+    }
+
+    /// Adds the estimates to this tree, which is that of `prepared`.
+    fn add_estimates(&mut self, prepared: &Prepared) {
+        let (mut estimate, mut width) = self.add_subtree_estimates();
+        if let Plan::Point(_) = prepared.plan {
+            estimate = Estimate::new(1.0, cost::SEEK, 1.0);
+        }
+        // The columns of the statement are those of `EXPLAIN ANALYZE` if it is one.
+        if let Some(columns) = prepared.columns.as_ref().filter(|_| prepared.analyze.is_none()) {
+            width = estimate::width(columns.iter().map(|column| column.ty));
+        }
+        self.estimate = Some((estimate, width));
+    }
+
+    fn add_subtree_estimates(&mut self) -> (Estimate, usize) {
+        let all: Vec<_> = self.children.iter_mut().map(Node::add_subtree_estimates).collect();
+        // The subqueries that run first precede the inputs.
+        let count = self.plan.map_or(all.len().min(1), |plan| plan.inputs().len());
+        let (subqueries, inputs) = all.split_at(all.len() - count);
+        let estimates: Vec<Estimate> = inputs.iter().map(|(estimate, _)| *estimate).collect();
+        let own = match self.plan {
+            Some(plan) => estimate::of_node(plan, &estimates),
+            None => estimates.first().copied().unwrap_or_default(),
+        };
+        let before: f64 = subqueries.iter().map(|(estimate, _)| estimate.total).sum();
+        let own = Estimate { startup: own.startup + before, total: own.total + before, ..own };
+        let width = match self.plan.and_then(Physical::output_types) {
+            Some(types) => estimate::width(types.into_iter()),
+            None => inputs.first().map_or(0, |(_, width)| *width),
+        };
+        *self.estimate.insert((own, width))
+    }
+
+    fn format_estimate(&self) -> String {
+        self.estimate.map_or(String::new(), |(Estimate { rows, startup, total }, width)| {
+            format!("  (cost={startup:.2}..{total:.2} rows={rows:.0} width={width})")
+        })
     }
 
     fn add_actual(&mut self, actual: &Instrumentation) {
@@ -261,7 +313,8 @@ impl<'p> Node<'p> {
         } else {
             (format!("{}->  ", " ".repeat(depth * 6 - 4)), depth * 6 + 2)
         };
-        lines.push(format!("{title}{}{}", self.title, self.format_actual()));
+        let (estimate, actual) = (self.format_estimate(), self.format_actual());
+        lines.push(format!("{title}{}{estimate}{actual}", self.title));
         for (name, text) in &self.notes {
             lines.push(format!("{}{name}: {text}", " ".repeat(notes)));
         }
@@ -283,6 +336,13 @@ impl<'p> Node<'p> {
         map.insert("Node Type".into(), self.title.clone().into());
         for (name, text) in &self.notes {
             map.insert((*name).into(), text.clone().into());
+        }
+        if let Some((Estimate { rows, startup, total }, width)) = self.estimate {
+            let rounded = |cost: f64| (cost * 100.0).round() / 100.0;
+            map.insert("Startup Cost".into(), rounded(startup).into());
+            map.insert("Total Cost".into(), rounded(total).into());
+            map.insert("Plan Rows".into(), (rows.round() as u64).into());
+            map.insert("Plan Width".into(), width.into());
         }
         if let Some(NodeStats { rows, loops, .. }) = self.actual {
             map.insert("Actual Rows".into(), rows_per_loop(rows, loops).into());
@@ -620,7 +680,9 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
     let primary = format!("Index Scan using {}", table.primary_key_name);
     let title = match &scan.access {
         Access::Full => "Seq Scan".to_owned(),
-        Access::KeyRange { range, .. } if range.is_unbounded() => "Seq Scan".to_owned(),
+        Access::KeyRange { spans, .. } if spans.iter().any(Span::is_unbounded) => {
+            "Seq Scan".to_owned()
+        }
         Access::Get { .. } | Access::KeyRange { .. } => primary,
         Access::Index { index, .. } | Access::Inverted { index, .. } => {
             format!("Index Scan using {}", table.indexes[*index].name)

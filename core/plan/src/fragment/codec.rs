@@ -19,10 +19,10 @@ use crate::logical::{
 };
 use crate::lower::layout_of;
 use crate::physical::{
-    Access, AggregatePhase, BoundExpr, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin,
-    Motion, MotionKind, NestedLoop, Physical, PhysicalProjectSet, RangeExprs, Receive, TableScan,
-    TopN,
+    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
+    MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan, TopN,
 };
+use crate::spans::{BoundExpr, KeyValues, Span};
 use crate::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind, Windows};
 use crate::{
     Arbiter, CheckKind, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep, Update,
@@ -323,17 +323,22 @@ code_struct!(TableScan {
     layout = table_layout(&table),
     alias = String::new(),
     enforced = Vec::new(),
-    claim_mode = None
+    claim_mode = None,
+    estimate = Default::default(),
+    table_rows = 0.0,
+    stops_early = false,
+    is_paged = false
 } if fits_table);
 code_enum!(Access {
     1 = Get { keys },
-    2 = KeyRange { range, buckets },
-    3 = Index { index, range, buckets },
+    2 = KeyRange { spans, buckets },
+    3 = Index { index, spans, buckets },
     4 = Full,
     110 = Inverted { index, conditions, buckets },
 });
 code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), });
-code_struct!(RangeExprs { equal, in_list, lower, upper, is_not_null });
+code_struct!(Span { prefix, lower, upper, pattern, is_not_null });
+code_enum!(KeyValues { 1 = AnyOf(values), 2 = NotDistinct(value), });
 code_struct!(BoundExpr { value, inclusive });
 code_struct!(Series { start, stop, step, ty });
 code_struct!(Receive { input, types });
@@ -348,10 +353,14 @@ code_struct!(HashJoin {
     right_keys,
     left_width,
     right_width,
-    condition
+    condition;
+    rows = 0.0
 });
-code_struct!(NestedLoop { kind, left, right, left_width, right_width, condition });
-code_struct!(DependentJoin { kind, left, right, arguments, left_width, right_width, condition });
+code_struct!(NestedLoop { kind, left, right, left_width, right_width, condition; rows = 0.0 });
+code_struct!(DependentJoin {
+    kind, left, right, arguments, left_width, right_width, condition;
+    rows = 0.0
+});
 code_struct!(MarkJoin { input, subquery, kind, arguments, guard, column, is_volatile });
 code_enum!(MarkKind { 1 = In { keys, matches }, 2 = Scalar, 3 = Exists, });
 code_struct!(CorrelatedParam { param, value });
@@ -360,7 +369,7 @@ code_enum!(SetKind { 1 = Union, 2 = Intersect, 3 = Except, });
 code_struct!(SortKey { expr, descending, nulls_first });
 code_struct!(TopN { limit, offset });
 
-code_struct!(HashAggregate { input, keys, calls, phase, sets });
+code_struct!(HashAggregate { input, keys, calls, phase, sets; rows = 0.0 });
 code_enum!(AggregatePhase { 1 = Single, 2 = Partial, 3 = Final, });
 code_struct!(AggregateCall { aggregate, args, distinct, filter, order });
 code_struct!(Windows { partition, order, calls });

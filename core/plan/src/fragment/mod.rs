@@ -160,7 +160,7 @@ impl EncodedFragment {
             catalog_version: CatalogVersion::default(),
             style: Default::default(),
             search_path: Arc::new([]),
-            planned_bytes: Vec::new(),
+            basis: Default::default(),
             analyze: None,
         };
         tables.iter().for_each(|table| statement.access.read(table.id));

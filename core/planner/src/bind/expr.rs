@@ -660,7 +660,6 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let input = self.expr(input, at)?;
         let low = self.expr(low, at)?;
-        let high = self.expr(high, at)?;
         // The input is copied, so nested uses of BETWEEN double the size at each level.
         let nodes = input.node_count();
         if nodes > super::sql_function::COPIED_NODES_MAX {
@@ -668,6 +667,8 @@ impl Binder<'_> {
         }
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
         let above = self.exprs.binary(above, input.clone(), low)?;
+        // The first comparison may give a parameter the type that the upper bound needs.
+        let high = self.expr(high, at)?;
         let below = self.exprs.binary(below, input, high)?;
         if negated { self.exprs.or(above, below) } else { self.exprs.and(above, below) }
     }

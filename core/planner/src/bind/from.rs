@@ -479,8 +479,8 @@ impl Binder<'_> {
         if self.in_volatile_call {
             self.volatile_reads.push(relation.id());
         }
-        let (alias, index) = (name, None);
-        let scan = Scan { relation, alias, conditions, columns, locking, index };
+        let (alias, choice) = (name, None);
+        let scan = Scan { relation, alias, conditions, columns, locking, choice };
         Ok((Logical::Scan(scan), scope))
     }
 

@@ -253,25 +253,28 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Fails with `42P01` or `42703` unless the relation and the columns of `target` exist.
-    fn check_exists(&mut self, target: &MaintenanceTarget) -> SqlResult<()> {
+    /// Adds the table that `target` names to the statement's reads. Fails with `42P01` or `42703`
+    /// unless the relation and its columns exist.
+    fn add_maintenance_target(&mut self, target: &MaintenanceTarget) -> SqlResult<()> {
         if !self.is_index(&target.name)
             && let Relation::Table(table) = self.relation(&target.name).map_err(without_position)?
-            && let Some(name) = target.columns.iter().find(|name| table.column(name).is_none())
         {
-            return Err(super::alter::undefined_column(&table, name));
+            if let Some(name) = target.columns.iter().find(|name| table.column(name).is_none()) {
+                return Err(super::alter::undefined_column(&table, name));
+            }
+            self.access.read_indirectly(table.id);
         }
         Ok(())
     }
 
-    /// Records the requirements of `CHECKPOINT` and `LOCK TABLE`, and the tables to lock as the
-    /// statement's reads. Also checks the names in `VACUUM` and `ANALYZE`.
+    /// Records the requirements of `CHECKPOINT` and `LOCK TABLE`, and the tables to lock or to
+    /// analyze as the statement's reads.
     pub fn require_for_session(&mut self, stmt: &SessionStmt) -> SqlResult<()> {
         if matches!(stmt, SessionStmt::Maintenance(Maintenance::Checkpoint, _)) {
             self.require(Requirement::Checkpoint);
         }
         if let SessionStmt::Maintenance(_, targets) = stmt {
-            return targets.iter().try_for_each(|target| self.check_exists(target));
+            return targets.iter().try_for_each(|target| self.add_maintenance_target(target));
         }
         let SessionStmt::Lock { tables, mode, .. } = stmt else { return Ok(()) };
         let any = match mode.as_str() {

@@ -718,7 +718,13 @@ fn group(
         })?;
     }
     let GroupBy { keys, sets } = grouping.group_by;
-    Ok(Logical::Aggregate(LogicalAggregate { input: Box::new(plan), keys, calls, sets }))
+    Ok(Logical::Aggregate(LogicalAggregate {
+        input: Box::new(plan),
+        keys,
+        calls,
+        sets,
+        rows: None,
+    }))
 }
 
 /// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and

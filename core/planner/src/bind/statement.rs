@@ -28,6 +28,7 @@ pub enum BoundStatement {
         analyze: Option<AnalyzeOptions>,
         buckets: bool,
         json: bool,
+        costs: bool,
     },
 }
 
@@ -133,6 +134,7 @@ impl Binder<'_> {
         statement: &Statement,
     ) -> SqlResult<BoundStatement> {
         let (mut analyze, mut buckets, mut json, mut summary) = (analyze, false, false, true);
+        let mut costs = true;
         for option in options {
             let name = option.name.value.to_lowercase();
             match name.as_str() {
@@ -146,7 +148,8 @@ impl Binder<'_> {
                     }
                 },
                 "summary" => summary = option_is_on(option)?,
-                "buffers" | "costs" | "verbose" | "timing" | "settings" | "wal" => {
+                "costs" => costs = option_is_on(option)?,
+                "buffers" | "verbose" | "timing" | "settings" | "wal" => {
                     option_is_on(option)?;
                 }
                 other => {
@@ -159,8 +162,14 @@ impl Binder<'_> {
         if matches!(explained, BoundStatement::Explain { .. } | BoundStatement::Call(_)) {
             return Err(SqlError::unsupported("EXPLAIN of this statement"));
         }
-        let analyze = analyze.then_some(AnalyzeOptions { json, buckets, summary });
-        Ok(BoundStatement::Explain { statement: Box::new(explained), analyze, buckets, json })
+        let analyze = analyze.then_some(AnalyzeOptions { json, costs, buckets, summary });
+        Ok(BoundStatement::Explain {
+            statement: Box::new(explained),
+            analyze,
+            buckets,
+            json,
+            costs,
+        })
     }
 }
 

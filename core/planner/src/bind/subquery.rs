@@ -284,6 +284,7 @@ impl Binder<'_> {
                 keys: Vec::new(),
                 calls: vec![call],
                 sets: None,
+                rows: None,
             })),
             exprs: vec![array],
         };

@@ -115,8 +115,8 @@ impl Catalog for CatalogOverlay<'_> {
     fn user(&self, name: &str) -> Option<UserId> {
         self.catalog.user(name)
     }
-    fn table_bytes(&self, id: TableId) -> Option<u64> {
-        self.catalog.table_bytes(id)
+    fn table_profile(&self, id: TableId) -> Option<basalt_plan::selectivity::TableProfile> {
+        self.catalog.table_profile(id)
     }
     fn is_distributed(&self) -> bool {
         self.catalog.is_distributed()

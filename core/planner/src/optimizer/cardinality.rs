@@ -1,276 +1,339 @@
-//! Cardinality estimation. The estimates are rough, and only meant to tell a thousand rows from a
-//! million.
+//! Cardinality estimation: the number of rows of a plan, and the distribution of its columns.
 //!
-//! The only statistics are table sizes, unique keys and the number of distribution keys. Everything
-//! else uses default estimates modeled on those that PostgreSQL uses without statistics.
+//! The estimator also records the facts that it has used, which become the statement's
+//! [basis](basalt_plan::basis).
 
-use basalt_expr::operator::OperatorAction;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::{TableId, UserId};
 use basalt_expr::{CompareOp, Expr};
+use basalt_plan::Logical;
+use basalt_plan::access_path::{PathChooser, substitute_index_exprs};
+use basalt_plan::basis::{Basis, Guard};
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::logical::{Join, JoinKind, Scan};
-use basalt_plan::physical::Access;
-use basalt_plan::{Logical, access_path};
-use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
-use basalt_types::{Datum, SqlType};
+use basalt_plan::cost::{DEFAULT_LIMIT, clamp_rows};
+use basalt_plan::logical::{Join, JoinKind, Scan, Series, SetKind, WORKING_TABLE};
+use basalt_plan::selectivity::{ColumnProfile, SMALL_TABLE_ROWS, Selectivity, TableProfile};
+use basalt_plan::spans::Restriction;
+use basalt_types::Datum;
+use basalt_types::schema::TableDef;
 
-/// The default row count of a relation of unknown size.
-const DEFAULT_ROWS: f64 = 1_000.0;
-/// The default number of distinct values of a non-unique column.
-const DEFAULT_DISTINCT: f64 = 200.0;
-/// The assumed number of distinct values of a single-character column.
-const DISTINCT_CHARACTERS: f64 = 5.0;
-/// The lowest estimate of a known number of distinct values.
-const FEWEST_DISTINCT: f64 = 1.5;
-/// The assumed number of rows per value of the first column of a composite primary key.
-const ROWS_PER_PREFIX: f64 = 4.0;
+/// The assumed number of rows that one iteration of a recursive CTE adds.
+const WORKING_TABLE_ROWS: f64 = 10.0;
+/// The assumed number of rows of a set-returning function.
+const SET_ROWS: f64 = 10.0;
+/// The largest number of guards on estimates that each execution of a statement evaluates.
+const GUARDS_MAX: usize = 8;
 
-/// The assumed fraction of the rows that a text search or an inverted index selects.
-const SEARCH_SELECTIVITY: f64 = 0.01;
-
-/// The assumed size of a row in bytes, including its key and index entries.
-const ROW_BYTES: u64 = 100;
-
-/// The cost of one local index lookup, in units of sequentially scanned rows.
-pub const ROWS_PER_LOOKUP: f64 = 8.0;
-/// The cost of one index lookup in a distributed cluster, where it sends a message to every replica
-/// set.
-const ROWS_PER_REMOTE_LOOKUP: f64 = 1_000.0;
-
-/// The additional cost of a lookup in a cold table, which reads and decompresses a block of rows.
-const ROWS_PER_BLOCK_READ: f64 = 72.0;
-
-/// Returns the cost that the storage of `table` adds to a lookup, in units of sequentially scanned
-/// rows.
-pub fn block_read_cost(table: &TableDef) -> f64 {
-    if table.is_cold() { ROWS_PER_BLOCK_READ } else { 0.0 }
+/// The estimator of one statement.
+pub struct Estimator<'a> {
+    pub catalog: &'a dyn Catalog,
+    /// The number of the statement's own parameters.
+    statement_params: usize,
+    profiles: RefCell<BTreeMap<TableId, TableProfile>>,
+    null_guards: RefCell<Vec<usize>>,
+    guards: RefCell<Vec<Guard>>,
+    /// Whether any decision has depended on an estimate.
+    has_choice: Cell<bool>,
 }
 
-/// The assumed value of a LIMIT or OFFSET that is not a constant.
-const DEFAULT_LIMIT: f64 = 100.0;
-
-/// Returns the estimated number of rows that a LIMIT consumes, including its OFFSET.
-pub fn limit_rows(limit: &Expr, offset: Option<&Expr>) -> f64 {
-    let count = |expr: &Expr| match expr.as_constant() {
-        Some(Datum::Int8(count)) => *count as f64,
-        _ => DEFAULT_LIMIT,
-    };
-    count(limit) + offset.map_or(0.0, count)
-}
-
-/// A join input, and a mapping from a column of the joined row to its position in that input.
-pub type JoinInput<'a> = (&'a Logical, &'a dyn Fn(usize) -> Option<usize>);
-
-/// A cardinality estimator based on the current table sizes in the catalog.
-#[derive(Clone, Copy)]
-pub struct CardinalityEstimator<'a>(pub &'a dyn Catalog);
-
-impl CardinalityEstimator<'_> {
-    pub fn table_rows(&self, table: &TableDef) -> f64 {
-        if !table.partitioning.partitions.is_empty() {
-            let partitions =
-                table.partitioning.partitions.iter().filter_map(|of| self.0.table(of.table));
-            return partitions.map(|partition| self.table_rows(&partition)).sum();
+impl<'a> Estimator<'a> {
+    pub fn new(catalog: &'a dyn Catalog, statement_params: usize) -> Estimator<'a> {
+        Estimator {
+            catalog,
+            statement_params,
+            profiles: RefCell::default(),
+            null_guards: RefCell::default(),
+            guards: RefCell::default(),
+            has_choice: Cell::new(false),
         }
-        let bytes = self.0.table_bytes(table.id);
-        bytes.map_or(DEFAULT_ROWS, |bytes| (bytes / ROW_BYTES).max(1) as f64)
     }
 
-    /// Returns the cost of one index lookup, in units of sequentially scanned rows.
-    pub fn rows_per_lookup(&self) -> f64 {
-        if self.0.is_distributed() { ROWS_PER_REMOTE_LOOKUP } else { ROWS_PER_LOOKUP }
+    /// Records that the plan could be different with other estimates.
+    pub fn record_choice(&self) {
+        self.has_choice.set(true);
+    }
+
+    /// Returns the basis of the plans so far, which are for `user`, or `None` if there was no
+    /// choice.
+    pub fn basis(&self, user: UserId) -> Option<Basis> {
+        let profiles = self.profiles.borrow();
+        if !self.has_choice.get() || profiles.is_empty() {
+            return None;
+        }
+        let mut guards = Vec::new();
+        if self.catalog.known_values().params.is_empty() {
+            guards.extend(self.null_guards.borrow().iter().copied().map(Guard::IsNull));
+            if profiles.values().any(|profile| profile.rows >= SMALL_TABLE_ROWS) {
+                guards.extend(self.guards.borrow().iter().cloned());
+            }
+        }
+        let tables = profiles.keys().map(|id| (*id, self.catalog.statistics_version(*id)));
+        let settings = self.catalog.planner_settings();
+        Some(Basis { user, settings, tables: tables.collect(), guards })
+    }
+
+    /// Returns whether the statement parameter `param` is NULL, if the plan is for a class of
+    /// values. Otherwise makes the answer part of the class.
+    pub fn is_null(&self, param: usize) -> Option<bool> {
+        if param < self.statement_params && !self.null_guards.borrow().contains(&param) {
+            self.null_guards.borrow_mut().push(param);
+            self.record_choice();
+        }
+        self.catalog.known_values().params.get(param).map(Datum::is_null)
+    }
+
+    /// Returns whether `expr` reads parameters, but only those of the statement.
+    fn depends_on_statement_params(&self, expr: &Expr) -> bool {
+        let mut highest = None;
+        expr.walk(&mut |part| {
+            if let Expr::Param { index, .. } = part {
+                highest = highest.max(Some(*index));
+            }
+        });
+        highest.is_some_and(|index| index < self.statement_params)
+    }
+
+    /// Adds a guard for each column of `table` whose `conditions` select very different numbers of
+    /// rows for different parameter values.
+    pub fn guard_conditions(&self, table: &TableDef, conditions: &[Expr]) {
+        let profile = self.table_profile(table);
+        if self.statement_params == 0 || profile.rows < SMALL_TABLE_ROWS {
+            return;
+        }
+        let mut by_column: BTreeMap<usize, Vec<&Expr>> = BTreeMap::new();
+        for condition in conditions {
+            if let Some((column, _)) = Restriction::of(condition) {
+                by_column.entry(column).or_default().push(condition);
+            }
+        }
+        for (at, conditions) in by_column {
+            let column = profile.column(table, at);
+            let is_skewed = column.statistics.as_ref().is_some_and(|known| {
+                known.common.first().is_some_and(|(_, most)| most * column.distinct > 2.0)
+                    || !known.common.is_empty() && column.distinct < 2.0
+            });
+            let matters = |condition: &&Expr| {
+                let depends_on_value = match Restriction::of(condition) {
+                    Some((_, Restriction::Compare(CompareOp::Eq, _))) => is_skewed,
+                    Some((_, Restriction::Compare(..))) => column.statistics.is_some(),
+                    Some((_, Restriction::List(values))) => {
+                        is_skewed || basalt_plan::spans::list_length(values).is_none()
+                    }
+                    _ => true,
+                };
+                depends_on_value && self.depends_on_statement_params(condition)
+            };
+            if conditions.iter().any(matters) {
+                let conditions = conditions.into_iter().cloned().collect();
+                self.add_guard(Guard::Rows { conditions, column });
+            }
+        }
+    }
+
+    fn add_guard(&self, guard: Guard) {
+        let is_same = |known: &Guard| match (known, &guard) {
+            (Guard::Rows { conditions: a, .. }, Guard::Rows { conditions: b, .. }) => a == b,
+            (Guard::Count(a), Guard::Count(b)) => a == b,
+            _ => false,
+        };
+        let guards = &mut *self.guards.borrow_mut();
+        if guards.len() < GUARDS_MAX && !guards.iter().any(is_same) {
+            guards.push(guard);
+        }
+    }
+
+    /// Returns the estimated number of rows that a LIMIT consumes, including its OFFSET.
+    pub fn limit_rows(&self, limit: &Expr, offset: Option<&Expr>) -> f64 {
+        let count = |expr: &Expr| {
+            if self.depends_on_statement_params(expr) {
+                self.add_guard(Guard::Count(expr.clone()));
+            }
+            match self.catalog.known_values().value_of(expr) {
+                Some(Datum::Int8(count)) => count.max(0) as f64,
+                _ => DEFAULT_LIMIT,
+            }
+        };
+        count(limit) + offset.map_or(0.0, count)
+    }
+
+    pub fn table_profile(&self, table: &TableDef) -> TableProfile {
+        if let Some(known) = self.profiles.borrow().get(&table.id) {
+            return known.clone();
+        }
+        let profile = match table.is_partitioned() {
+            true => self.partitioned_profile(table),
+            false => self.catalog.table_profile(table.id).unwrap_or(TableProfile::UNKNOWN),
+        };
+        self.profiles.borrow_mut().insert(table.id, profile.clone());
+        profile
+    }
+
+    /// Combines the profiles of the partitions of `table`. The largest one stands for all of them.
+    fn partitioned_profile(&self, table: &TableDef) -> TableProfile {
+        let partitions = table.partitioning.partitions.iter();
+        let partitions = partitions.filter_map(|partition| self.catalog.table(partition.table));
+        let profiles: Vec<_> = partitions.map(|partition| self.table_profile(&partition)).collect();
+        let largest = profiles.iter().max_by(|a, b| a.rows.total_cmp(&b.rows));
+        let mut statistics = largest.and_then(|profile| profile.statistics.clone());
+        if let Some(statistics) = statistics.as_mut().map(Arc::make_mut) {
+            // A column that differs between partitions, such as their key, cannot be generalized.
+            let others: Vec<_> = profiles.iter().filter_map(|of| of.statistics.as_ref()).collect();
+            statistics.columns.retain(|column| {
+                let same = others.iter().flat_map(|other| &other.columns);
+                same.filter(|other| other.name == column.name).all(|other| column.overlaps(other))
+            });
+        }
+        TableProfile { rows: profiles.iter().map(|profile| profile.rows).sum(), statistics }
+    }
+
+    /// Returns a chooser of the path to all rows of `table`, whose profile is `profile`, that
+    /// satisfy `conditions`.
+    pub fn path_chooser<'c>(
+        &'c self,
+        table: &'c TableDef,
+        conditions: &'c [Expr],
+        profile: &'c TableProfile,
+    ) -> PathChooser<'c> {
+        let (values, settings) = (self.catalog.known_values(), self.catalog.planner_settings());
+        PathChooser { table, conditions, profile, values, settings, order: &[], fraction: 1.0 }
+    }
+
+    /// Returns the fraction of rows that satisfy `conditions`. `column` describes the columns.
+    pub fn selectivity(&self, conditions: &[Expr], column: &dyn Fn(usize) -> ColumnProfile) -> f64 {
+        Selectivity { column, values: self.catalog.known_values() }.of_all(conditions)
     }
 
     /// Returns the estimated number of rows of a plan, at least 1.
     pub fn rows(&self, plan: &Logical) -> f64 {
-        let rows = match plan {
-            Logical::Scan(scan) => self.scan(scan),
-            Logical::Series(_) | Logical::CteScan(_) | Logical::RecursiveCte(_) => DEFAULT_ROWS,
+        clamp_rows(match plan {
+            Logical::Scan(scan) => self.scan_rows(scan),
+            Logical::Series(series) => self.series_rows(series).unwrap_or(SMALL_TABLE_ROWS),
+            Logical::CteScan(scan) if scan.param >= WORKING_TABLE => WORKING_TABLE_ROWS,
+            Logical::CteScan(_) => DEFAULT_LIMIT,
+            Logical::RecursiveCte(recursion) => {
+                self.rows(&recursion.first) + 10.0 * self.rows(&recursion.next)
+            }
             Logical::Values { rows, .. } => rows.len() as f64,
             Logical::Filter { input, conditions } => {
-                let selectivity =
-                    |condition| self.selectivity(condition, &|column| self.distinct(input, column));
-                self.rows(input) * conditions.iter().map(selectivity).product::<f64>()
+                self.rows(input) * self.selectivity(conditions, &|at| self.column(input, at))
             }
             Logical::Project { input, .. }
             | Logical::Window { input, .. }
             | Logical::Sort { input, .. }
             | Logical::Barrier { input }
+            | Logical::Limit { input, limit: None, .. }
             | Logical::LockRows { input, .. } => self.rows(input),
             Logical::Mark(mark) => self.rows(&mark.input),
-            Logical::ProjectSet(expand) => self.rows(&expand.input) * 10.0,
-            Logical::Join(join) => self.join(join),
-            Logical::Aggregate(group) if group.keys.is_empty() => 1.0,
+            Logical::ProjectSet(expand) => {
+                let length = |array: &Expr| match self.catalog.known_values().value_of(array) {
+                    Some(Datum::Array(elements)) => elements.len() as f64,
+                    _ => SET_ROWS,
+                };
+                let fixed = expand.sets.iter().filter(|set| set.array.is_row_independent());
+                let longest = fixed.map(|set| length(&set.array)).reduce(f64::max);
+                self.rows(&expand.input) * longest.unwrap_or(SET_ROWS)
+            }
+            Logical::Join(join) => join.rows.unwrap_or_else(|| self.join_rows(join)),
             Logical::Aggregate(group) => {
-                let rows = self.rows(&group.input);
-                let columns = group.keys.iter().map(|key| self.distinct_of(&group.input, key));
-                rows.min(columns.product())
+                let keys = group.keys.iter().flat_map(Expr::columns);
+                group.rows.unwrap_or_else(|| self.groups(&group.input, keys))
             }
-            Logical::Distinct { input, .. } => self.rows(input) / 2.0,
-            Logical::Limit { input, limit, .. } => {
-                let limit = limit.as_ref().and_then(|limit| match limit.as_constant() {
-                    Some(Datum::Int8(count)) => Some(*count as f64),
-                    _ => None,
-                });
-                self.rows(input).min(limit.unwrap_or(f64::MAX))
+            Logical::Distinct { input, columns } => self.groups(input, columns.iter().copied()),
+            Logical::Limit { input, limit: Some(limit), .. } => {
+                self.rows(input).min(self.limit_rows(limit, None))
             }
-            Logical::SetOperation { left, right, .. } => self.rows(left) + self.rows(right),
+            Logical::SetOperation { kind: SetKind::Union, left, right, .. } => {
+                self.rows(left) + self.rows(right)
+            }
+            Logical::SetOperation { left, .. } => self.rows(left),
+        })
+    }
+
+    /// Returns the number of distinct combinations of the `columns` of `input`.
+    pub fn groups(&self, input: &Logical, columns: impl Iterator<Item = usize>) -> f64 {
+        let combinations: f64 = columns.map(|at| self.column(input, at).distinct).product();
+        if combinations > 1.0 { combinations.min(self.rows(input)) } else { 1.0 }
+    }
+
+    fn series_rows(&self, series: &Series) -> Option<f64> {
+        let number = |expr: &Expr| match self.catalog.known_values().value_of(expr)? {
+            Datum::Int4(value) => Some(f64::from(value)),
+            Datum::Int8(value) | Datum::Timestamp(value) => Some(value as f64),
+            Datum::Interval(value) => Some(value.span() as f64),
+            _ => None,
         };
-        rows.max(1.0)
+        let steps = (number(&series.stop)? - number(&series.start)?) / number(&series.step)?;
+        steps.is_finite().then_some(steps + 1.0)
     }
 
-    fn scan(&self, scan: &Scan) -> f64 {
-        let rows = match &scan.relation {
-            Relation::Table(table) => self.table_rows(table),
-            Relation::Virtual(_) => DEFAULT_ROWS,
-        };
-        let distinct = |column| self.distinct_in(&scan.relation, column);
-        rows * scan
-            .conditions
-            .iter()
-            .map(|condition| self.selectivity(condition, &distinct))
-            .product::<f64>()
-    }
-
-    /// Returns the estimated cost of `scan` in sequentially scanned rows. It counts the rows that the
-    /// access path finds, whether or not they pass the other conditions.
-    pub fn rows_examined(&self, scan: &Scan) -> f64 {
-        let Relation::Table(table) = &scan.relation else { return DEFAULT_ROWS };
-        let conditions = access_path::substitute_index_exprs(table, scan.conditions.clone());
-        let path = access_path::choose(table, &conditions);
-        let distinct = |column| self.distinct_in(&scan.relation, column);
-        let enforced = path.enforced.iter().map(|at| self.selectivity(&conditions[*at], &distinct));
-        let search_cost =
-            path.lookup_cost().unwrap_or(0.0) * (ROWS_PER_LOOKUP + block_read_cost(table));
-        let is_search = matches!(path.access, Access::Inverted { .. });
-        let fraction = if is_search { SEARCH_SELECTIVITY } else { enforced.product::<f64>() };
-        search_cost + self.table_rows(table) * fraction
-    }
-
-    fn join(&self, join: &Join) -> f64 {
-        let (left, right) = (self.rows(&join.left), self.rows(&join.right));
-        match join.kind {
-            JoinKind::Semi => self.pairs(join, left, right).min(left / 2.0),
-            JoinKind::Anti => left / 2.0,
-            JoinKind::Left => self.pairs(join, left, right).max(left),
-            JoinKind::Full => self.pairs(join, left, right).max(left + right),
-            JoinKind::Inner => self.pairs(join, left, right),
+    fn scan_rows(&self, scan: &Scan) -> f64 {
+        if let Some(choice) = scan.choice {
+            return choice.estimate.rows;
         }
-    }
-
-    fn pairs(&self, join: &Join, left: f64, right: f64) -> f64 {
-        let width = join.left.width();
-        let distinct = |column: usize| match column.checked_sub(width) {
-            None => self.distinct(&join.left, column),
-            Some(column) => self.distinct(&join.right, column),
+        let Relation::Table(table) = &scan.relation else {
+            return SMALL_TABLE_ROWS
+                * self.selectivity(&scan.conditions, &|_| ColumnProfile::UNKNOWN);
         };
-        let on: Vec<&Expr> = join.on.iter().collect();
-        let of_left = |column: usize| (column < width).then_some(column);
-        let of_right = |column: usize| column.checked_sub(width);
-        let sides: [JoinInput<'_>; 2] = [(&join.left, &of_left), (&join.right, &of_right)];
-        left * right * self.join_selectivity(&on, &distinct, sides)
+        let (profile, conditions) =
+            (self.table_profile(table), substitute_index_exprs(table, scan.conditions.clone()));
+        profile.rows * self.selectivity(&conditions, &|at| profile.column(table, at))
     }
 
-    /// Returns the estimated fraction of row pairs from the two inputs `sides` that satisfy all
-    /// join conditions `on`. `distinct` returns the number of distinct values of a column of the
-    /// joined row.
+    fn join_rows(&self, join: &Join) -> f64 {
+        let width = join.left.width();
+        let column = |at: usize| match at.checked_sub(width) {
+            None => self.column(&join.left, at),
+            Some(at) => self.column(&join.right, at),
+        };
+        let selectivity = self.join_selectivity(&join.on, &column, &|at| at < width);
+        joined_rows(join.kind, [self.rows(&join.left), self.rows(&join.right)], selectivity)
+    }
+
+    /// Returns the fraction of pairs of rows that satisfy the conditions `on`. `is_left` tells
+    /// which columns belong to the first row.
     ///
-    /// Conditions are assumed to be independent, except for equalities that cover a primary key.
-    /// Together those match one row, regardless of the number of distinct values in each column.
+    /// Several equalities often form one key, so together they cannot distinguish more values than
+    /// the source tables have rows.
     pub fn join_selectivity(
         &self,
-        on: &[&Expr],
-        distinct: &dyn Fn(usize) -> f64,
-        sides: [JoinInput<'_>; 2],
+        on: &[Expr],
+        column: &dyn Fn(usize) -> ColumnProfile,
+        is_left: &dyn Fn(usize) -> bool,
     ) -> f64 {
-        let (equalities, others): (Vec<&Expr>, Vec<&Expr>) =
-            on.iter().partition(|on| matches!(on, Expr::Compare { op: CompareOp::Eq, .. }));
-        let selectivity =
-            |on: &[&Expr]| on.iter().map(|on| self.selectivity(on, distinct)).product::<f64>();
-        let columns: Vec<usize> = equalities.iter().flat_map(|on| on.columns()).collect();
-        let keys = sides.iter().filter_map(|(plan, position)| {
-            let columns: Vec<usize> =
-                columns.iter().filter_map(|column| position(*column)).collect();
-            Some(1.0 / self.rows_of_key(plan, &columns)?)
-        });
-        selectivity(&equalities).max(keys.fold(0.0, f64::max)) * selectivity(&others)
-    }
-
-    /// Returns the row count of the table that `plan` scans if `columns` cover its primary key, and
-    /// `None` otherwise.
-    fn rows_of_key(&self, plan: &Logical, columns: &[usize]) -> Option<f64> {
-        match plan {
-            Logical::Scan(Scan {
-                relation: Relation::Table(table), columns: positions, ..
-            }) => {
-                let is_covered = |key: &ColumnIndex| {
-                    columns.iter().any(|at| positions[*at] == usize::from(*key))
-                };
-                let has_key =
-                    !table.primary_key.is_empty() && table.primary_key.iter().all(is_covered);
-                has_key.then(|| self.table_rows(table))
-            }
-            Logical::Filter { input, .. } => self.rows_of_key(input, columns),
-            _ => None,
-        }
-    }
-
-    /// Returns the estimated fraction of rows that satisfy a condition. `distinct` returns the
-    /// number of distinct values of a column.
-    pub fn selectivity(&self, condition: &Expr, distinct: &dyn Fn(usize) -> f64) -> f64 {
-        let values = |expr: &Expr| match expr {
-            Expr::Column { index, .. } => distinct(*index),
-            _ => 1.0,
-        };
-        let selectivity = match condition {
-            Expr::Compare { op: CompareOp::Eq, left, right } => {
-                let most = values(left).max(values(right));
-                1.0 / if most > 1.0 { most } else { DEFAULT_DISTINCT }
-            }
-            Expr::Compare { op: CompareOp::Ne, .. } | Expr::Not(_) => 0.9,
-            Expr::InList { input, list, negated: false } => {
-                list.len() as f64 / values(input).max(DEFAULT_DISTINCT)
-            }
-            Expr::AnyArray {
-                left,
-                op: OperatorAction::Compare(CompareOp::Eq),
-                array,
-                all: false,
-            } => match array.as_constant() {
-                Some(basalt_types::Datum::Array(list)) => {
-                    list.len() as f64 / values(left).max(DEFAULT_DISTINCT)
+        let (mut distinct, mut rows, mut others) = ([1.0_f64; 2], [1.0_f64; 2], Vec::new());
+        for condition in on {
+            match equated_columns(condition).filter(|[a, b]| is_left(*a) != is_left(*b)) {
+                Some(pair) => {
+                    for at in pair {
+                        let (side, profile) = (usize::from(is_left(at)), column(at));
+                        distinct[side] *= profile.distinct;
+                        rows[side] = rows[side].max(profile.rows);
+                    }
                 }
-                _ => 1.0 / 3.0,
-            },
-            Expr::Like { negated: false, .. } => 0.05,
-            Expr::Call { function, .. } if function.name.starts_with("ts_match") => {
-                SEARCH_SELECTIVITY
+                None => others.push(condition.clone()),
             }
-            Expr::IsNull { negated, .. } => {
-                if *negated {
-                    0.95
-                } else {
-                    0.05
-                }
-            }
-            Expr::And(all) => all.iter().map(|part| self.selectivity(part, distinct)).product(),
-            Expr::Or(any) => any.iter().map(|part| self.selectivity(part, distinct)).sum(),
-            _ => 1.0 / 3.0,
-        };
-        selectivity.clamp(0.0, 1.0)
-    }
-
-    fn distinct_of(&self, plan: &Logical, expr: &Expr) -> f64 {
-        match expr {
-            Expr::Column { index, .. } => self.distinct(plan, *index),
-            _ => DEFAULT_DISTINCT,
         }
+        let mut values = distinct[0].min(rows[0]).max(distinct[1].min(rows[1]));
+        if on.len() - others.len() > 1 {
+            // The larger table refers to the key of the smaller one.
+            values = values.min(rows[0].min(rows[1]));
+        }
+        self.selectivity(&others, column) / values
     }
 
-    /// Returns the estimated number of distinct values of an output column, based on its source
-    /// table and ignoring filters.
-    pub fn distinct(&self, plan: &Logical, column: usize) -> f64 {
+    /// Returns the profile of an output column in its source table, ignoring filters.
+    pub fn column(&self, plan: &Logical, at: usize) -> ColumnProfile {
+        let of_expr = |input: &Logical, expr: &Expr| match expr {
+            Expr::Column { index, .. } => self.column(input, *index),
+            _ => ColumnProfile::UNKNOWN,
+        };
         match plan {
-            Logical::Scan(scan) => self.distinct_in(&scan.relation, scan.columns[column]),
+            Logical::Scan(Scan { relation: Relation::Table(table), columns, .. }) => {
+                self.table_profile(table).column(table, columns[at])
+            }
             Logical::Filter { input, .. }
             | Logical::Window { input, .. }
             | Logical::Sort { input, .. }
@@ -278,73 +341,50 @@ impl CardinalityEstimator<'_> {
             | Logical::LockRows { input, .. }
             | Logical::Limit { input, .. }
             | Logical::Distinct { input, .. }
-                if column < input.width() =>
+            | Logical::SetOperation { left: input, .. }
+                if at < input.width() =>
             {
-                self.distinct(input, column)
+                self.column(input, at)
             }
-            Logical::Project { input, exprs } => self.distinct_of(input, &exprs[column]),
-            Logical::Mark(mark) if column < mark.input.width() => {
-                self.distinct(&mark.input, column)
-            }
-            Logical::Join(join) => match column.checked_sub(join.left.width()) {
-                None => self.distinct(&join.left, column),
-                Some(column) => self.distinct(&join.right, column),
+            Logical::Project { input, exprs } => of_expr(input, &exprs[at]),
+            Logical::Mark(mark) if at < mark.input.width() => self.column(&mark.input, at),
+            Logical::Join(join) => match (at.checked_sub(join.left.width()), join.kind) {
+                (None, _) => self.column(&join.left, at),
+                (Some(at), JoinKind::Inner) => self.column(&join.right, at),
+                (Some(at), _) => self.column(&join.right, at).padded(),
             },
-            // A single group key has the same distinct values as in the input.
-            Logical::Aggregate(group) if group.keys.len() == 1 && column == 0 => {
-                self.distinct_of(&group.input, &group.keys[0])
+            Logical::Aggregate(group) if at < group.keys.len() => {
+                of_expr(&group.input, &group.keys[at])
             }
-            _ => DEFAULT_DISTINCT,
-        }
-    }
-
-    /// Returns the number of distinct values of a column that is a single-column unique key, or
-    /// `None` for any other column.
-    pub fn key_cardinality(&self, plan: &Logical, column: usize) -> Option<f64> {
-        match plan {
-            Logical::Scan(Scan { relation: Relation::Table(table), columns, .. }) => {
-                is_key(table, columns[column]).then(|| self.table_rows(table))
+            Logical::Values { .. } | Logical::Series(_) => {
+                ColumnProfile { distinct: self.rows(plan), ..ColumnProfile::UNKNOWN }
             }
-            Logical::Filter { input, .. } => self.key_cardinality(input, column),
-            _ => None,
+            Logical::CteScan(_) | Logical::RecursiveCte(_) | Logical::ProjectSet(_) => {
+                ColumnProfile { distinct: SET_ROWS, ..ColumnProfile::UNKNOWN }
+            }
+            _ => ColumnProfile::UNKNOWN,
         }
-    }
-
-    fn distinct_in(&self, relation: &Relation, column: usize) -> f64 {
-        let Relation::Table(table) = relation else { return DEFAULT_DISTINCT };
-        let rows = self.table_rows(table);
-        if is_key(table, column) {
-            return rows;
-        }
-        if matches!(table.distribution_columns(), [only] if usize::from(*only) == column)
-            && let Some(count) = self.0.distribution_key_count(table.id)
-        {
-            // A single value would be mistaken for an unknown number of them.
-            return (count as f64).max(FEWEST_DISTINCT);
-        }
-        if table.primary_key.first().is_some_and(|first| usize::from(*first) == column) {
-            return (rows / ROWS_PER_PREFIX).max(1.0);
-        }
-        rows.min(distinct_for_type(&table.columns[column]))
     }
 }
 
-/// Returns whether a column alone is the primary key or a unique key of its table.
-fn is_key(table: &TableDef, column: usize) -> bool {
-    let is_column = |other: ColumnIndex| usize::from(other) == column;
-    let mut unique = table.indexes.iter().filter(|index| index.unique);
-    matches!(table.primary_key[..], [only] if is_column(only))
-        || unique.any(|index| matches!(index.columns[..], [only] if is_column(only.column)))
+/// Returns the positions of the two columns that `condition` equates, if it has that form.
+fn equated_columns(condition: &Expr) -> Option<[usize; 2]> {
+    let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { return None };
+    match (&**left, &**right) {
+        (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => Some([*a, *b]),
+        _ => None,
+    }
 }
 
-/// Returns the number of distinct values to assume for a column, based only on its type.
-fn distinct_for_type(column: &ColumnDef) -> f64 {
-    /// The type modifier of `char(1)` and `varchar(1)`.
-    const ONE_CHARACTER: i32 = 5;
-    match column.ty {
-        SqlType::Bool => 2.0,
-        SqlType::Enum(ty) => ty.def().labels.len().max(1) as f64,
-        SqlType::Bpchar | SqlType::Varchar if column.typmod == ONE_CHARACTER => DISTINCT_CHARACTERS,
-        _ => DEFAULT_DISTINCT,
-    }
+/// Returns the size of a join whose inputs have `left` and `right` rows, and whose conditions hold
+/// for the fraction `selectivity` of their pairs.
+pub fn joined_rows(kind: JoinKind, [left, right]: [f64; 2], selectivity: f64) -> f64 {
+    let matches = right * selectivity;
+    clamp_rows(match kind {
+        JoinKind::Inner => left * matches,
+        JoinKind::Left => left * matches.max(1.0),
+        JoinKind::Full => (left * matches).max(left + right),
+        JoinKind::Semi => left * matches.min(1.0),
+        JoinKind::Anti => left * (1.0 - matches).max(0.5),
+    })
 }

@@ -18,9 +18,9 @@
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::Logical;
-use basalt_plan::access_path::is_key_compatible;
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{Join, JoinKind, Scan};
+use basalt_plan::spans::is_key_compatible;
 
 /// The maximum number of passes over a plan. Each carries restrictions up the tree and down again.
 const PASSES_MAX: usize = 3;

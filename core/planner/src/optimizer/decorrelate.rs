@@ -1,4 +1,4 @@
-//! Subquery decorrelation, which converts per-row subqueries to joins.
+//! Subquery decorrelation, which converts per-row subqueries and lateral joins to plain joins.
 //!
 //! ```text
 //!   Filter #mark                                   Semi join  b.y = a.k
@@ -20,24 +20,27 @@
 use basalt_expr::aggregate::Accumulator;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};
+use basalt_plan::access_path::substitute_index_exprs;
+use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind};
-use basalt_plan::{Logical, is_hashable};
+use basalt_plan::{Logical, cost, is_hashable, plain_columns};
 use basalt_types::{Datum, SqlType};
 
-use super::cardinality::{CardinalityEstimator, limit_rows};
-use super::{index_join, is_volatile};
+use super::cardinality::Estimator;
+use super::is_volatile;
+use super::lookup::push_to_scans;
 
 /// Converts subqueries to joins where possible.
-pub fn decorrelate(plan: Logical, estimator: CardinalityEstimator<'_>) -> Logical {
+pub fn decorrelate(plan: Logical, estimator: &Estimator<'_>) -> Logical {
     decorrelate_limited(plan, f64::INFINITY, estimator)
 }
 
 /// Converts the subqueries in `plan` to joins where possible, given that only its first `wanted`
 /// rows are needed. A small `wanted` can make it cheaper to keep running a subquery per row.
-fn decorrelate_limited(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) -> Logical {
+fn decorrelate_limited(plan: Logical, wanted: f64, estimator: &Estimator<'_>) -> Logical {
     match plan {
         Logical::Limit { input, limit: Some(limit), offset } => {
-            let wanted = wanted.min(limit_rows(&limit, offset.as_ref()));
+            let wanted = wanted.min(estimator.limit_rows(&limit, offset.as_ref()));
             let input = Box::new(decorrelate_limited(*input, wanted, estimator));
             Logical::Limit { input, limit: Some(limit), offset }
         }
@@ -59,7 +62,10 @@ fn decorrelate_limited(plan: Logical, wanted: f64, estimator: CardinalityEstimat
                 let taken = std::mem::replace(input, Logical::one_row());
                 *input = decorrelate(taken, estimator);
             }
-            other
+            match &other {
+                Logical::Join(join) => as_plain_join(join).unwrap_or(other),
+                _ => other,
+            }
         }
     }
 }
@@ -71,7 +77,7 @@ fn decorrelate_marks(
     mut plan: Logical,
     mut conditions: Vec<Expr>,
     wanted: f64,
-    estimator: CardinalityEstimator<'_>,
+    estimator: &Estimator<'_>,
 ) -> (Logical, Vec<Expr>) {
     let mut marks = Vec::new();
     while let Logical::Mark(mut mark) = plan {
@@ -225,11 +231,7 @@ fn with_column(plan: Logical, width: usize, column: Expr) -> Logical {
 /// Converts `mark`, a scalar aggregate subquery that is correlated by equalities, to a left join
 /// with a grouped aggregation. Returns `None` if that is impossible, or if it is cheaper to run the
 /// subquery once for each of the `wanted` outer rows that the query needs.
-pub fn as_left_join(
-    mark: &Mark,
-    wanted: f64,
-    estimator: CardinalityEstimator<'_>,
-) -> Option<Logical> {
+pub fn as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -> Option<Logical> {
     if mark.kind != MarkKind::Scalar || mark.arguments.is_empty() {
         return None;
     }
@@ -237,7 +239,8 @@ pub fn as_left_join(
         Logical::Project { input, exprs } => (exprs.first()?.clone(), &**input),
         aggregate => (Expr::column(0, mark.ty), aggregate),
     };
-    let Logical::Aggregate(LogicalAggregate { input, keys, calls, sets: None }) = aggregate else {
+    let Logical::Aggregate(LogicalAggregate { input, keys, calls, sets: None, .. }) = aggregate
+    else {
         return None;
     };
     let Logical::Filter { input: rows, conditions } = &**input else { return None };
@@ -261,9 +264,8 @@ pub fn as_left_join(
         return None;
     }
     let (keys, values) = equal_keys(&outer, &mark.arguments)?;
-    let probe_cost = estimator.rows(&mark.input).min(wanted) * estimator.rows_per_lookup();
-    let cost = index_join::plan_lookup_cost(&rows, &keys);
-    if cost.is_some_and(|cost| probe_cost * cost < estimator.rows(&rows)) {
+    let outer_rows = estimator.rows(&mark.input).min(wanted);
+    if are_lookups_cheaper(&rows, &outer, outer_rows, estimator) {
         return None;
     }
     if !own.is_empty() {
@@ -303,10 +305,72 @@ pub fn as_left_join(
         let arms = vec![CaseArm { when, then: value }];
         value = Expr::Case { operand: None, arms, otherwise: None, ty };
     }
-    let groups =
-        Logical::Aggregate(LogicalAggregate { input: Box::new(rows), keys, calls, sets: None });
+    let groups = Logical::Aggregate(LogicalAggregate::new(rows, keys, calls));
     let join = Logical::Join(Join::new(JoinKind::Left, (*mark.input).clone(), groups, on));
     Some(with_column(join, width, value))
+}
+
+/// Returns whether finding the rows of `plan` that satisfy the `correlated` conditions `count`
+/// times is cheaper than reading all of them once.
+fn are_lookups_cheaper(
+    plan: &Logical,
+    correlated: &[Expr],
+    count: f64,
+    estimator: &Estimator<'_>,
+) -> bool {
+    let mut restricted = plan.clone();
+    if !correlated.iter().all(|condition| push_to_scans(&mut restricted, condition)) {
+        return false;
+    }
+    let mut source = &restricted;
+    while let Logical::Filter { input, .. } | Logical::Barrier { input } = source {
+        source = input;
+    }
+    let Logical::Scan(scan) = source else { return false };
+    let Relation::Table(table) = &scan.relation else { return false };
+    estimator.record_choice();
+    let (profile, conditions) =
+        (estimator.table_profile(table), substitute_index_exprs(table, scan.conditions.clone()));
+    let lookup = estimator.path_chooser(table, &conditions, &profile).choose();
+    let all = estimator.path_chooser(table, &[], &profile).choose().estimate;
+    let remote = if estimator.catalog.is_distributed() { cost::BATCHED_READ } else { 0.0 };
+    lookup.path.access.is_lookup()
+        && count * (cost::RESTART + remote + lookup.estimate.total)
+            < all.consumed(cost::HASH_ROW, 1.0).total
+}
+
+/// Converts a lateral `join` to a plain one if only the `WHERE` clause of its right side reads the
+/// left row. The search can still choose lookups for it.
+fn as_plain_join(join: &Join) -> Option<Logical> {
+    let Logical::Project { input, exprs } = &*join.right else { return None };
+    // A left join must pad the output columns, so they cannot be computed after it.
+    let fits = join.kind == JoinKind::Inner || plain_columns(exprs).is_some();
+    let is_plain = matches!(**input, Logical::Filter { .. }) && !join.kind.is_left_only();
+    let values = join.arguments.iter().map(|argument| &argument.value);
+    if !fits || !is_plain || join.arguments.is_empty() || values.chain(&join.on).any(is_volatile) {
+        return None;
+    }
+    let SplitSubquery { plan, conditions, outputs } =
+        split_subquery((*join.right).clone(), &join.arguments)?;
+    if conditions.iter().chain(&outputs).any(|expr| is_volatile(expr) || expr.calls_user_code()) {
+        return None;
+    }
+    let width = join.left.width();
+    let over_join = |expr: Expr| over_joined_row(expr, width, &join.arguments);
+    let left = join.left.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty));
+    let exprs: Vec<Expr> = left.chain(outputs.into_iter().map(over_join)).collect();
+    let mut on: Vec<Expr> = conditions.into_iter().map(over_join).collect();
+    for mut condition in join.on.iter().cloned() {
+        super::inlines_within_limits(&condition, &exprs).then_some(())?;
+        condition.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                *part = exprs[*index].clone();
+            }
+        });
+        on.push(condition);
+    }
+    let input = Box::new(Logical::Join(Join::new(join.kind, (*join.left).clone(), plan, on)));
+    Some(Logical::Project { input, exprs })
 }
 
 /// Returns whether an expression may raise an error, such as division by zero. Overflow is ignored,

@@ -19,7 +19,7 @@ use basalt_plan::Logical;
 use basalt_plan::logical::{Mark, SortKey};
 use basalt_types::SqlType;
 
-use super::cardinality::{CardinalityEstimator, limit_rows};
+use super::cardinality::Estimator;
 use super::decorrelate::as_left_join;
 use super::mark_columns;
 
@@ -99,13 +99,13 @@ fn renumber(expr: &mut Expr, positions: &[usize]) {
 
 /// Moves select list subqueries above the sort under each LIMIT in a plan, so that they run only
 /// for the rows that are returned.
-pub fn postpone_subqueries(mut plan: Logical, estimator: CardinalityEstimator<'_>) -> Logical {
+pub fn postpone_subqueries(mut plan: Logical, estimator: &Estimator<'_>) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
         *input = postpone_subqueries(taken, estimator);
     }
     if let Logical::Limit { input, limit: Some(limit), offset } = &mut plan {
-        let wanted = limit_rows(limit, offset.as_ref());
+        let wanted = estimator.limit_rows(limit, offset.as_ref());
         let taken = std::mem::replace(&mut **input, Logical::one_row());
         **input = below_limit(taken, wanted, estimator);
     }
@@ -114,7 +114,7 @@ pub fn postpone_subqueries(mut plan: Logical, estimator: CardinalityEstimator<'_
 
 /// Moves select list subqueries above the sort in a plan of which only the first `wanted` rows are
 /// needed.
-fn below_limit(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) -> Logical {
+fn below_limit(plan: Logical, wanted: f64, estimator: &Estimator<'_>) -> Logical {
     match plan {
         Logical::Project { input, exprs } => {
             Logical::Project { input: Box::new(below_limit(*input, wanted, estimator)), exprs }
@@ -141,7 +141,7 @@ fn move_above_sort(
     mut exprs: Vec<Expr>,
     keys: Vec<SortKey>,
     wanted: f64,
-    estimator: CardinalityEstimator<'_>,
+    estimator: &Estimator<'_>,
 ) -> Logical {
     let mut marks = Vec::new();
     while let Logical::Mark(mut mark) = plan {

@@ -5,29 +5,30 @@
 //! 1. Constant folding and OR factoring.
 //! 2. Late projection, which moves subqueries above a top-N sort.
 //! 3. Decorrelation, which converts other subqueries to joins.
-//! 4. Predicate pushdown and constant propagation.
-//! 5. Column pruning and join ordering.
-//! 6. Limit pushdown.
-//! 7. Index join selection.
-//! 8. Partition expansion and pruning.
-//! 9. OR expansion.
+//! 4. Outer join simplification, predicate pushdown and constant propagation.
+//! 5. Column pruning.
+//!
+//! A [search](search) by cost then chooses access paths, join orders and join methods, and expands
+//! partitioned tables.
 
 mod cardinality;
 mod column_pruning;
 mod constant_propagation;
 mod decorrelate;
 mod fold;
-mod index_join;
 mod join_order;
 mod late_projection;
 mod leakproof;
-mod limit_pushdown;
+mod lookup;
 mod or_expansion;
 mod or_factoring;
+mod outer_joins;
 mod partition_expansion;
 mod partition_pruning;
 mod predicate_pushdown;
+mod search;
 
+pub use cardinality::Estimator;
 pub use late_projection::LateProjection;
 
 use std::cell::Cell;
@@ -35,23 +36,20 @@ use std::cell::Cell;
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_expr::Expr;
 use basalt_plan::Logical;
-use basalt_plan::catalog::Catalog;
 
 /// The number of nodes to which a rule may grow an expression by inlining a projection.
 const INLINED_NODES_MAX: usize = 10_000;
 
 /// Applies all rules, preserving the plan's output columns. `params` is the next unused parameter
 /// number, and is advanced for each parameter that the rules introduce.
-pub fn rewrite(plan: Logical, catalog: &dyn Catalog, params: &Cell<usize>) -> Logical {
-    let (width, estimator) = (plan.width(), cardinality::CardinalityEstimator(catalog));
-    let plan = late_projection::postpone_subqueries(fold::fold(plan), estimator);
-    let plan = predicate_pushdown::pushdown(decorrelate::decorrelate(plan, estimator));
-    let plan = constant_propagation::propagate_constants(plan);
-    let plan =
-        limit_pushdown::push_down_limits(column_pruning::prune(plan, estimator), estimator, params);
-    let plan = index_join::plan_index_joins(plan, estimator, params);
-    let plan =
-        or_expansion::expand_ors(partition_expansion::expand_partitions(plan, estimator, params));
+pub fn rewrite(plan: Logical, estimator: &Estimator<'_>, params: &Cell<usize>) -> Logical {
+    let width = plan.width();
+    let plan = late_projection::postpone_subqueries(fold::fold(plan, estimator), estimator);
+    let mut plan = decorrelate::decorrelate(plan, estimator);
+    outer_joins::simplify_outer_joins(&mut plan);
+    let plan = constant_propagation::propagate_constants(predicate_pushdown::pushdown(plan));
+    let mut plan = column_pruning::prune(plan);
+    search::search(&mut plan, estimator, params);
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");
     plan
 }

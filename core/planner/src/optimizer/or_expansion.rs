@@ -1,67 +1,64 @@
-//! OR expansion: rewrites `a = 1 OR b = 2` as a union of key lookups if every branch can use a key.
+//! OR expansion: reads `a = 1 OR b = 2` as a union of scans, each of which can use another key.
 //!
 //! ```text
-//!   Scan t  a = 1 OR b = 2         ──►        Union all
-//!                                             ├── Scan t  a = 1
-//!                                             └── Scan t  b = 2, and not a = 1
+//!   Scan t  a = 1 OR b = 2 OR a = 3    ──►    Union all
+//!                                             ├── Scan t  a = 1 OR a = 3
+//!                                             └── Scan t  b = 2, and not (a = 1 OR a = 3)
 //! ```
+
+use std::collections::BTreeSet;
 
 use basalt_expr::Expr;
 use basalt_expr::tree::Truth;
-use basalt_plan::access_path::substitute_index_exprs;
-use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{Scan, SetKind};
-use basalt_plan::{Logical, lookup_cost};
+use basalt_plan::logical::Scan;
+use basalt_types::schema::{ColumnIndex, TableDef};
 
-/// The maximum number of OR branches to expand.
-const BRANCHES_MAX: usize = 8;
-
-/// Rewrites each scan that is filtered by an `OR` as a union of key lookups, if every branch of the
-/// `OR` can use a key.
-pub fn expand_ors(mut plan: Logical) -> Logical {
-    for input in plan.inputs_mut() {
-        let taken = std::mem::replace(input, Logical::one_row());
-        *input = expand_ors(taken);
-    }
-    match plan {
-        Logical::Scan(scan) => expand_scan(&scan).unwrap_or(Logical::Scan(scan)),
-        other => other,
-    }
-}
-
-fn expand_scan(scan: &Scan) -> Option<Logical> {
-    let Relation::Table(table) = &scan.relation else { return None };
-    if scan.index.is_some() || scan.locking.is_some_and(|locking| locking.skipping_mode().is_some())
+/// Returns scans with disjoint results that together have the rows of `scan`. Returns `None` unless
+/// it has an `OR` whose branches all read indexed columns of `table`, and not all the same ones.
+pub fn expand(scan: &Scan, table: &TableDef) -> Option<Vec<Scan>> {
+    if scan.locking.is_some_and(|locking| locking.skipping_mode().is_some())
+        || scan.conditions.iter().any(Expr::is_volatile)
     {
         return None;
     }
-    let is_or = |condition: &Expr| matches!(condition, Expr::Or(any) if any.len() <= BRANCHES_MAX);
-    let at = scan.conditions.iter().position(is_or)?;
-    let is_key_lookup = |conditions: &[Expr]| {
-        lookup_cost(table, &substitute_index_exprs(table, conditions.to_vec())) == Some(1.0)
-    };
-    if is_key_lookup(&scan.conditions) || scan.conditions[at].is_volatile() {
-        return None;
-    }
-    let Expr::Or(branches) = &scan.conditions[at] else { return None };
+    let (at, groups) = scan.conditions.iter().enumerate().find_map(|(at, condition)| {
+        let Expr::Or(branches) = condition else { return None };
+        Some((at, group_by_keys(branches, table)?))
+    })?;
     let mut earlier: Vec<Expr> = Vec::new();
-    let mut scans = Vec::with_capacity(branches.len());
-    for branch in branches {
+    let to_scan = |group: Expr| {
         let mut conditions = scan.conditions.clone();
-        conditions.splice(at..=at, branch.clone().conjuncts());
-        if !is_key_lookup(&conditions) {
+        conditions.splice(at..=at, group.clone().conjuncts());
+        // Exclude rows that match an earlier group, so that no row is returned twice.
+        conditions.extend(earlier.iter().cloned());
+        earlier.push(Expr::IsTruth { input: Box::new(group), truth: Truth::True, negated: true });
+        Scan { conditions, ..scan.clone() }
+    };
+    Some(groups.into_iter().map(to_scan).collect())
+}
+
+/// Combines the `branches` that read the same key columns of `table`, and so can use the same
+/// spans.
+fn group_by_keys(branches: &[Expr], table: &TableDef) -> Option<Vec<Expr>> {
+    let has_expression_index = table.columns.iter().any(|of| of.hidden && of.generated.is_some());
+    let is_key = |at: &usize| {
+        let at = *at as ColumnIndex;
+        has_expression_index
+            || table.primary_key.contains(&at)
+            || table.indexes.iter().flat_map(|index| &index.columns).any(|key| key.column == at)
+    };
+    let mut groups: Vec<(BTreeSet<usize>, Vec<Expr>)> = Vec::new();
+    for branch in branches {
+        let keys: BTreeSet<usize> = branch.columns().filter(is_key).collect();
+        match groups.iter_mut().find(|(known, _)| *known == keys) {
+            _ if keys.is_empty() => return None,
+            Some((_, group)) => group.push(branch.clone()),
+            None => groups.push((keys, vec![branch.clone()])),
+        }
+        // Each scan repeats the earlier groups, so more groups than keys cannot pay.
+        if groups.len() > 2 * (table.indexes.len() + table.primary_key.len()) {
             return None;
         }
-        // Exclude rows that match an earlier branch, so that no row is returned twice.
-        conditions.extend(earlier.iter().cloned());
-        let input = Box::new(branch.clone());
-        earlier.push(Expr::IsTruth { input, truth: Truth::True, negated: true });
-        scans.push(Logical::Scan(Scan { conditions, ..scan.clone() }));
     }
-    scans.into_iter().reduce(|left, right| Logical::SetOperation {
-        kind: SetKind::Union,
-        all: true,
-        left: Box::new(left),
-        right: Box::new(right),
-    })
+    (groups.len() > 1).then(|| groups.into_iter().map(|(_, group)| Expr::or(group)).collect())
 }

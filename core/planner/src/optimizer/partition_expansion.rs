@@ -7,105 +7,82 @@
 //!                                      └── Filter $1 >= 20                └── Scan event, day = $1
 //! ```
 //!
-//! This runs late, so the other rules treat the table like any other. They can rely on its indexes,
-//! because the leaves have copies of them.
+//! The search expands a scan when it plans it, so the rules before it treat the table like any
+//! other. Each leaf gets the access path that suits its own size and indexes.
 //!
 //! Without a default partition, the partitioned table's own empty storage stands in for the keys that
 //! have no partition. A statement thus reads a table whose definition changes whenever a partition for
 //! its keys appears, and so is not run with a stale plan or serialized before the new rows.
 
-use std::cell::Cell;
-
 use basalt_expr::Expr;
 use basalt_plan::Logical;
-use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{LockedTable, Scan, SetKind, SortKey};
+use basalt_plan::catalog::{Catalog, Relation};
+use basalt_plan::logical::Scan;
 use basalt_plan::partition::{ColumnSource, column_sources};
 use basalt_types::Datum;
 use basalt_types::partition::PartitionBound;
 use basalt_types::schema::{TableDef, TableRef};
 
-use super::cardinality::CardinalityEstimator;
-use super::limit_pushdown::push_down_limits;
 use super::partition_pruning::Pruner;
-
-/// A sort with a limit, directly above a scan.
-struct TopN<'p> {
-    keys: &'p [SortKey],
-    limit: &'p Expr,
-}
+use super::search::{Goal, Planned, Search, union_all};
 
 struct Expander<'a> {
-    estimator: CardinalityEstimator<'a>,
-    /// The next unused parameter number.
-    params: &'a Cell<usize>,
+    catalog: &'a dyn Catalog,
 }
 
-/// Expands all scans of partitioned tables in `plan`. `params` is the next unused parameter number.
-pub fn expand_partitions(
-    mut plan: Logical,
-    estimator: CardinalityEstimator<'_>,
-    params: &Cell<usize>,
-) -> Logical {
-    Expander { estimator, params }.visit(&mut plan, None);
-    plan
+/// Replaces `plan`, which is a scan of a partitioned table, with the cheapest scans of its leaves
+/// for `goal`.
+pub fn plan_partitions(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Planned {
+    let rows = search.estimator.rows(plan);
+    let Logical::Scan(scan) = &*plan else { unreachable!("the plan is a scan") };
+    let Relation::Table(table) = scan.relation.clone() else { unreachable!("it scans a table") };
+    let mut branches = Vec::new();
+    let expander = Expander { catalog: search.estimator.catalog };
+    expander.add_branches(scan, &table, &Expr::bool(true), &mut branches);
+    if branches.is_empty() {
+        return search.plan_stored_scan(plan, &table, goal);
+    }
+    // The gates of the branches usually exclude each other.
+    let gated = branches.iter().filter(|(gate, _)| gate.as_constant().is_none()).count();
+    let (mut startup, mut run, mut is_ordered) = (0.0, 0.0, true);
+    let finish = |(gate, mut branch): (Expr, Logical)| {
+        let planned = plan_branch(search, &mut branch, goal);
+        let is_certain = gate.as_constant().is_some();
+        let share = if is_certain { 1.0 } else { 1.0 / gated as f64 };
+        startup += share * planned.estimate.startup;
+        run += share * (planned.estimate.total - planned.estimate.startup);
+        is_ordered &= planned.is_ordered;
+        match is_certain {
+            true => branch,
+            false => Logical::Filter { input: Box::new(branch), conditions: vec![gate] },
+        }
+    };
+    *plan = union_all(branches.into_iter().map(finish).collect());
+    Planned { estimate: basalt_plan::cost::Estimate::new(rows, startup, run), is_ordered }
+}
+
+/// Plans the scan of one leaf, or of a partitioned table's own storage, below any projections.
+fn plan_branch(search: &Search<'_>, branch: &mut Logical, goal: &Goal) -> Planned {
+    match branch {
+        Logical::Project { input, exprs } => {
+            let source = |at: usize| exprs[at].columns().next();
+            match goal.for_input(source) {
+                Some(below) => plan_branch(search, input, &below),
+                None => Planned { is_ordered: false, ..plan_branch(search, input, &Goal::ALL) },
+            }
+        }
+        Logical::Scan(Scan { relation: Relation::Table(table), .. }) => {
+            let table = table.clone();
+            let planned = search.plan_stored_scan(branch, &table, goal);
+            let estimate =
+                if table.is_partitioned() { Default::default() } else { planned.estimate };
+            Planned { estimate, ..planned }
+        }
+        _ => unreachable!("a branch is a scan below projections"),
+    }
 }
 
 impl Expander<'_> {
-    /// Expands the scans in `plan`. `limit` is the number of its rows that are needed, if known.
-    fn visit(&self, plan: &mut Logical, limit: Option<&Expr>) {
-        match plan {
-            Logical::Scan(_) => self.expand(plan, None),
-            Logical::Limit { input, limit, offset: None } => {
-                self.visit(
-                    input,
-                    limit.as_ref().filter(|of| !of.is_volatile() && !of.calls_user_code()),
-                );
-            }
-            Logical::Project { input, .. } => self.visit(input, limit),
-            Logical::LockRows { input, tables } if !tables.iter().any(LockedTable::skips_rows) => {
-                self.visit(input, limit);
-            }
-            Logical::Sort { input, keys } if matches!(**input, Logical::Scan(_)) => {
-                let is_plain = keys.iter().all(|key| matches!(key.expr, Expr::Column { .. }));
-                self.expand(input, limit.filter(|_| is_plain).map(|limit| TopN { keys, limit }));
-            }
-            other => other.inputs_mut().into_iter().for_each(|input| self.visit(input, None)),
-        }
-    }
-
-    fn expand(&self, plan: &mut Logical, top: Option<TopN<'_>>) {
-        let Logical::Scan(scan) = &*plan else { return };
-        let Relation::Table(table) = &scan.relation else { return };
-        if !table.is_partitioned() {
-            return;
-        }
-        let mut branches = Vec::new();
-        self.add_branches(scan, table, &Expr::bool(true), &mut branches);
-        let is_single = branches.len() == 1;
-        let finish = |(gate, mut rows): (Expr, Logical)| {
-            if let Some(TopN { keys, limit }) = top.as_ref().filter(|_| !is_single) {
-                let input = Box::new(Logical::Sort { input: Box::new(rows), keys: keys.to_vec() });
-                let limited =
-                    Logical::Limit { input, limit: Some(Expr::clone(limit)), offset: None };
-                rows = push_down_limits(limited, self.estimator, self.params);
-            }
-            match gate.as_constant() {
-                Some(_) => rows,
-                None => Logical::Filter { input: Box::new(rows), conditions: vec![gate] },
-            }
-        };
-        let mut branches: Vec<Logical> = branches.into_iter().map(finish).collect();
-        // A balanced tree keeps the plan shallow.
-        while branches.len() > 1 {
-            let mut pairs = branches.into_iter();
-            branches = std::iter::from_fn(|| Some(union(pairs.next()?, pairs.next()))).collect();
-        }
-        if let Some(expanded) = branches.pop() {
-            *plan = expanded;
-        }
-    }
-
     /// Adds a gate and a plan to `branches` for each leaf that `scan` of `table` needs. `outer` is the
     /// gate of the table itself.
     fn add_branches(
@@ -123,8 +100,7 @@ impl Expander<'_> {
         };
         for partition in &table.partitioning.partitions {
             let Some(gate) = gate(&partition.bound) else { continue };
-            let partition =
-                self.estimator.0.table(partition.table).expect("a listed partition exists");
+            let partition = self.catalog.table(partition.table).expect("a listed partition exists");
             let (below, exprs) = scan_of_partition(scan, table, &partition);
             let first = branches.len();
             match partition.is_partitioned() {
@@ -143,16 +119,6 @@ impl Expander<'_> {
                 gate(&PartitionBound::Default).map(|gate| (gate, Logical::Scan(scan.clone()))),
             );
         }
-    }
-}
-
-fn union(left: Logical, right: Option<Logical>) -> Logical {
-    let Some(right) = right else { return left };
-    Logical::SetOperation {
-        kind: SetKind::Union,
-        all: true,
-        left: Box::new(left),
-        right: Box::new(right),
     }
 }
 
@@ -186,10 +152,8 @@ fn scan_of_partition(
             ColumnSource::Constant(value) => Expr::constant(value.clone(), ty),
         });
     }
-    let copy = scan.index.and_then(|at| partition.partitioning.copy_of(parent.indexes[at].id.0));
-    let index = partition.indexes.iter().position(|index| Some(index.id.0) == copy);
     let exprs = (exprs.len() > columns.len()).then_some(exprs);
     let (relation, alias) = (Relation::Table(partition.clone()), scan.alias.clone());
     let alias = if alias == parent.name { partition.name.clone() } else { alias };
-    (Scan { relation, alias, conditions, columns, index, ..*scan }, exprs)
+    (Scan { relation, alias, conditions, columns, ..*scan }, exprs)
 }

@@ -127,7 +127,7 @@ fn push_barrier(input: Logical, conditions: Vec<Expr>) -> Logical {
 }
 
 fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
-    let Join { kind, left, right, on, arguments } = join;
+    let Join { kind, left, right, on, arguments, rows } = join;
     let left_width = left.width();
     let width = left_width + right.width();
     let (mut to_left, mut to_right, mut retained, mut above) = (vec![], vec![], vec![], vec![]);
@@ -169,7 +169,7 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     }
     let left = Box::new(push(*left, to_left));
     let right = Box::new(push(*right, to_right));
-    filter(Logical::Join(Join { kind, left, right, on: retained, arguments }), above)
+    filter(Logical::Join(Join { kind, left, right, on: retained, arguments, rows }), above)
 }
 
 fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {
@@ -188,7 +188,7 @@ fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {
 /// Pushes conditions on group keys below an aggregation. Such a condition holds for a group exactly
 /// if it holds for each of its rows. With grouping sets, the keys must be in every set.
 fn push_group(group: LogicalAggregate, conditions: Vec<Expr>) -> Logical {
-    let LogicalAggregate { input, keys, calls, sets } = group;
+    let LogicalAggregate { input, keys, calls, sets, rows } = group;
     let is_key = |at: usize| {
         at < keys.len() && sets.iter().flatten().all(|set: &Vec<usize>| set.contains(&at))
     };
@@ -201,7 +201,7 @@ fn push_group(group: LogicalAggregate, conditions: Vec<Expr>) -> Logical {
     });
     let below = below.into_iter().map(|condition| substitute(condition, &keys)).collect();
     let input = Box::new(push(*input, below));
-    filter(Logical::Aggregate(LogicalAggregate { input, keys, calls, sets }), above)
+    filter(Logical::Aggregate(LogicalAggregate { input, keys, calls, sets, rows }), above)
 }
 
 fn is_partition_key(windows: &Windows, column: usize) -> bool {

@@ -32,6 +32,7 @@ pub fn is_current(prepared: &Prepared, version: CatalogVersion, context: &Sessio
             if !matches!(
                 stmt,
                 SessionStmt::Lock { .. }
+                    | SessionStmt::Maintenance(..)
                     | SessionStmt::Prepare { .. }
                     | SessionStmt::SetConstraints { .. }
             ) =>

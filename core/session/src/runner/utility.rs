@@ -83,6 +83,14 @@ pub async fn run_utility(
             notify(frontend, channel, payload).await?;
             "NOTIFY"
         }
+        SessionStmt::Maintenance(Maintenance::Analyze | Maintenance::Vacuum, targets) => {
+            let tables = (!targets.is_empty()).then_some(&prepared.access.reads[..]);
+            let analyzed = frontend.wait(async |engine, context, interrupt| {
+                engine.analyze(context, tables, interrupt).await
+            });
+            analyzed.await?.into_iter().for_each(|warning| frontend.notice(warning));
+            change_session(frontend.context(), stmt)?
+        }
         SessionStmt::Discard(DiscardTarget::Temp) => {
             discard_temporary(frontend).await?;
             "DISCARD TEMP"

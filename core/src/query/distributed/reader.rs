@@ -163,7 +163,7 @@ impl Reader for DistributedReader<'_> {
         let ring = state.ring_for(context)?;
         StoreReader::new(None, &ring, context.user, &settings, Timestamp::MAX)
             .with_time(time)
-            .view_context(activity, &context.objects)
+            .view_context(activity, &context.objects, &state.analyze.tables)
             .virtual_rows(table)
     }
 }

@@ -449,7 +449,7 @@ impl RemoteRowCache {
         found: &LookupResult,
         position: &mut ScanPosition,
     ) -> SqlResult<()> {
-        let next = self.next_position(page, found);
+        let next = self.next_position(page, found, position);
         let is_of_one_set = match page.source {
             ScanSource::Bucket(_) | ScanSource::IndexInBucket(..) => true,
             ScanSource::Index(_) => page.tier.is_empty(),
@@ -477,9 +477,12 @@ impl RemoteRowCache {
         &self,
         page: &PageKey,
         found: &LookupResult,
+        position: &ScanPosition,
     ) -> Option<DistributedScanPosition> {
         let set = page.position.set;
-        if found.after.is_some() && !found.done {
+        // A replica set reports the end of the scan after the requested number of rows.
+        let is_full = page.first_rows.is_some_and(|first| found.rows.len() >= first.count as usize);
+        if found.after.is_some() && (!found.done || is_full && position.is_paged) {
             return Some(DistributedScanPosition { set, after: found.after.clone() });
         }
         let next = DistributedScanPosition { set: set + 1, after: None };

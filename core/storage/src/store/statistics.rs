@@ -45,6 +45,11 @@ impl Store {
         table.buckets().map(|(_, tree)| tree.len() as u64).chain(flushed).chain(spilled).sum()
     }
 
+    /// Returns the number of row versions written to a table since this store created or loaded it.
+    pub fn table_writes(&self, table: TableId) -> u64 {
+        self.tables.get(&table).map_or(0, |table| table.write_count)
+    }
+
     /// Returns the number of keys of all tables in `bucket`, including uncollected tombstones.
     pub fn bucket_keys(&self, bucket: BucketId) -> u64 {
         self.tables.range(..TableId::FIRST_SEGMENT).map(|(_, table)| table.keys_in(bucket)).sum()

@@ -19,6 +19,7 @@
 //! - [`cumulative_stats`]: the cumulative statistics views
 //! - `statement_stats`: `pg_stat_statements`, lock waits and hot buckets
 //! - [`publications`], [`subscriptions`], [`replication_slots`]: the catalogs and statistics of logical replication
+//! - `column_stats`: `pg_stats`
 //! - [`acl`]: the text form of access control lists
 //! - [`privilege_views`]: the rows of the `information_schema` views of privileges and roles
 //! - [`stubs`]: stubs for all other relations, which are empty or partly populated
@@ -29,6 +30,7 @@
 mod acl;
 mod cold_storage;
 mod collations;
+mod column_stats;
 mod constraints;
 mod cumulative_stats;
 pub mod deparse;
@@ -87,7 +89,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&server_objects::TABLES)
         .chain(&sessions::TABLES)
         .chain(&statement_stats::TABLES)
-        .chain([&rebalance_progress::TABLE, &cold_storage::TABLE])
+        .chain([&rebalance_progress::TABLE, &cold_storage::TABLE, &column_stats::TABLE])
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
         .chain([&triggers::TABLE])

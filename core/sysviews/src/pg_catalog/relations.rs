@@ -32,6 +32,11 @@ use crate::virtual_table::{
     text_or_null, user_relations, user_tables, user_views,
 };
 
+/// The position in `pg_class` of `relpages`, which `reltuples` follows.
+const RELPAGES: usize = 9;
+/// The size of PostgreSQL's pages, in which `relpages` counts.
+const PAGE_BYTES: f64 = 8_192.0;
+
 pub(super) static TABLES: [VirtualTable; 10] = [
     table(
         1259,
@@ -264,7 +269,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             false if table.unlogged => 'u',
             false => 'p',
         };
-        rows.push(class(&ClassRow {
+        let mut row = class(&ClassRow {
             oid: table.id.0,
             name: &table.name,
             schema,
@@ -296,7 +301,14 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             table: Some(table),
             is_partition: table.is_partition(),
             bound: super::partitions::bound_definition(&view.ring.catalog, table),
-        }));
+        });
+        if let Some(statistics) = view.statistics.get(&table.id) {
+            let width: usize = statistics.columns.iter().map(|column| column.width).sum();
+            let pages = (statistics.rows * width as f64 / PAGE_BYTES).ceil();
+            row[RELPAGES] = Datum::Int4(pages as i32);
+            row[RELPAGES + 1] = Datum::Float4(statistics.rows as f32);
+        }
+        rows.push(row);
         rows.extend(indexes.iter().map(|index| {
             class(&ClassRow {
                 oid: index.oid,

@@ -22,8 +22,13 @@ impl Binder for Unbound {
     }
 }
 
+fn table_rows(table: &TableDef) -> f64 {
+    if table.name == "small" { 10.0 } else { 1e7 }
+}
+
 fn database() -> TestDb {
     let mut db = TestDb::new();
+    db.assumed_rows = Some(table_rows);
     db.run("create table items (id int primary key, kind int, item text, price numeric)");
     db.run(
         "create table lines (id int8, n int, part int, primary key (id, n)) distributed by (id)",
@@ -74,7 +79,7 @@ fn add_motions(db: &TestDb, plan: &Physical, found: &mut Vec<&'static str>) {
 /// Returns the motions of `sql` on three replica sets, followed by `write` if they compute its
 /// writes.
 fn motions(db: &TestDb, sql: &str) -> String {
-    let table_bytes = |table: &TableDef| if table.name == "small" { 1 << 10 } else { 1 << 30 };
+    let table_bytes = |table: &TableDef| 100 * table_rows(table) as u64;
     let layout = ClusterLayout {
         replica_sets: 3,
         copies_global_tables: true,

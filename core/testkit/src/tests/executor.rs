@@ -175,7 +175,7 @@ fn unspillable_state_fails_with_out_of_memory() {
     for query in [
         "select array_agg(distinct g) from generate_series(1, 6000) g",
         "select array_agg(g) from generate_series(1, 6000) g group by g / 9000",
-        "select count(*) from generate_series(1, 9) a join generate_series(1, 6000) b on a = b / 9000",
+        "select count(*) from generate_series(1, 9000) a join generate_series(1, 6000) b on a = b / 9000",
         "select a from generate_series(1, 9) a where a not in (select b from generate_series(9, 6000) b)",
         "select sum(g) over () from generate_series(1, 6000) g",
     ] {

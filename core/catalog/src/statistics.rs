@@ -1,0 +1,223 @@
+//! The distribution of a table's values, as estimated from a sample of its rows.
+//!
+//! A column is summarized as in PostgreSQL's `pg_stats`: the fraction of NULLs, the number of
+//! distinct values, the most common values, and an equi-depth histogram of the other values.
+//! Statistics are not part of a catalog version. They affect the choice of a plan, never its
+//! result.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::TableId;
+use basalt_types::compare::compare;
+use basalt_types::schema::ColumnDef;
+use basalt_types::{Datum, SqlType, memcomparable};
+
+const COMMON_VALUES_MAX: usize = 32;
+const HISTOGRAM_BOUNDS_MAX: usize = 64;
+/// The size in bytes above which a sampled value is counted as unique instead of being kept.
+const VALUE_BYTES_MAX: usize = 128;
+
+/// The statistics of all sampled tables.
+pub type StatisticsByTable = BTreeMap<TableId, Arc<TableStatistics>>;
+
+/// The statistics of one table.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TableStatistics {
+    /// The estimated number of rows in the whole cluster when the sample was taken.
+    pub rows: f64,
+    /// The columns as they were defined at that time. Empty if the sample had no rows.
+    pub columns: Vec<Arc<ColumnStatistics>>,
+}
+
+impl TableStatistics {
+    /// Returns the statistics of `column`, or `None` if it was added, renamed or converted to
+    /// another type after the sample was taken.
+    pub fn column(&self, column: &ColumnDef) -> Option<&Arc<ColumnStatistics>> {
+        self.columns.iter().find(|known| known.name == column.name && known.ty == column.ty)
+    }
+}
+
+/// The statistics of one column. All fractions are relative to the table's rows.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ColumnStatistics {
+    pub name: String,
+    pub ty: SqlType,
+    pub null_fraction: f64,
+    /// The mean size in bytes of the values that are not NULL.
+    pub width: usize,
+    /// The number of distinct values other than NULL. If negative, it is minus their ratio to the
+    /// number of rows, because it is expected to grow with the table.
+    pub distinct: f64,
+    /// The most common values with their fractions, most common first.
+    pub common: Vec<(Datum, f64)>,
+    /// Ascending bounds that divide the other values into groups of equal size. There are either
+    /// none or at least two.
+    pub histogram: Vec<Datum>,
+}
+
+impl ColumnStatistics {
+    /// Returns the number of distinct values if the table has `rows` rows.
+    pub fn distinct_values(&self, rows: f64) -> f64 {
+        if self.distinct < 0.0 { -self.distinct * rows } else { self.distinct }.max(1.0)
+    }
+
+    /// Returns whether the range of the sampled values overlaps that of `other`, or either is
+    /// unknown.
+    pub fn overlaps(&self, other: &ColumnStatistics) -> bool {
+        let order = |a: &&Datum, b: &&Datum| compare(self.ty, a, b);
+        let precedes = |first: &ColumnStatistics, second: &ColumnStatistics| {
+            let ends = first.extremes().max_by(order).zip(second.extremes().min_by(order));
+            ends.is_some_and(|(last, next)| order(&last, &next).is_lt())
+        };
+        !precedes(self, other) && !precedes(other, self)
+    }
+
+    /// Returns sampled values that include the least and the greatest.
+    fn extremes(&self) -> impl Iterator<Item = &Datum> {
+        let common = self.common.iter().map(|(value, _)| value);
+        common.chain(self.histogram.first()).chain(self.histogram.last())
+    }
+
+    /// Returns the fraction of rows whose value is neither NULL nor a common value.
+    pub fn other_fraction(&self) -> f64 {
+        let common: f64 = self.common.iter().map(|(_, fraction)| fraction).sum();
+        (1.0 - self.null_fraction - common).max(0.0)
+    }
+}
+
+/// The rows from which a sample was drawn.
+#[derive(Clone, Copy, Debug)]
+pub struct Population {
+    /// The number of rows of the table.
+    pub rows: f64,
+    /// The fraction of the column's distinct values that could be drawn. It is below 1 for the
+    /// distribution key if only some buckets were read.
+    pub coverage: f64,
+}
+
+/// The sampled values of one column.
+#[derive(Debug, Default)]
+pub struct ColumnSample {
+    values: Vec<Datum>,
+    nulls: usize,
+    /// The number of values that are too large to keep, or have no sort order.
+    omitted: usize,
+    bytes: usize,
+}
+
+impl ColumnSample {
+    /// Adds one row's `value` of a column of type `ty`.
+    pub fn add(&mut self, ty: SqlType, value: Datum) {
+        if value.is_null() {
+            self.nulls += 1;
+            return;
+        }
+        let bytes = usize::try_from(ty.info().len).unwrap_or_else(|_| value.data_bytes() + 1);
+        self.bytes += bytes;
+        if bytes > VALUE_BYTES_MAX || !memcomparable::is_orderable(ty) {
+            self.omitted += 1;
+        } else {
+            self.values.push(value);
+        }
+    }
+
+    /// Computes the statistics of `column`. The sample must not be empty.
+    pub fn summarize(mut self, column: &ColumnDef, population: Population) -> ColumnStatistics {
+        let (ty, not_null) = (column.ty, self.values.len() + self.omitted);
+        let size = (not_null + self.nulls) as f64;
+        assert!(size > 0.0, "an empty sample has no statistics");
+        self.values.sort_by(|a, b| compare(ty, a, b));
+        let groups: Vec<&[Datum]> =
+            self.values.chunk_by(|a, b| compare(ty, a, b).is_eq()).collect();
+        let null_fraction = self.nulls as f64 / size;
+        let seen = groups.len() + self.omitted;
+        let seen_once = groups.iter().filter(|group| group.len() == 1).count() + self.omitted;
+        let reachable = population.rows * population.coverage * (1.0 - null_fraction);
+        let distinct = distinct_values(not_null, seen, seen_once, reachable) / population.coverage;
+
+        // A value that is only as frequent as chance would make it is described better by the mean.
+        let mean = not_null as f64 / seen.max(1) as f64;
+        let has_all_values = seen <= COMMON_VALUES_MAX && seen_once == 0;
+        let is_common = |count: usize| {
+            has_all_values || count > 1 && count as f64 > mean + 4.0 * mean.sqrt() + 2.0
+        };
+        let mut common: Vec<usize> =
+            (0..groups.len()).filter(|at| is_common(groups[*at].len())).collect();
+        common.sort_by_key(|at| std::cmp::Reverse(groups[*at].len()));
+        common.truncate(COMMON_VALUES_MAX);
+        let others = groups.iter().enumerate().filter(|(at, _)| !common.contains(at));
+        let others: Vec<&Datum> = others.flat_map(|(_, group)| *group).collect();
+        let with_fraction = |at: &usize| {
+            (groups[*at][0].clone(), groups[*at].len() as f64 / size * population.coverage)
+        };
+        let grows = distinct > 0.1 * population.rows;
+        ColumnStatistics {
+            name: column.name.clone(),
+            ty,
+            null_fraction,
+            width: self.bytes / not_null.max(1),
+            distinct: if grows { -(distinct / population.rows).min(1.0) } else { distinct.round() },
+            common: common.iter().map(with_fraction).collect(),
+            histogram: histogram(&others, groups.len() - common.len()),
+        }
+    }
+}
+
+/// Estimates the distinct values among `total` values from a sample of `size`, in which `seen` are
+/// distinct and `seen_once` of those occur once.
+///
+/// Source: the estimator Duj1 of P. Haas and L. Stokes, "Estimating the Number of Classes in a
+/// Finite Population", 1998.
+fn distinct_values(size: usize, seen: usize, seen_once: usize, total: f64) -> f64 {
+    if size == 0 {
+        return 0.0;
+    }
+    let (size, seen, seen_once) = (size as f64, seen as f64, seen_once as f64);
+    size * seen / (size - seen_once + seen_once * size / total.max(size))
+}
+
+/// Returns evenly spaced bounds of the `sorted` values, of which `distinct` differ.
+fn histogram(sorted: &[&Datum], distinct: usize) -> Vec<Datum> {
+    let count = distinct.min(HISTOGRAM_BOUNDS_MAX);
+    if count < 2 {
+        return Vec::new();
+    }
+    (0..count).map(|at| sorted[at * (sorted.len() - 1) / (count - 1)].clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn summarize(values: impl Iterator<Item = Option<i32>>, of: Population) -> ColumnStatistics {
+        let mut sample = ColumnSample::default();
+        values.for_each(|value| sample.add(SqlType::Int4, value.map_or(Datum::Null, Datum::Int4)));
+        sample.summarize(&ColumnDef::plain("c", SqlType::Int4, -1), of)
+    }
+
+    #[test]
+    fn skewed_column_has_common_values_and_a_histogram_of_the_rest() {
+        let value = |k: i32| match k % 10 {
+            0 => None,
+            1..=6 => Some(-1),
+            _ => Some(k),
+        };
+        let found = summarize((0..1_000).map(value), Population { rows: 1_000.0, coverage: 1.0 });
+        assert_eq!((found.null_fraction, &found.common[..]), (0.1, &[(Datum::Int4(-1), 0.6)][..]));
+        assert_eq!(found.distinct_values(1_000.0).round(), 301.0);
+        assert_eq!(
+            [&found.histogram[0], &found.histogram[63]],
+            [7, 999].map(Datum::Int4).each_ref()
+        );
+    }
+
+    #[test]
+    fn distinct_values_are_extrapolated_only_if_the_sample_misses_some() {
+        let all = Population { rows: 1e6, coverage: 1.0 };
+        assert_eq!(summarize((0..1_000).map(Some), all).distinct, -1.0);
+        let repeated = || (0..1_000).map(|k| Some(k % 50));
+        assert_eq!(summarize(repeated(), all).distinct, 50.0);
+        assert_eq!(summarize(repeated(), Population { coverage: 0.25, ..all }).distinct, 200.0);
+    }
+}

@@ -1,0 +1,228 @@
+//! The evaluation of [spans](basalt_plan::spans) to sorted, disjoint ranges of encoded keys.
+
+use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
+use basalt_expr::Expr;
+use basalt_expr::context::NoRow;
+use basalt_plan::physical::Buckets;
+use basalt_plan::spans::{BoundExpr, KeyValues, Span, like_bounds};
+use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
+use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
+
+use crate::ExecContext;
+use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
+use crate::storage_reader::{KeyRange, ScanSource};
+
+/// A key range to scan.
+pub struct PrefixedRange {
+    pub source: ScanSource,
+    /// The encoded key columns that precede the sort columns of a top-N scan. Every key in the
+    /// range starts with them.
+    pub prefix: Vec<u8>,
+    pub range: KeyRange,
+}
+
+/// The primary key or secondary index that a scan reads.
+pub struct ScannedKey<'a> {
+    pub table: &'a TableDef,
+    /// The index, or `None` for the primary key.
+    pub index: Option<IndexId>,
+    pub columns: &'a [IndexColumn],
+}
+
+/// A lower and an upper bound, of which `None` is unlimited.
+type Limits = (Option<ValueBound>, Option<ValueBound>);
+
+impl ScannedKey<'_> {
+    /// Returns the type and sort order of the key column at position `at`.
+    fn column(&self, at: usize) -> SqlResult<(SqlType, KeyOrder)> {
+        let key = self.columns.get(at);
+        let key =
+            key.ok_or_else(|| SqlError::internal("key range has more columns than the key"))?;
+        Ok((self.table.columns[usize::from(key.column)].ty, key.order()))
+    }
+
+    /// Returns each combination of values that `span` allows in the leading key columns.
+    pub fn prefixes(&self, span: &Span, context: &ExecContext<'_>) -> SqlResult<Vec<Vec<Datum>>> {
+        let mut prefixes = vec![Vec::with_capacity(span.prefix.len())];
+        for (at, allowed) in span.prefix.iter().enumerate() {
+            let ((ty, _), mut values) = (self.column(at)?, Vec::new());
+            match allowed {
+                KeyValues::AnyOf(exprs) => {
+                    for expr in exprs {
+                        values.append(&mut candidate_values(expr, ty, context)?);
+                    }
+                }
+                KeyValues::NotDistinct(expr) => match coerce_key(value(expr, context)?, ty) {
+                    KeyCoercion::Exact(value) => values.push(value),
+                    KeyCoercion::Null => values.push(Datum::Null),
+                    KeyCoercion::Below | KeyCoercion::Above => {}
+                },
+            }
+            if let [value] = &values[..] {
+                prefixes.iter_mut().for_each(|prefix| prefix.push(value.clone()));
+                continue;
+            }
+            let extend = |prefix: Vec<Datum>| {
+                values.iter().map(move |value| prefix.iter().chain([value]).cloned().collect())
+            };
+            prefixes = prefixes.into_iter().flat_map(extend).collect();
+        }
+        Ok(prefixes)
+    }
+
+    /// Evaluates `spans` to ascending, disjoint ranges in `buckets`. The
+    /// [prefix](PrefixedRange::prefix) of each has `skipped` columns, which all spans must fix.
+    pub fn ranges(
+        &self,
+        spans: &[Span],
+        buckets: &Buckets,
+        skipped: usize,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Vec<PrefixedRange>> {
+        let common_bucket = match buckets {
+            Buckets::One(values) => match bucket_of(self.table, values, context)? {
+                None => return Ok(Vec::new()),
+                bucket => bucket,
+            },
+            Buckets::All | Buckets::PerValue | Buckets::FromGlobalIndex | Buckets::Listed(_) => {
+                None
+            }
+        };
+        let mut ranges = Vec::new();
+        for span in spans {
+            let prefixes = self.prefixes(span, context)?;
+            let limits = if prefixes.is_empty() { Vec::new() } else { limits(span, context)? };
+            for values in prefixes {
+                let bucket = match buckets {
+                    Buckets::PerValue => Some(self.bucket_of_prefix(&values)?),
+                    _ => common_bucket,
+                };
+                let (mut encoded, mut prefix) = (Vec::new(), Vec::new());
+                for (at, value) in values.iter().enumerate() {
+                    let (ty, order) = self.column(at)?;
+                    memcomparable::encode(ty, value, order, &mut encoded)?;
+                    if at + 1 == skipped {
+                        prefix.clone_from(&encoded);
+                    }
+                }
+                let source = ScanSource::new(self.index, bucket);
+                let range = self.range_after(encoded, values.len(), &limits)?;
+                ranges.extend(range.map(|range| PrefixedRange { source, prefix, range }));
+            }
+        }
+        ranges.sort_unstable_by(|a, b| a.range.start.cmp(&b.range.start));
+        // Ranges that overlap agree in the columns that all spans fix, and so in bucket and prefix.
+        ranges.dedup_by(|next, merged| {
+            let overlaps = merged.range.contains(&next.range.start);
+            if overlaps {
+                let ends = merged.range.end.take().zip(next.range.end.take());
+                merged.range.end = ends.map(|(a, b)| a.max(b));
+            }
+            overlaps
+        });
+        Ok(ranges)
+    }
+
+    /// Returns the bucket of the rows whose leading key columns have `values`.
+    fn bucket_of_prefix(&self, values: &[Datum]) -> SqlResult<BucketId> {
+        let of = |column: ColumnIndex| {
+            let at = self.columns.iter().position(|key| key.column == column);
+            &values[at.expect("the span fixes the distribution columns")]
+        };
+        key_encoding::bucket(self.table, of)
+    }
+
+    /// Returns the keys that start with `prefix` and whose column at position `next` is within all
+    /// `limits`, or `None` if there are none.
+    fn range_after(
+        &self,
+        prefix: Vec<u8>,
+        next: usize,
+        limits: &[Limits],
+    ) -> SqlResult<Option<KeyRange>> {
+        if limits.is_empty() {
+            let whole =
+                if next == 0 { KeyRange::default() } else { key_encoding::prefix_range(prefix) };
+            return Ok(Some(whole));
+        }
+        let ((ty, order), mut common) = (self.column(next)?, KeyRange::default());
+        for (lower, upper) in limits.iter().cloned() {
+            let Some(range) = key_encoding::bounded_range(&prefix, ty, order, lower, upper)? else {
+                return Ok(None);
+            };
+            common.start = common.start.max(range.start);
+            common.end = common.end.into_iter().chain(range.end).min();
+        }
+        Ok((!common.is_empty()).then_some(common))
+    }
+}
+
+/// Evaluates the bounds of `span`. Each pair also excludes NULL.
+fn limits(span: &Span, context: &ExecContext<'_>) -> SqlResult<Vec<Limits>> {
+    let eval = |bound: Option<&BoundExpr>| -> SqlResult<Option<ValueBound>> {
+        let Some(BoundExpr { value: expr, inclusive }) = bound else { return Ok(None) };
+        Ok(Some(ValueBound { value: value(expr, context)?, inclusive: *inclusive }))
+    };
+    let mut limits = Vec::new();
+    for at in 0..span.lower.len().max(span.upper.len()).max(span.is_not_null.into()) {
+        limits.push((eval(span.lower.get(at))?, eval(span.upper.get(at))?));
+    }
+    if let Some(pattern) = &span.pattern {
+        let bound = |value, inclusive| ValueBound { value, inclusive };
+        limits.push(match value(pattern, context)? {
+            Datum::Text(pattern) => {
+                let (start, end) = like_bounds(&pattern);
+                (
+                    Some(bound(Datum::text(start), true)),
+                    end.map(|end| bound(Datum::text(end), false)),
+                )
+            }
+            _ => (Some(bound(Datum::Null, true)), None),
+        });
+    }
+    Ok(limits)
+}
+
+fn value(expr: &Expr, context: &ExecContext<'_>) -> SqlResult<Datum> {
+    expr.eval(&NoRow, &context.eval)
+}
+
+/// Returns the bucket of the distribution key `exprs`, or `None` if no row can have that key.
+pub fn bucket_of(
+    table: &TableDef,
+    exprs: &[Expr],
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<BucketId>> {
+    let columns = table.distribution_columns();
+    let mut values = Vec::with_capacity(exprs.len());
+    for (expr, column) in exprs.iter().zip(columns) {
+        match coerce_key(value(expr, context)?, table.columns[usize::from(*column)].ty) {
+            KeyCoercion::Exact(value) => values.push(value),
+            _ => return Ok(None),
+        }
+    }
+    let of = |column: ColumnIndex| {
+        let at = columns.iter().position(|known| *known == column);
+        &values[at.expect("every distribution column has a value")]
+    };
+    key_encoding::bucket(table, of).map(Some)
+}
+
+/// Evaluates `expr` into candidate values for a key column of type `ty`. An array yields its
+/// elements unless the column is itself an array. NULL and out-of-range values are omitted.
+pub fn candidate_values(
+    expr: &Expr,
+    ty: SqlType,
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<Datum>> {
+    let coerce = |value: Datum| match coerce_key(value, ty) {
+        KeyCoercion::Exact(value) => Some(value),
+        _ => None,
+    };
+    Ok(match value(expr, context)? {
+        Datum::Array(elements) if ty.element().is_none() => {
+            elements.iter().cloned().filter_map(coerce).collect()
+        }
+        value => coerce(value).into_iter().collect(),
+    })
+}

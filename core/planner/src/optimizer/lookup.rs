@@ -1,0 +1,204 @@
+//! Lookup joins, in which each outer row passes its values to the scans of the inner side.
+//!
+//! ```text
+//!   Join  b.id = a.b                          Join, sets $1 = a.b
+//!   ├── Scan a  id = 5          ──►           ├── Scan a  id = 5
+//!   └── Scan b                                └── Scan b  id = $1
+//! ```
+//!
+//! The inner side can be any plan through which a condition reaches a scan, such as another join, a
+//! union or an aggregation.
+
+use basalt_expr::Expr;
+use basalt_plan::access_path::{
+    is_in_one_bucket, is_searchable, path_through, substitute_index_exprs,
+};
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{CorrelatedParam, JoinKind, Scan, SetKind};
+use basalt_plan::physical::{Access, Buckets};
+use basalt_plan::{Logical, cost};
+
+use super::leakproof::is_leakproof;
+use super::search::{Goal, Search, renumber};
+
+/// The assumed number of replica sets that serve a read that is not confined to known buckets.
+const FAN_OUT: f64 = 3.0;
+
+/// The inner side of a lookup join.
+pub struct Lookup {
+    pub plan: Logical,
+    /// The parameters of `plan`, whose values read the outer columns of the join conditions.
+    pub arguments: Vec<CorrelatedParam>,
+    /// Whether `plan` enforces each of the join conditions.
+    pub is_enforced: Vec<bool>,
+    /// The cost for one outer row.
+    pub cost: f64,
+}
+
+/// Plans the `inner` side of a join for one outer row. Its columns start at position `first` of the
+/// row that the conditions `on` read. Returns `None` if no condition reaches a scan.
+pub fn plan_lookup(
+    search: &Search<'_>,
+    inner: &Logical,
+    first: usize,
+    on: &[&Expr],
+) -> Option<Lookup> {
+    let (mut plan, own) = (inner.clone(), first..first + inner.width());
+    let is_repeatable = !plan.is_volatile()
+        && !plan.calls_user_code()
+        && (matches!(plan, Logical::Scan(_)) || plan.strongest_lock().is_none());
+    if !is_repeatable {
+        return None;
+    }
+    let is_outer =
+        |expr: &Expr| expr.reads_columns() && !expr.columns().any(|at| own.contains(&at));
+    let (mut arguments, mut is_enforced) = (Vec::<CorrelatedParam>::new(), Vec::new());
+    for condition in on {
+        if condition.is_volatile() || condition.calls_user_code() || is_outer(condition) {
+            is_enforced.push(false);
+            continue;
+        }
+        let (mut moved, count) = (Expr::clone(condition), arguments.len());
+        let mut pass = |value: &mut Expr| {
+            let known = arguments.iter().find(|argument| argument.value == *value);
+            let param = known.map(|argument| argument.param.clone()).unwrap_or_else(|| {
+                let param = search.new_param(value.ty());
+                arguments.push(CorrelatedParam { param: param.clone(), value: value.clone() });
+                param
+            });
+            *value = param;
+        };
+        // A whole operand becomes one parameter, so that rows can be routed by it.
+        if let Expr::Compare { left, right, .. } = &mut moved {
+            [left, right].into_iter().filter(|side| is_outer(side)).for_each(|side| pass(side));
+        }
+        moved.rewrite(&mut |part| match part {
+            Expr::Column { index, .. } if own.contains(index) => *index -= first,
+            Expr::Column { .. } => pass(part),
+            _ => {}
+        });
+        let mut restricted = plan.clone();
+        is_enforced.push(push_to_scans(&mut restricted, &moved));
+        match is_enforced.last() {
+            Some(true) => plan = restricted,
+            _ => arguments.truncate(count),
+        }
+    }
+    if arguments.is_empty() {
+        return None;
+    }
+    let mut cost = search.plan(&mut plan, &Goal::ALL).estimate.total;
+    if search.estimator.catalog.is_distributed() {
+        cost += remote_cost(&mut plan, inner);
+    }
+    Some(Lookup { plan, arguments, is_enforced, cost })
+}
+
+/// Returns the cost of the messages for one execution of `plan`, the lookup form of `inner`.
+fn remote_cost(plan: &mut Logical, inner: &Logical) -> f64 {
+    let table_of = |scan: &Scan| match &scan.relation {
+        Relation::Table(table) if !table.is_global() => Some(table.clone()),
+        _ => None,
+    };
+    if let Logical::Scan(scan) = inner
+        && table_of(scan).is_some_and(|table| is_in_one_bucket(&table, &scan.conditions))
+    {
+        // A scan of that bucket would need the same messages.
+        return 0.0;
+    }
+    let Logical::Scan(scan) = plan else {
+        // The coordinator can batch only the reads whose keys come directly from the outer rows.
+        let is_chained = matches!(plan, Logical::Join(join) if !join.arguments.is_empty());
+        let below = plan.inputs_mut().into_iter().map(|input| remote_cost(input, inner));
+        return below.sum::<f64>() + if is_chained { cost::ROUND_TRIP } else { 0.0 };
+    };
+    let Some(table) = table_of(scan) else { return 0.0 };
+    let conditions = substitute_index_exprs(&table, scan.conditions.clone());
+    let path = scan.choice.and_then(|choice| path_through(&table, choice.key, &conditions));
+    match path.map(|path| path.access).filter(Access::is_lookup) {
+        None => cost::ROUND_TRIP,
+        Some(
+            Access::KeyRange { buckets: Buckets::All, .. }
+            | Access::Index { buckets: Buckets::All, .. }
+            | Access::Inverted { buckets: Buckets::All, .. },
+        ) => cost::BATCHED_READ * FAN_OUT,
+        Some(_) => cost::BATCHED_READ,
+    }
+}
+
+/// Filters the output of `plan` by adding `condition` to its scans. Returns false if the condition
+/// does not reach them all, in which case `plan` must be discarded.
+pub fn push_to_scans(plan: &mut Logical, condition: &Expr) -> bool {
+    let reads_only = |is_allowed: &dyn Fn(usize) -> bool| condition.columns().all(is_allowed);
+    let through = |input: &mut Logical, exprs: &[Expr]| {
+        let mut below = condition.clone();
+        reads_only(&|at| matches!(exprs.get(at), Some(Expr::Column { .. }))) && {
+            below.rewrite(&mut |part| {
+                if let Expr::Column { index, .. } = part {
+                    *part = exprs[*index].clone();
+                }
+            });
+            push_to_scans(input, &below)
+        }
+    };
+    match plan {
+        Logical::Scan(scan) => add_condition(scan, condition),
+        Logical::Filter { input, .. } | Logical::Sort { input, .. } => {
+            push_to_scans(input, condition)
+        }
+        Logical::Barrier { input } => is_leakproof(condition) && push_to_scans(input, condition),
+        Logical::Project { input, exprs } => through(input, exprs),
+        Logical::Aggregate(group) => {
+            group.sets.is_none() && !group.keys.is_empty() && through(&mut group.input, &group.keys)
+        }
+        Logical::Distinct { input, columns } => {
+            reads_only(&|at| columns.contains(&at)) && push_to_scans(input, condition)
+        }
+        Logical::Window { input, windows } => {
+            let keys: Vec<usize> = windows.partition.iter().filter_map(column_position).collect();
+            reads_only(&|at| keys.contains(&at)) && push_to_scans(input, condition)
+        }
+        Logical::Mark(mark) => {
+            let width = mark.input.width();
+            reads_only(&|at| at < width) && push_to_scans(&mut mark.input, condition)
+        }
+        Logical::Join(join) if join.kind != JoinKind::Full => {
+            let width = join.left.width();
+            if reads_only(&|at| at < width) {
+                return push_to_scans(&mut join.left, condition);
+            }
+            join.kind == JoinKind::Inner && reads_only(&|at| at >= width) && {
+                let mut below = condition.clone();
+                renumber(&mut below, |at| at - width);
+                push_to_scans(&mut join.right, &below)
+            }
+        }
+        Logical::SetOperation { kind: SetKind::Union, left, right, .. } => {
+            push_to_scans(left, condition) && push_to_scans(right, condition)
+        }
+        _ => false,
+    }
+}
+
+fn column_position(expr: &Expr) -> Option<usize> {
+    if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
+}
+
+/// Adds `condition`, which is over the output of `scan`, to its conditions if a key could use it.
+fn add_condition(scan: &mut Scan, condition: &Expr) -> bool {
+    let Relation::Table(table) = &scan.relation else { return false };
+    let mut added = condition.clone();
+    renumber(&mut added, |at| scan.columns[at]);
+    if let Expr::IsNull { input, negated: true } = &added
+        && column_position(input).is_some_and(|at| !table.columns[at].nullable)
+    {
+        return true;
+    }
+    // The scan's own conditions may be a policy, whose hidden rows no other function may see.
+    let stored = substitute_index_exprs(table, vec![added.clone()]);
+    let mut inverted = table.indexes.iter().filter(|index| !index.is_tree());
+    let is_usable =
+        is_leakproof(&stored[0]) || inverted.any(|index| is_searchable(table, index, &stored[0]));
+    scan.conditions.extend(is_usable.then_some(added));
+    is_usable
+}

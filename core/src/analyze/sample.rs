@@ -1,0 +1,178 @@
+//! The sampling of one table on the local replica, in time slices.
+//!
+//! A row is in the sample if the hash of its key is below a threshold, so the same rows give the
+//! same statistics. The scan reads the newest versions and holds no snapshot.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use basalt_base::{BucketId, TableId, Timestamp};
+use basalt_catalog::statistics::{ColumnSample, Population, TableStatistics};
+use basalt_exec::time_slice::SLICE_ROWS;
+use basalt_plan::layout_of;
+use basalt_shard::ShardReplica;
+use basalt_storage::cold::{ColdWait, ScanPlan};
+use basalt_storage::lsm::Access;
+use basalt_types::schema::TableRef;
+use basalt_types::{RowLayout, RowRef};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::state::SampleOrigin;
+use crate::state::InstanceHandle;
+use crate::wait;
+
+const SAMPLE_ROWS: u64 = 10_000;
+/// The number of values in a sample, which bounds its memory for a wide table.
+const SAMPLE_VALUES_MAX: u64 = 200_000;
+/// The number of rows above which only some buckets are read, but at least [`BUCKETS_MIN`].
+const SCANNED_ROWS_MAX: u64 = 500_000;
+const BUCKETS_MIN: u64 = 100;
+const READ_AHEAD_BLOCKS: usize = 16;
+
+/// The state of a sampling scan.
+struct Sampler {
+    table: TableRef,
+    layout: Arc<RowLayout>,
+    /// Only the buckets whose ID is a multiple of this number are read.
+    stride: u64,
+    /// The highest hash of a sampled key.
+    threshold: u64,
+    /// The bucket and key after which the scan continues. No key is empty.
+    position: (BucketId, Vec<u8>),
+    scanned_rows: u64,
+    sampled_rows: u64,
+    columns: Vec<ColumnSample>,
+}
+
+/// The reason that a slice of the scan has ended.
+enum Pause {
+    SliceSpent,
+    Disk(ColdWait),
+    Done,
+}
+
+/// Samples the table `id` and stores its statistics. Does nothing if this replica does not store
+/// its rows, if the table is altered meanwhile, or if a disk read fails.
+pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()> {
+    let (mut sampler, origin, scale) = {
+        let state = instance.borrow();
+        let store = &state.shard.as_ref()?.store;
+        let table = store.table(id)?.clone();
+        let (origin, scale) =
+            (SampleOrigin::new(store, &table, state.now.mono), state.scale_of(&table)?);
+        (Sampler::new(table, origin.keys, store.bucket_count(id) as u64), origin, scale)
+    };
+    let mut _pins = None;
+    loop {
+        wait::next_turn(instance).await;
+        let pause = sampler.advance(instance.borrow().shard.as_ref()?)?;
+        match pause {
+            Pause::SliceSpent => {}
+            Pause::Disk(reads) => {
+                _pins = Some(crate::cold::read::load(instance, reads).await.ok()?)
+            }
+            Pause::Done => break,
+        }
+    }
+    let Sampler { table, stride, scanned_rows, sampled_rows, columns: samples, .. } = sampler;
+    let scale = scale * stride as f64;
+    let (rows, mut columns) = ((scanned_rows as f64 * scale).round(), Vec::new());
+    for (at, sample) in samples.into_iter().enumerate().filter(|_| sampled_rows > 0) {
+        if sampled_rows as usize > SLICE_ROWS / table.columns.len() {
+            wait::next_turn(instance).await;
+        }
+        // All rows with one value of the distribution key are in one bucket.
+        let is_key = matches!(table.distribution_columns(), [only] if usize::from(*only) == at);
+        let population = Population { rows, coverage: if is_key { 1.0 / scale } else { 1.0 } };
+        columns.push(Arc::new(sample.summarize(&table.columns[at], population)));
+    }
+    basalt_runtime::sometimes!("analyze: a table is sampled");
+    instance.borrow_mut().analyze.insert(id, origin, TableStatistics { rows, columns });
+    Some(())
+}
+
+impl Sampler {
+    /// Creates a sampler for `table`, which has `keys` rows in `buckets` buckets of this replica.
+    fn new(table: TableRef, keys: u64, buckets: u64) -> Sampler {
+        let stride = keys.div_ceil(SCANNED_ROWS_MAX).min(buckets / BUCKETS_MIN).max(1);
+        let wanted = SAMPLE_ROWS.min(SAMPLE_VALUES_MAX / table.columns.len().max(1) as u64);
+        Sampler {
+            layout: layout_of(&table),
+            stride,
+            threshold: (u64::MAX / (keys / stride).max(1)).saturating_mul(wanted + 1),
+            position: (BucketId(0), Vec::new()),
+            scanned_rows: 0,
+            sampled_rows: 0,
+            columns: table.columns.iter().map(|_| ColumnSample::default()).collect(),
+            table,
+        }
+    }
+
+    /// Scans for one time slice. Returns `None` if the table has been altered or dropped.
+    fn advance(&mut self, shard: &ShardReplica) -> Option<Pause> {
+        let (store, id, stride) = (&shard.store, self.table.id, self.stride);
+        store.table(id).filter(|table| table.version == self.table.version)?;
+        let cold = store.cold_reader(id, Timestamp::MAX, Access::Background).transpose().ok()?;
+        let is_read =
+            |bucket: &BucketId| u64::from(bucket.0) % stride == 0 && shard.ledger.owns(*bucket);
+        let (first, after) = self.position.clone();
+        let mut budget = SLICE_ROWS;
+        for bucket in store.buckets_from(id, first).filter(is_read) {
+            let after = if bucket == first { &after[..] } else { &[] };
+            let range = (Bound::Excluded(after), Bound::Unbounded);
+            if let Some(cold) = cold {
+                let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
+                for entry in cold.scan(bucket, range, plan) {
+                    let entry = match entry {
+                        Ok(entry) => entry,
+                        Err(reads) => return Some(Pause::Disk(reads)),
+                    };
+                    if !self.add(
+                        bucket,
+                        entry.key.as_slice(),
+                        entry.seen.row.as_deref(),
+                        &mut budget,
+                    ) {
+                        return Some(Pause::SliceSpent);
+                    }
+                }
+                continue;
+            }
+            for (key, seen) in store.scan(id, bucket, range, Timestamp::MAX) {
+                if !self.add(bucket, key.to_key().as_slice(), seen.row, &mut budget) {
+                    return Some(Pause::SliceSpent);
+                }
+            }
+        }
+        Some(Pause::Done)
+    }
+
+    /// Examines a key whose newest version is `row`. Returns whether any `budget` is left.
+    fn add(
+        &mut self,
+        bucket: BucketId,
+        key: &[u8],
+        row: Option<&[u8]>,
+        budget: &mut usize,
+    ) -> bool {
+        self.position.0 = bucket;
+        key.clone_into(&mut self.position.1);
+        self.scanned_rows += u64::from(row.is_some());
+        let mut cost = 1;
+        // The table can grow during the scan.
+        let has_room = self.sampled_rows * self.columns.len() as u64 <= 2 * SAMPLE_VALUES_MAX;
+        if let Some(row) = row.filter(|_| has_room && xxh3_64(key) <= self.threshold)
+            && let Ok(values) = RowRef::new(&self.layout, row).and_then(|row| row.datums())
+        {
+            cost += values.len() + row.len() / 1_024;
+            self.sampled_rows += 1;
+            for ((sample, column), value) in
+                self.columns.iter_mut().zip(&self.table.columns).zip(values)
+            {
+                sample.add(column.ty, value);
+            }
+        }
+        *budget = budget.saturating_sub(cost);
+        *budget > 0
+    }
+}

@@ -1,0 +1,53 @@
+-- Queries that need a bounded number of rows, however large the tables of optimizer.rs are.
+-- Key spans.
+select * from orders where id between $1 and $1 + 9 \bind 100;
+select * from orders where id < 5 or id between 100 and 105;
+select * from orders where id in (1, 5, 9) or id = 700;
+select * from orders where customer in (3, 4, 5) and created > 6;
+select * from orders where customer = any ($1) and created >= $2 \bind {7}, 14;
+select * from orders where (customer, created) > (50, 99) order by customer, created limit 10;
+select * from orders where (customer, created) < ($1, $2)
+    order by customer desc, created desc limit 10 \bind 50, 100;
+select * from item where (orders, line) in ((1, 1), (20, 2), (300, 1));
+select * from item where (orders = 1 and line = 2) or (orders = 7 and line >= 1);
+select * from orders where shipped is null;
+select * from orders where id = 5::bigint;
+select * from orders where created > 10 and created > 20 and created < 30 and created < 2000;
+select * from customer where name like 'n00001%';
+select * from orders where total > 995;
+select * from orders where customer = 7 or created = 100;
+select * from orders where ($1::int is null or customer = $1) \bind 7;
+-- The choice between indexes.
+select * from orders where status = 'done' and created between 100 and 110;
+select * from orders where status = 'open' and created > 0;
+select * from orders where status = $1 and created > $2 \bind open, 0;
+select * from orders where status = $1 and created < $2 \bind done, 20;
+select * from customer where region = 1 and name < 'n000020';
+-- Order and LIMIT.
+select * from orders order by created limit 10;
+select * from orders where status = 'done' order by created limit 10;
+select * from orders where status = 'open' order by created desc limit 5;
+select * from orders where customer in (3, 4, 5) order by created desc limit 3;
+select min(created), max(created) from orders;
+select o.id, c.name from orders o join customer c on c.id = o.customer order by o.created limit 10;
+select o.id, c.name from orders o left join customer c on c.id = o.customer
+    order by o.created limit 10;
+-- Joins.
+select o.id from orders o join customer c on c.id = o.customer where c.email = 'c17';
+select p.sku, i.quantity from item i join product p on p.id = i.product
+    join orders o on o.id = i.orders join customer c on c.id = o.customer where c.email = 'c17';
+select c.name from customer c join orders o on o.customer = c.id join item i on i.orders = o.id
+    join product p on p.id = i.product where p.sku = 's40';
+select c.name, o.id from customer c join orders o on o.customer = c.id where o.status = 'open';
+select c.name, o.id from customer c left join orders o on o.customer = c.id where c.id < 6;
+select * from customer c where exists
+    (select from orders o where o.customer = c.id and o.status = 'open');
+select * from customer where id in (select customer from orders where created < 10);
+select * from orders o where status = 'open' and not exists
+    (select from item i where i.orders = o.id and i.quantity > 2);
+select c.id, o.id from customer c, lateral
+    (select * from orders o where o.customer = c.id) o where o.created = 77;
+select c.id, o.id from customer c, lateral
+    (select * from orders o where o.customer = c.id order by created desc limit 1) o where c.id < 6;
+select o.id from orders o left join customer c on c.id = o.customer
+    join item i on i.orders = o.id where i.product = 30;
