@@ -19,7 +19,7 @@ use basalt_base::codec::Writer;
 use basalt_base::{SqlError, SqlResult, SqlState, Wire};
 use basalt_expr::Expr;
 use basalt_plan::logical::LockedTable;
-use basalt_plan::physical::{Access, LockPhase};
+use basalt_plan::physical::LockPhase;
 use basalt_plan::{Physical, Plan, Prepared, TableAccess, plain_columns};
 use basalt_types::{Datum, SqlType};
 
@@ -138,11 +138,10 @@ impl<'p> LockingQuery<'p> {
 
 /// Returns whether `plan` looks up one row by its primary key.
 fn is_key_lookup(plan: &Physical) -> bool {
-    let Physical::Scan(scan) = plan else {
-        return plan.streamed_input().is_some_and(is_key_lookup);
-    };
-    let Access::Get { keys } = &scan.access else { return false };
-    matches!(&keys[..], [key] if key.iter().all(|value| value.ty().element().is_none()))
+    match plan {
+        Physical::Scan(scan) => scan.access.is_point(),
+        plan => plan.streamed_input().is_some_and(is_key_lookup),
+    }
 }
 
 /// The candidate rows of a cursor, and the means to read them again.
