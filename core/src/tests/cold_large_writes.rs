@@ -80,21 +80,28 @@ fn statements_larger_than_memory_are_atomic() {
 #[test]
 fn statement_larger_than_memory_enforces_its_foreign_keys() {
     let mut session = Session::new();
+    // The keys of 2,000 rows exceed this limit, but their locks do not.
     limit_memory(&mut session.world);
+    change_limits(&mut session.world, |limits| limits.statement_memory = 1 << 20);
     session.run(
-        "create table parent (id int primary key) using vinyl;
-         create table child (id int primary key, parent int references parent) using vinyl;
-         create table note (id int primary key references parent on delete cascade) using vinyl",
+        "create table parent (name text primary key, id int) using vinyl;
+         create table child (id int primary key, parent text references parent) using vinyl;
+         create table note (id int primary key, parent text references parent on delete cascade)",
     );
-    session.expect("insert into parent select generate_series(1, 8000)", "INSERT 0 8000");
-    session.expect("insert into note select generate_series(100, 8000, 100)", "INSERT 0 80");
-    let insert =
-        |parent| format!("insert into child select g, {parent} from generate_series(1, 8000) g");
-    session.expect(&insert("g / 100"), "ERROR 23503");
-    session.expect(&insert("(8000 - g + 99) / 100"), "ERROR 23503");
-    session.expect(&insert("g / 100 + 1"), "INSERT 0 8000");
-    session.expect("delete from parent where id > 80", "ERROR 23503");
-    session.expect("delete from parent where id > 100", "DELETE 7900");
+    let name = |id: &str| format!("lpad(({id})::text, 600)");
+    for first in (1..2_000).step_by(250) {
+        let rows = format!("{}, g from generate_series({first}, {first} + 249) g", name("g"));
+        session.expect(&format!("insert into parent select {rows}"), "INSERT 0 250");
+    }
+    let insert = |table: &str, count: u32, parent: &str| {
+        format!("insert into {table} select g, {} from generate_series(1, {count}) g", name(parent))
+    };
+    session.expect(&insert("note", 20, "g * 100"), "INSERT 0 20");
+    session.expect(&insert("child", 2_000, "g / 100"), "ERROR 23503");
+    session.expect(&insert("child", 2_000, "(2099 - g) / 100"), "ERROR 23503");
+    session.expect(&insert("child", 2_000, "g / 100 + 1"), "INSERT 0 2000");
+    session.expect("delete from parent where id > 20", "ERROR 23503");
+    session.expect("delete from parent where id > 100", "DELETE 1900");
     session.expect("select count(*) from note", "\n1\n");
 }
 
