@@ -27,7 +27,7 @@ use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
-use crate::deferred_rows::{DeferredRows, Premature};
+use crate::deferred_rows::{DeferredRows, EagerWork};
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
 use crate::result_rows::ResultFormats;
@@ -73,8 +73,8 @@ pub(super) struct Cursor {
     pub is_pinned: bool,
     /// See [`CursorDefinition::query_loop`].
     pub query_loop: Option<LoopBatch>,
-    /// The work that was done for all rows when a loop opened the cursor, if there was any.
-    pub premature: Option<Premature>,
+    /// The work that was done for all rows when the cursor was opened, if there was any.
+    pub eager_work: Option<EagerWork>,
 }
 
 /// The number of rows that a `FOR` loop over a query computes at a time.
@@ -322,7 +322,7 @@ impl Cursor {
             serial: 0,
             is_pinned,
             query_loop,
-            premature: None,
+            eager_work: None,
         }
     }
 

@@ -1,29 +1,30 @@
-//! The rows of a cursor or portal with a locking clause, which are locked only when they are fetched.
+//! The rows of a cursor or portal with a locking clause, which are locked as they are fetched.
 //!
-//! Opening the cursor reads the candidate rows without locking them. Each fetch locks the next ones,
-//! and compares them with their latest versions:
+//! Opening the cursor reads the candidate rows without locking them. Each fetch locks the next
+//! ones, and compares them with their latest versions:
 //!
-//! | the row | action |
+//! | the row | action, as in PostgreSQL |
 //! |---|---|
 //! | is unchanged | It is returned. |
-//! | was changed by the cursor's own transaction | It is skipped, as in PostgreSQL. |
-//! | was changed by another transaction | The query restarts, without the rows that it has passed. |
+//! | was changed by the cursor's own transaction | It is skipped. |
+//! | was changed by another transaction | Its new version is returned if it still qualifies. |
 //!
-//! The last case arises only at `READ COMMITTED`. A restart sees the commits of other transactions, but
-//! not the later writes of its own.
+//! The last case arises only at `READ COMMITTED`. To find the new version, the query runs again. It
+//! then sees the commits of other transactions, but not the later writes of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{SqlError, SqlResult, SqlState, Wire};
-use basalt_expr::Expr;
 use basalt_plan::logical::LockedTable;
 use basalt_plan::physical::LockPhase;
-use basalt_plan::{Physical, Plan, Prepared, TableAccess, plain_columns};
-use basalt_types::{Datum, SqlType};
+use basalt_plan::{Physical, Plan, Prepared, TableAccess};
+use basalt_types::Datum;
+use bytes::Bytes;
 
 use crate::cursors::ValueRows;
+use crate::locking_query::{Bounds, CandidateQuery};
 use crate::runner::Frontend;
 
 type Row = Vec<Datum>;
@@ -32,123 +33,16 @@ type Row = Vec<Datum>;
 const SPARE_ROWS: u64 = 15;
 /// The factor by which the number of candidates grows if too many were skipped.
 const GROWTH_FACTOR: u64 = 8;
-/// The number of restarts for one row after which a fetch fails.
-const RESTARTS_MAX: usize = 100;
+/// The number of versions of one row after which a fetch fails.
+const VERSIONS_MAX: usize = 100;
 /// The number of rows that are compared between two opportunities to yield.
 const ROWS_PER_YIELD: usize = 1_024;
 
-/// A query whose outermost operators are projections and a limit above a locking clause.
-pub(crate) struct LockingQuery<'p> {
-    /// The select list over the columns of `input`, or `None` if it has just those columns.
-    pub exprs: Option<Vec<Expr>>,
-    limit: Option<Expr>,
-    offset: Option<Expr>,
-    pub input: &'p Physical,
-    pub tables: &'p [LockedTable],
-}
-
-/// The values of `LIMIT` and `OFFSET`. No limit is `u64::MAX`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
-    pub limit: u64,
-    offset: u64,
-}
-
-impl<'p> LockingQuery<'p> {
-    /// Returns the parts of `plan`, or `None` if it has another form.
-    pub fn of(plan: &'p Physical) -> Option<LockingQuery<'p>> {
-        match plan {
-            Physical::LockRows { input, tables, .. } => {
-                Some(LockingQuery { exprs: None, limit: None, offset: None, input, tables })
-            }
-            Physical::Limit { input, limit: None, offset: None } => LockingQuery::of(input),
-            Physical::Limit { input, limit, offset } => {
-                let below = LockingQuery::of(input)?;
-                let is_first = below.limit.is_none() && below.offset.is_none();
-                is_first.then(|| LockingQuery {
-                    limit: limit.clone(),
-                    offset: offset.clone(),
-                    ..below
-                })
-            }
-            Physical::Project { input, exprs } => {
-                let (below, mut exprs) = (LockingQuery::of(input)?, exprs.clone());
-                if let Some(inner) = &below.exprs {
-                    let is_selection = plain_columns(&exprs)
-                        .is_some_and(|columns| columns.is_sorted_by(|left, right| left < right));
-                    // Substitution could otherwise evaluate a volatile expression twice.
-                    if !is_selection && inner.iter().any(Expr::is_volatile) {
-                        return None;
-                    }
-                    for expr in &mut exprs {
-                        expr.rewrite(&mut |part| {
-                            if let Expr::Column { index, .. } = part {
-                                *part = inner[*index].clone();
-                            }
-                        });
-                    }
-                }
-                Some(LockingQuery { exprs: Some(exprs), ..below })
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns whether the query is certain to have at most `count` rows, whatever its parameters.
-    pub fn has_at_most(&self, count: usize) -> bool {
-        let is_within = |limit: i64| usize::try_from(limit).is_ok_and(|limit| limit <= count);
-        is_key_lookup(self.input) && count > 0
-            || matches!(self.limit, Some(Expr::Constant { value: Datum::Int8(limit), .. }) if is_within(limit))
-    }
-
-    /// Evaluates the bounds of `query`, to which this plan belongs. Returns `None` if one is negative,
-    /// which the query itself then reports.
-    pub async fn bounds(
-        &self,
-        frontend: &mut impl Frontend,
-        query: &Prepared,
-        params: &[Datum],
-    ) -> SqlResult<Option<Bounds>> {
-        let exprs = [&self.limit, &self.offset]
-            .map(|bound| bound.clone().unwrap_or(Expr::null(SqlType::Int8)));
-        let known = |expr: &Expr| match expr {
-            Expr::Constant { value, .. } => Some(value.clone()),
-            Expr::Param { index, .. } => params.get(*index).cloned(),
-            _ => None,
-        };
-        let values: Row = match exprs.iter().map(known).collect() {
-            Some(values) => values,
-            None => {
-                let plan = Plan::Query(Physical::Values { rows: vec![exprs.to_vec()] });
-                let statement = Arc::new(Prepared { plan, ..query.clone() }.into_hosted(None));
-                let mut rows: Vec<Row> = Vec::new();
-                frontend.collect(&statement, params, &mut rows).await?;
-                rows.concat()
-            }
-        };
-        let count = |value: &Datum, default: u64| match value {
-            Datum::Int8(count) => u64::try_from(*count).ok(),
-            _ => Some(default),
-        };
-        let limit = count(&values[0], u64::MAX);
-        let limit = limit.map(|limit| if is_key_lookup(self.input) { limit.min(1) } else { limit });
-        Ok(limit.zip(count(&values[1], 0)).map(|(limit, offset)| Bounds { limit, offset }))
-    }
-}
-
-/// Returns whether `plan` looks up one row by its primary key.
-fn is_key_lookup(plan: &Physical) -> bool {
-    match plan {
-        Physical::Scan(scan) => scan.access.is_point(),
-        plan => plan.streamed_input().is_some_and(is_key_lookup),
-    }
-}
-
-/// The candidate rows of a cursor, and the means to read them again.
+/// The candidate rows of a cursor, and the query that reads them.
 #[derive(Debug)]
 pub(crate) struct DeferredLocks {
     /// The query for all candidates, or `None` if it had side effects and so cannot run again.
-    source: Option<Prepared>,
+    source: Option<CandidateQuery>,
     params: Vec<Datum>,
     /// A statement with the accesses of a lock request.
     request: Prepared,
@@ -162,29 +56,43 @@ pub(crate) struct DeferredLocks {
     /// The limit of the last run of `source`, and whether it was reached.
     read_limit: u64,
     is_truncated: bool,
+    /// The result of running the query again, once a candidate has changed.
+    newer: Option<NewerRows>,
+    /// The number of the transaction's schema changes when the cursor was opened.
+    schema_changes: usize,
+}
+
+/// Newer versions of the candidates.
+#[derive(Debug)]
+struct NewerRows {
+    rows: ValueRows,
+    /// The positions of the unused `rows`, by the primary keys of the locked tables.
+    by_keys: BTreeMap<Bytes, VecDeque<usize>>,
 }
 
 impl DeferredLocks {
     /// Reads the candidates with `source`, whose rows have the columns that `tables` refer to.
     pub async fn open(
         frontend: &mut impl Frontend,
-        source: Prepared,
+        source: CandidateQuery,
         params: &[Datum],
         tables: Vec<LockedTable>,
         bounds: Bounds,
     ) -> SqlResult<DeferredLocks> {
-        let TableAccess {
-            reads, direct_reads, strongest_lock, changes_only_temporary_tables, ..
-        } = source.access.clone();
+        let whole = &source.statement.access;
         let access = TableAccess {
-            reads,
-            direct_reads,
-            strongest_lock,
-            changes_only_temporary_tables,
+            reads: whole.reads.clone(),
+            direct_reads: whole.direct_reads.clone(),
+            strongest_lock: whole.strongest_lock,
+            changes_only_temporary_tables: whole.changes_only_temporary_tables,
             ..TableAccess::default()
         };
+        let no_rows = Plan::Query(Physical::Values { rows: Vec::new() });
+        let mut request = source.statement.internal(no_rows, access);
+        // A serializable transaction depends only on the columns that the query uses.
+        request.access.columns_read = whole.columns_read.clone();
         let mut locks = DeferredLocks {
-            request: source.internal(Plan::Query(Physical::Values { rows: Vec::new() }), access),
+            request,
             source: Some(source),
             params: params.to_vec(),
             tables,
@@ -193,9 +101,11 @@ impl DeferredLocks {
             passed: 0,
             read_limit: bounds.limit.saturating_add(bounds.offset).saturating_add(SPARE_ROWS),
             is_truncated: false,
+            newer: None,
+            schema_changes: schema_changes(frontend),
         };
         let effects_before = frontend.context().routines.side_effects.get();
-        locks.read_candidates(frontend, None).await?;
+        locks.add_candidates(frontend, None).await?;
         locks.source.take_if(|_| frontend.context().routines.side_effects.get() != effects_before);
         Ok(locks)
     }
@@ -209,14 +119,31 @@ impl DeferredLocks {
     /// last statement whose writes the cursor sees.
     ///
     /// # Errors
-    /// 55P03 for `NOWAIT`, 40P01, or 40001 if the query cannot restart.
+    /// 55P03 for `NOWAIT`, 40P01, 40001 if the query cannot run again or a table has been altered,
+    /// and 55006 if the cursor's own transaction has altered it.
     pub async fn next_rows(
         &mut self,
         frontend: &mut impl Frontend,
         wanted: usize,
         command_id: u64,
     ) -> SqlResult<Vec<Row>> {
-        let (mut rows, mut restarts) = (Vec::new(), 0);
+        self.lock_next(frontend, wanted, command_id).await.map_err(|error| {
+            if !error.is_table_changed() || schema_changes(frontend) == self.schema_changes {
+                return error;
+            }
+            // A retry of the routine would make the same change again.
+            let message = "a table was altered while a cursor was locking its rows";
+            SqlError::new(SqlState::ObjectInUse, message)
+        })
+    }
+
+    async fn lock_next(
+        &mut self,
+        frontend: &mut impl Frontend,
+        wanted: usize,
+        command_id: u64,
+    ) -> SqlResult<Vec<Row>> {
+        let (mut rows, mut versions) = (Vec::new(), 0);
         while rows.is_empty() && self.remaining.limit > 0 {
             let needed =
                 self.remaining.limit.min(wanted as u64).saturating_add(self.remaining.offset);
@@ -227,7 +154,7 @@ impl DeferredLocks {
                     break;
                 }
                 self.read_limit = self.read_limit.saturating_mul(GROWTH_FACTOR);
-                self.read_candidates(frontend, Some(command_id)).await?;
+                self.add_candidates(frontend, Some(command_id)).await?;
                 continue;
             }
             let statuses = self.lock(frontend, count, None).await?;
@@ -242,19 +169,49 @@ impl DeferredLocks {
                 }
                 self.passed += 1;
             }
-            if valid > 0 {
-                continue;
-            }
-            if !self.lock(frontend, 1, Some(command_id)).await?.iter().any(is_changed) {
-                self.passed += 1;
-                continue;
-            }
-            basalt_runtime::sometimes!("cursor: restarts for a changed row");
-            restarts += 1;
-            self.source.take_if(|_| restarts > RESTARTS_MAX);
-            self.read_candidates(frontend, Some(command_id)).await?;
+            // The row is unchanged without the transaction's later writes if it made the change.
+            let is_replaced = valid == 0
+                && self.lock(frontend, 1, Some(command_id)).await?.iter().any(is_changed)
+                && self.replace_next(frontend, command_id, versions).await?;
+            versions = if is_replaced { versions + 1 } else { 0 };
+            self.passed += usize::from(valid == 0 && !is_replaced);
         }
         Ok(rows)
+    }
+
+    /// Replaces the next candidate with a newer version, after `versions` earlier replacements.
+    /// Returns false if the row no longer qualifies.
+    async fn replace_next(
+        &mut self,
+        frontend: &mut impl Frontend,
+        command_id: u64,
+        versions: usize,
+    ) -> SqlResult<bool> {
+        basalt_runtime::sometimes!("cursor: reads the new version of a changed row");
+        self.source.take_if(|_| versions >= VERSIONS_MAX);
+        // One run of the query usually serves all rows that a transaction has changed.
+        let mut newer = match self.newer.take().filter(|_| versions == 0) {
+            Some(newer) => newer,
+            None => {
+                let limit = self.read_limit.saturating_mul(GROWTH_FACTOR);
+                let rows = self.read(frontend, limit, Some(command_id)).await?;
+                let mut by_keys = BTreeMap::<_, VecDeque<_>>::new();
+                for (at, row) in rows.rows.iter().enumerate() {
+                    by_keys.entry(self.keys_of(row)).or_default().push_back(at);
+                    if (at + 1).is_multiple_of(ROWS_PER_YIELD) {
+                        frontend.yield_if_needed().await?;
+                    }
+                }
+                NewerRows { rows, by_keys }
+            }
+        };
+        let keys = self.keys_of(&self.candidates.rows[self.passed]);
+        let found = newer.by_keys.get_mut(&keys).and_then(VecDeque::pop_front);
+        if let Some(at) = found {
+            self.candidates.rows[self.passed] = std::mem::take(&mut newer.rows.rows[at]);
+        }
+        self.newer = Some(newer);
+        Ok(found.is_some())
     }
 
     /// Locks the next `count` candidates, and returns their [statuses](LockPhase::Recheck). With a
@@ -277,38 +234,43 @@ impl DeferredLocks {
         Ok(statuses.concat())
     }
 
-    /// Replaces the candidates that have not been passed with the current result of the source.
-    async fn read_candidates(
+    /// Returns the first `limit` rows of the source.
+    async fn read(
+        &self,
+        frontend: &mut impl Frontend,
+        limit: u64,
+        command_id: Option<u64>,
+    ) -> SqlResult<ValueRows> {
+        let source = self.source.as_ref().ok_or_else(|| {
+            let message = "could not serialize access due to concurrent update";
+            SqlError::new(SqlState::SerializationFailure, message)
+        })?;
+        let statement = Arc::new(source.first_rows(limit).into_hosted(command_id));
+        let mut rows = ValueRows::new(frontend.memory());
+        frontend.collect(&statement, &self.params, &mut rows).await.map(|()| rows)
+    }
+
+    /// Adds the rows within `read_limit` that are not among the candidates, all of which are passed.
+    async fn add_candidates(
         &mut self,
         frontend: &mut impl Frontend,
         command_id: Option<u64>,
     ) -> SqlResult<()> {
-        let mut source = self.source.clone().ok_or_else(|| {
-            let message = "could not serialize access due to concurrent update";
-            SqlError::new(SqlState::SerializationFailure, message)
-        })?;
-        if let (Plan::Query(plan), true) = (&mut source.plan, self.read_limit < u64::MAX) {
-            *plan = plan.clone().first_rows(self.read_limit);
-        }
-        let mut found = ValueRows::new(frontend.memory());
-        frontend
-            .collect(&Arc::new(source.into_hosted(command_id)), &self.params, &mut found)
-            .await?;
+        let mut found = self.read(frontend, self.read_limit, command_id).await?;
         self.is_truncated = found.rows.len() as u64 == self.read_limit;
-        let mut passed = std::mem::take(&mut self.candidates.rows);
-        passed.truncate(self.passed);
+        let passed = std::mem::take(&mut self.candidates.rows);
         // In a join, several rows can have the same keys, so whole rows are matched first. The rest have
         // changed in columns that were not locked.
         let mut unmatched: Vec<&Row> = passed.iter().collect();
         remove_common(frontend, &mut unmatched, &mut found.rows, |row| encode(row)).await?;
         remove_common(frontend, &mut unmatched, &mut found.rows, |row| self.keys_of(row)).await?;
         found.rows.splice(0..0, passed);
-        self.candidates = found;
+        (self.candidates, self.newer) = (found, None);
         Ok(())
     }
 
     /// Returns the encoded primary keys of the locked tables in a candidate `row`.
-    fn keys_of(&self, row: &[Datum]) -> bytes::Bytes {
+    fn keys_of(&self, row: &[Datum]) -> Bytes {
         encode(self.tables.iter().flat_map(|locked| {
             let key = locked.table.primary_key.iter();
             key.filter_map(|column| Some(&row[locked.positions[usize::from(*column)]?]))
@@ -316,7 +278,13 @@ impl DeferredLocks {
     }
 }
 
-fn encode<'v>(values: impl IntoIterator<Item = &'v Datum>) -> bytes::Bytes {
+/// Returns the number of catalog changes that the current transaction has made.
+fn schema_changes(frontend: &impl Frontend) -> usize {
+    let Some(transaction) = &frontend.context().transaction else { return 0 };
+    transaction.draft.borrow().as_ref().map_or(0, |draft| draft.step_count())
+}
+
+fn encode<'v>(values: impl IntoIterator<Item = &'v Datum>) -> Bytes {
     let mut encoded = Writer::new();
     values.into_iter().for_each(|value| value.write(&mut encoded));
     encoded.into_bytes()
@@ -327,7 +295,7 @@ async fn remove_common(
     frontend: &mut impl Frontend,
     old: &mut Vec<&Row>,
     new: &mut Vec<Row>,
-    identity: impl Fn(&[Datum]) -> bytes::Bytes,
+    identity: impl Fn(&[Datum]) -> Bytes,
 ) -> SqlResult<()> {
     if old.is_empty() {
         return Ok(());

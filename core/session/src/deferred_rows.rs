@@ -12,7 +12,7 @@
 //!
 //! As in PostgreSQL, the rows come from the cursor's snapshot, and a volatile function sees the
 //! database as of the fetch. A call elsewhere, such as in `WHERE`, cannot be deferred, nor can a
-//! locking clause in a subquery. Such [premature](Premature) work is an error if its rows may never be
+//! locking clause in a subquery. Such [eager](EagerWork) work is an error if its rows may never be
 //! fetched.
 
 use std::sync::Arc;
@@ -24,8 +24,9 @@ use basalt_plan::{Physical, Plan, Prepared};
 use basalt_types::{Datum, SqlType};
 
 use crate::cursors::ValueRows;
-use crate::deferred_locks::{DeferredLocks, LockingQuery};
+use crate::deferred_locks::DeferredLocks;
 use crate::engine::Engine;
+use crate::locking_query::LockingQuery;
 use crate::runner::Frontend;
 
 /// The maximum number of rows that one statement computes.
@@ -45,7 +46,7 @@ pub(crate) struct DeferredRows {
     /// The last statement of the transaction whose writes the cursor sees.
     command_id: u64,
     /// The work that reading the inputs has done for all of them, if any.
-    pub premature: Option<Premature>,
+    pub eager_work: Option<EagerWork>,
 }
 
 #[derive(Debug)]
@@ -79,7 +80,7 @@ impl DeferredRows {
         let Some(plan) = streamed_plan(query) else { return Ok(None) };
         let effects_before = frontend.context().routines.side_effects.get();
         // Functions below the locks would also run for the spare candidates, and after a restart.
-        let locking = LockingQuery::of(plan).filter(|locking| {
+        let locking = LockingQuery::of(query, plan).filter(|locking| {
             let is_volatile = volatility(frontend);
             !(demand.is_loop && has_call_per_row(&mut locking.input.clone(), &is_volatile))
         });
@@ -92,19 +93,19 @@ impl DeferredRows {
         {
             let columns = query.columns.iter().flatten().enumerate();
             let all_columns = || columns.map(|(at, column)| Expr::column(at, column.ty)).collect();
-            let exprs = locking.exprs.unwrap_or_else(all_columns);
+            let exprs = locking.exprs.clone().unwrap_or_else(all_columns);
             let mut select_list = SelectList::divide(exprs, &volatility(frontend));
-            let mut tables = locking.tables.to_vec();
+            let mut tables = locking.tables.clone();
             for locked in &mut tables {
                 for (position, column) in locked.positions.iter_mut().zip(&locked.table.columns) {
                     *position = position
                         .map(|at| add_early(Expr::column(at, column.ty), &mut select_list.early));
                 }
             }
-            let source = select_list.source(query, locking.input.clone());
-            let locks =
-                DeferredLocks::open(frontend, source.clone(), params, tables, bounds).await?;
-            (select_list, Arc::new(source), Inputs::Unlocked(Box::new(locks)))
+            let source = locking.candidates(query, select_list.early.clone());
+            let statement = Arc::new(source.statement.clone());
+            let locks = DeferredLocks::open(frontend, source, params, tables, bounds).await?;
+            (select_list, statement, Inputs::Unlocked(Box::new(locks)))
         } else {
             let Some((select_list, input)) = SelectList::of(plan, &volatility(frontend)) else {
                 return Ok(None);
@@ -125,7 +126,7 @@ impl DeferredRows {
             exprs: select_list.late,
             inputs,
             command_id: transaction.map_or(0, |transaction| transaction.completed_statements()),
-            premature: Premature::of(frontend, &source, effects_before, count),
+            eager_work: EagerWork::of(frontend, &source, effects_before, count),
         })))
     }
 
@@ -214,30 +215,31 @@ fn add_early(value: Expr, early: &mut Vec<Expr>) -> usize {
 /// Work that a query has done for all of its rows, although PostgreSQL does it only for those that are
 /// fetched.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Premature {
+pub(crate) struct EagerWork {
     /// The number of rows.
     rows: usize,
     /// Whether the work is a function's side effects, as opposed to row locks.
     is_effect: bool,
 }
 
-impl Premature {
-    /// Returns the premature work of `query`, which has just computed `rows` rows. `effects_before` is the
+impl EagerWork {
+    /// Returns the eager work of `query`, which has just computed `rows` rows. `effects_before` is the
     /// session's count of side effects when it started.
     pub fn of(
         frontend: &impl Frontend,
         query: &Prepared,
         effects_before: u64,
         rows: usize,
-    ) -> Option<Premature> {
+    ) -> Option<EagerWork> {
         let plan = streamed_plan(query)?;
         let is_effect = frontend.context().routines.side_effects.get() != effects_before
             && calls_per_row(query, &volatility(frontend));
-        (is_effect || query.locks_on_demand(plan)).then_some(Premature { rows, is_effect })
+        (is_effect || query.locks_on_demand(plan)).then_some(EagerWork { rows, is_effect })
     }
 
-    /// Fails with SQLSTATE 0A000 unless `fetched` rows are enough to need all of the work.
-    pub fn check(self, fetched: usize) -> SqlResult<()> {
+    /// Fails with SQLSTATE 0A000 if a function has had side effects, unless the first `fetched` rows
+    /// need all of its calls.
+    pub fn check_effects(self, fetched: usize) -> SqlResult<()> {
         // A filter may have called its functions for rows that it has removed.
         if self.is_effect && (self.rows > fetched || fetched == 0) {
             let feature = "a function with side effects outside the select list of a cursor";
@@ -245,11 +247,17 @@ impl Premature {
                 "Call the function in the outermost select list, or run the query without a cursor.",
             ));
         }
+        Ok(())
+    }
+
+    /// Fails with SQLSTATE 0A000 if a cursor that ends after `fetched` rows has done too much work.
+    pub fn check_at_close(self, fetched: usize) -> SqlResult<()> {
+        self.check_effects(fetched)?;
         if self.rows > fetched.max(1) {
             let feature = "fetching only some of the rows that this query locks";
             return Err(SqlError::unsupported(feature).with_hint(
-                "Add a LIMIT, or put the locking clause in the outermost query, and call no \
-                 VOLATILE function there.",
+                "Add a LIMIT, or put the locking clause in the outermost query and call no \
+                 volatile function in its conditions.",
             ));
         }
         Ok(())
@@ -302,7 +310,7 @@ pub(crate) fn with_limit(query: &Arc<Prepared>, count: usize) -> Arc<Prepared> {
 pub(crate) fn locks_per_row(query: &Prepared, count: usize) -> bool {
     streamed_plan(query).is_some_and(|plan| {
         query.locks_on_demand(plan)
-            && !LockingQuery::of(plan).is_some_and(|locking| locking.has_at_most(count))
+            && !LockingQuery::of(query, plan).is_some_and(|locking| locking.has_at_most(count))
     })
 }
 

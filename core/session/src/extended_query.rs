@@ -15,7 +15,7 @@ use super::execution::{self, RowDestination, complete};
 use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
 use crate::deferred_rows::{
-    DeferredRows, Demand, Premature, calls_per_row, locks_per_row, with_limit,
+    DeferredRows, Demand, EagerWork, calls_per_row, locks_per_row, with_limit,
 };
 use crate::engine::Tag;
 use crate::message_loop::{Session, execution};
@@ -275,7 +275,7 @@ impl<E: Engine> Session<E> {
             let deferred =
                 Box::pin(DeferredRows::open(&mut frontend, &prepared, &params, demand)).await?;
             if let Some(opened) = &deferred {
-                opened.premature.map_or(Ok(()), |work| work.check(wanted))?;
+                opened.eager_work.map_or(Ok(()), |work| work.check_effects(wanted))?;
                 let tag = Tag { command: "SELECT", rows: None };
                 self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };
                 return Ok(());
@@ -287,8 +287,8 @@ impl<E: Engine> Session<E> {
         let execution = execution(&self.context, &self.settings, &prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
         let frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
-        let premature = Premature::of(&frontend, &prepared, effects_before, rows.count() as usize);
-        premature.map_or(Ok(()), |work| work.check(wanted))?;
+        let eager_work = EagerWork::of(&frontend, &prepared, effects_before, rows.count() as usize);
+        eager_work.map_or(Ok(()), |work| work.check_effects(wanted))?;
         self.client.statement_rows = tag.rows.unwrap_or(0);
         self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred: None, tag };
         self.queue_channel_actions().await

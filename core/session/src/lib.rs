@@ -24,7 +24,8 @@
 //! | [`sessions`], [`handle`] | the instance's interface to its sessions |
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
-//! | `portal`, `cursors`, `deferred_rows`, `deferred_locks` | prepared statements, portals and cursors |
+//! | `portal`, `cursors` | prepared statements, portals and cursors |
+//! | `deferred_rows`, `deferred_locks`, `locking_query` | the work that waits for a fetch |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
@@ -75,6 +76,7 @@ pub mod handle;
 mod identity;
 mod lifecycle;
 pub mod listen_notify;
+mod locking_query;
 mod login;
 mod message_loop;
 pub mod output_queue;

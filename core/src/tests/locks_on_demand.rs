@@ -69,10 +69,17 @@ fn work_that_cannot_wait_for_a_fetch_is_an_error_if_rows_stay_unread() {
             let script = format!(
                 "a: {partial} => 0A000
                  a: {whole} => DO
-                 a: begin; declare c cursor for {query} => 0A000"
+                 a: begin; declare c cursor for {query}; fetch 5 from c; close c => 0A000"
             );
             run_case(cluster, &script);
         }
+        run_case(
+            cluster,
+            &format!("a: begin; declare c cursor for {locks}; move all c; close c => CLOSE"),
+        );
+        let alters = "c: do 'declare r record; begin for r in select id from job for update loop \
+                      alter table job add if not exists note text; end loop; end' => 55006";
+        run_case(cluster, alters);
     });
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | may stop early | fetched in pages of growing size, and kept |
 //! | reads them once, to the end | kept until they are read, in a temporary file if necessary |
-//! | any other | kept |
+//! | may read them again | kept in memory |
 //!
 //! A page is the part's statement with a limit. All pages read the same snapshot, but they need not
 //! return its rows in the same order. The rows that are already known are therefore removed from each

@@ -1,8 +1,8 @@
 //! Batches of `INSERT … ON CONFLICT` in a hosted statement.
 //!
 //! The outcome of each row decides which stages come next, so a hosted statement normally needs an
-//! internal statement for every row. If no user code runs between two rows, however, nothing can tell
-//! that later rows are already inserted. One internal statement per table then finds the outcomes of a
+//! internal statement for every row. If no user code runs between two rows, however, the early
+//! insertion of later rows is not observable. One internal statement per table then finds the outcomes of a
 //! whole batch, and the rows pass through the other stages afterward.
 
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ pub fn run(
 }
 
 impl<'p> TableWriter<'p> {
-    /// Finds the outcomes of as many leading `rows` as can be inserted ahead of their turn.
+    /// Finds the outcomes of as many leading `rows` as can be inserted before their other stages.
     pub fn insert_ahead(
         &mut self,
         rows: &[Row],
@@ -67,14 +67,14 @@ impl<'p> TableWriter<'p> {
             match self.complete_ahead(row, writes, context) {
                 Ok(Some((leaf, row))) => batches.entry(leaf).or_default().push(row),
                 Err(error) if !error.state.is_data_error() => return Err(error),
-                // The row fails again in its turn, unless an earlier row does.
+                // The row fails again when it is processed, unless an earlier row does.
                 Ok(None) | Err(_) => break,
             }
         }
         writes.flush(context)?;
         for (leaf, rows) in batches {
             let writer = match leaf {
-                Some(leaf) => self.leaves.get_mut(&leaf).expect("the leaf has completed a row"),
+                Some(leaf) => self.leaves.get_mut(&leaf).expect("a leaf with rows has a writer"),
                 None => &mut *self,
             };
             let target = writer.routed.map_or(Ok(target), |leaf| leaf_target(leaf, target))?;
@@ -86,7 +86,7 @@ impl<'p> TableWriter<'p> {
     }
 
     /// Returns the position of the leaf for `row`, if the table is partitioned, and the complete row.
-    /// Returns `None` if the row must wait for its turn.
+    /// Returns `None` if the row cannot be inserted early.
     fn complete_ahead(
         &mut self,
         row: &Row,

@@ -218,10 +218,13 @@ impl Interpreter<'_> {
                 self.open_bound(*cursor, arguments, true)?;
                 let name = self.cursor_name(*cursor)?;
                 let done = self.loop_over_cursor(*record, &name, iteration);
-                // The body may have closed the cursor.
-                drop(self.host.close_cursor(&name));
+                let closed = match self.host.close_cursor(&name) {
+                    // The body may have closed the cursor.
+                    Err(error) if error.state == SqlState::InvalidCursorName => Ok(()),
+                    closed => closed,
+                };
                 unnamed.into_iter().for_each(|null| self.values[*cursor] = null);
-                done?;
+                done.and(closed)?;
             }
             LoopKind::Elements { targets, slice, array } => {
                 self.loop_over_array(targets, *slice, array, iteration)?;

@@ -8,8 +8,10 @@ use basalt_types::Datum;
 use super::checks::{Caller, only_in_block};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
-use crate::cursors::{Cursor, CursorDefinition, CursorRows, ValueRows, duplicate, no_cursor};
-use crate::deferred_rows::{DeferredRows, Demand, Premature};
+use crate::cursors::{
+    Cursor, CursorDefinition, CursorRows, LoopBatch, ValueRows, duplicate, no_cursor,
+};
+use crate::deferred_rows::{DeferredRows, Demand, EagerWork};
 use crate::engine::{Engine, Tag};
 use crate::portal::cannot_run;
 
@@ -76,23 +78,23 @@ pub async fn open_cursor(
     } else {
         DeferredRows::open(frontend, query, params, demand).await?
     };
-    let (rows, premature) = match &deferred {
+    let (rows, eager_work) = match &deferred {
         Some(deferred) => {
-            (CursorRows::Values(ValueRows::new(frontend.memory())), deferred.premature)
+            (CursorRows::Values(ValueRows::new(frontend.memory())), deferred.eager_work)
         }
         None => {
             let effects_before = routines.side_effects.get();
             let rows = frontend.materialize(query, params).await?;
-            let premature = Premature::of(frontend, query, effects_before, rows.count() as usize);
-            (rows, premature.filter(|_| !is_complete))
+            let eager_work = EagerWork::of(frontend, query, effects_before, rows.count() as usize);
+            (rows, eager_work.filter(|_| !is_complete))
         }
     };
     // A loop usually reads all rows, so it fails only if it ends early.
-    premature.filter(|_| !demand.is_loop).map_or(Ok(()), |work| work.check(0))?;
+    eager_work.filter(|_| !demand.is_loop).map_or(Ok(()), |work| work.check_effects(0))?;
     let is_committed = frontend.context().transaction.is_none();
     let cursor = Cursor {
         deferred,
-        premature,
+        eager_work,
         is_committed,
         ..Cursor::new(definition, rows, frontend.engine().wall())
     };
@@ -112,7 +114,7 @@ pub async fn hold_pinned_cursors(frontend: &mut impl Frontend) -> SqlResult<()> 
     let mut names = Vec::new();
     for (name, cursor) in routines.cursors.borrow_mut().by_name.iter_mut() {
         if cursor.is_pinned {
-            cursor.premature = None;
+            cursor.eager_work = None;
             names.extend(cursor.deferred.is_some().then(|| name.clone()));
         }
     }
@@ -173,11 +175,11 @@ pub async fn fetch_first(
 /// Closes the cursor `name`.
 ///
 /// # Errors
-/// 34000 if it does not exist, or 0A000 if a loop leaves rows unread for which work has been done.
+/// 34000 if it does not exist, or 0A000 if it has done work for rows that were not fetched.
 pub fn close_cursor(context: &SessionContext, name: &str) -> SqlResult<()> {
     let (_, cursor) = take(context, name)?;
-    let unread = cursor.premature.zip(cursor.query_loop);
-    unread.map_or(Ok(()), |(work, batch)| work.check(batch.computed_at(cursor.position)))
+    let fetched = cursor.query_loop.unwrap_or(LoopBatch::Single).computed_at(cursor.position);
+    cursor.eager_work.map_or(Ok(()), |work| work.check_at_close(fetched))
 }
 
 /// Executes `CLOSE ALL`. Fails with SQLSTATE 24000 if a loop is reading a cursor.
