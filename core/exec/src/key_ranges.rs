@@ -84,9 +84,7 @@ impl ScannedKey<'_> {
                 None => return Ok(Vec::new()),
                 bucket => bucket,
             },
-            Buckets::All | Buckets::PerValue | Buckets::FromGlobalIndex | Buckets::Listed(_) => {
-                None
-            }
+            _ => None,
         };
         let mut ranges = Vec::new();
         for span in spans {
@@ -105,7 +103,10 @@ impl ScannedKey<'_> {
                         prefix.clone_from(&encoded);
                     }
                 }
-                let source = ScanSource::new(self.index, bucket);
+                let source = match buckets {
+                    Buckets::InKeyOrder => ScanSource::KeyOrder,
+                    _ => ScanSource::new(self.index, bucket),
+                };
                 let range = self.range_after(encoded, values.len(), &limits)?;
                 ranges.extend(range.map(|range| PrefixedRange { source, prefix, range }));
             }

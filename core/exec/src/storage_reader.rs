@@ -253,6 +253,8 @@ impl ScanRequest<'_> {
 pub enum ScanSource {
     /// All buckets that the reader covers, in ascending order.
     AllBuckets,
+    /// The same rows in the order of their keys, through the table's key directory.
+    KeyOrder,
     Bucket(BucketId),
     /// A secondary index, in all buckets that the reader covers.
     Index(IndexId),
@@ -266,7 +268,7 @@ impl ScanSource {
     pub fn bucket(self) -> Option<BucketId> {
         match self {
             ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => Some(bucket),
-            ScanSource::AllBuckets | ScanSource::Index(_) => None,
+            ScanSource::AllBuckets | ScanSource::KeyOrder | ScanSource::Index(_) => None,
         }
     }
 

@@ -36,6 +36,8 @@ pub enum ScanKey {
     /// All rows, or those of one bucket.
     Sequential,
     Primary,
+    /// The key directory, which has the primary keys of all buckets in order.
+    Directory,
     /// The index at this position in the table.
     Index(usize),
 }
@@ -95,6 +97,7 @@ pub fn path_through(table: &TableDef, key: ScanKey, conditions: &[Expr]) -> Opti
             Some(AccessPath { access, enforced: Vec::new() })
         }
         ScanKey::Primary => primary_path(table, conditions),
+        ScanKey::Directory => directory_path(table, conditions),
         ScanKey::Index(at) if table.indexes[at].is_tree() => index_path(table, at, conditions),
         ScanKey::Index(at) => inverted_path(table, at, conditions),
     }
@@ -112,6 +115,17 @@ fn primary_path(table: &TableDef, conditions: &[Expr]) -> Option<AccessPath> {
         Access::KeyRange { spans, buckets }
     };
     Some(AccessPath { access, enforced })
+}
+
+/// Returns the path through the key directory, unless the conditions select certain buckets.
+fn directory_path(table: &TableDef, conditions: &[Expr]) -> Option<AccessPath> {
+    if !table.has_key_directory() {
+        return None;
+    }
+    let KeySpans { spans, enforced } = key_spans(table, &table.primary_key, conditions);
+    let needs_all = buckets_of(table, conditions, &table.primary_key, &spans) == Buckets::All;
+    let access = Access::KeyRange { spans, buckets: Buckets::InKeyOrder };
+    needs_all.then_some(AccessPath { access, enforced })
 }
 
 /// Returns every combination of the values of a span that [lists keys](Span::lists_keys).
@@ -300,7 +314,8 @@ impl<'a> PathChooser<'a> {
         let indexes = (0..self.table.indexes.len()).map(ScanKey::Index);
         let mut best: Option<CostedPath> = None;
         let mut count = 0;
-        for key in [ScanKey::Primary, ScanKey::Sequential].into_iter().chain(indexes) {
+        let of_table = [ScanKey::Primary, ScanKey::Directory, ScanKey::Sequential];
+        for key in of_table.into_iter().chain(indexes) {
             // The work of point lookups is bounded by the statement's size, and they read no other
             // rows.
             let has_keys =
@@ -310,8 +325,9 @@ impl<'a> PathChooser<'a> {
             }
             let Some(path) = path_through(self.table, key, self.conditions) else { continue };
             let (estimate, is_ordered) = costing.estimate(&path.access);
-            let is_whole_index = matches!(&path.access,
-                Access::Index { spans, .. } if spans.iter().any(Span::is_unbounded));
+            let is_whole_index = key != ScanKey::Sequential
+                && matches!(&path.access, Access::Index { spans, .. } | Access::KeyRange { spans, .. }
+                    if spans.iter().any(Span::is_unbounded));
             if is_whole_index && (self.order.is_empty() || !is_ordered) {
                 continue;
             }
@@ -367,7 +383,12 @@ impl<'a> Costing<'a> {
         let in_all_buckets = !table.is_global()
             && matches!(access, Access::Full | Access::KeyRange { buckets: Buckets::All, .. });
         let per_range = if in_all_buckets { self.all_buckets_cost() } else { cost::SEEK + block };
-        let is_index = matches!(access, Access::Index { .. } | Access::Inverted { .. });
+        let is_index = matches!(
+            access,
+            Access::Index { .. }
+                | Access::Inverted { .. }
+                | Access::KeyRange { buckets: Buckets::InKeyOrder, .. }
+        );
         let per_row = if is_index { cost::INDEX_ROW + block } else { 1.0 };
         let (mut startup, mut run) = (ranges * per_range, examined * per_row);
         if is_index && table.is_cold() && order.is_empty() {
@@ -385,12 +406,10 @@ impl<'a> Costing<'a> {
             let extra = run * (ties + self.scan.fraction * (repeats - 1.0)).min(1.0);
             (startup, run) = (startup + extra, run - extra);
         }
-        let is_enabled = match access {
-            Access::Full => settings.enable_seqscan,
-            Access::KeyRange { spans, .. } if spans.iter().any(Span::is_unbounded) => {
-                settings.enable_seqscan
-            }
-            _ => settings.enable_indexscan || access.is_point(),
+        let is_enabled = if access.is_sequential() {
+            settings.enable_seqscan
+        } else {
+            settings.enable_indexscan || access.is_point()
         };
         let estimate = Estimate::new(self.result_rows.min(examined), startup, run);
         (estimate.penalized_unless(is_enabled), order.is_empty() || provided.is_some())

@@ -6,7 +6,7 @@ pub const SEEK: f64 = 4.0;
 pub const BUCKET: f64 = 3.0;
 /// The cost of starting a scan that reads every bucket.
 pub const ALL_BUCKETS: f64 = 100.0;
-/// The cost of fetching a row through a secondary index.
+/// The cost of fetching a row through a secondary index or the key directory.
 pub const INDEX_ROW: f64 = 10.0;
 /// The additional cost of a random read in a cold table, which reads and decompresses a block.
 pub const BLOCK_READ: f64 = 72.0;

@@ -170,6 +170,15 @@ impl Access {
         matches!(&keys[..], [key] if key.iter().all(is_scalar))
     }
 
+    /// Returns whether the scan reads whole buckets, one after another.
+    pub fn is_sequential(&self) -> bool {
+        match self {
+            Access::KeyRange { buckets: Buckets::InKeyOrder, .. } => false,
+            Access::KeyRange { spans, .. } => spans.iter().any(Span::is_unbounded),
+            access => *access == Access::Full,
+        }
+    }
+
     /// Returns whether the scan finds its rows by equality on a key or index prefix, or by terms.
     pub fn is_lookup(&self) -> bool {
         match self {
@@ -191,6 +200,8 @@ impl Access {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Buckets {
     All,
+    /// All buckets, whose rows are found one by one through the table's key directory.
+    InKeyOrder,
     /// The single bucket for these values of the distribution columns.
     One(Vec<Expr>),
     /// One bucket for each key prefix of the spans, all of which fix every distribution column.
@@ -553,7 +564,7 @@ impl TableScan {
             Access::Full
                 | Access::Index { buckets: Buckets::All, .. }
                 | Access::Inverted { buckets: Buckets::All, .. }
-                | Access::KeyRange { buckets: Buckets::All, .. }
+                | Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }
         );
         reads_all_buckets && !self.table.distribution_columns().is_empty()
     }

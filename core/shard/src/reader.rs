@@ -139,11 +139,6 @@ pub struct LockContext<'a> {
 /// An entry produced by a scan: its bucket, its key in scan order, and the visible version.
 type ScanEntry<'s> = (BucketId, KeyRef<'s>, VisibleVersion<'s>);
 
-/// A placeholder for an index entry whose row the transaction has updated or deleted, or
-/// whose bucket is not served.
-const HIDDEN: VisibleVersion<'static> =
-    VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
-
 impl<'a> StoreReader<'a> {
     pub fn new(
         shard: Option<&'a ShardReplica>,
@@ -385,6 +380,9 @@ impl Reader for StoreReader<'_> {
     ) -> SqlResult<usize> {
         let shard = self.shard(request.table)?;
         let (store, ledger) = (&shard.store, &shard.ledger);
+        if request.source == ScanSource::KeyOrder {
+            self.check_key_order(store, request.table)?;
+        }
         let bucket = if request.table.is_global() {
             Some(BucketId::GLOBAL)
         } else {
@@ -434,6 +432,7 @@ impl Reader for StoreReader<'_> {
                     batch.add_bucket(store, table, bucket, range)
                 })
             }
+            ScanSource::KeyOrder => batch.add_in_key_order(shard, table, rest(resume)),
             ScanSource::Index(index) | ScanSource::IndexInBucket(index, _) => {
                 let range = rest(resume);
                 let hits = in_direction(
@@ -445,23 +444,22 @@ impl Reader for StoreReader<'_> {
                 // because there can be many of them in a row.
                 let hits = hits.map(|hit| match owns_all || ledger.owns(hit.bucket) {
                     true => hit,
-                    false => IndexHit { seen: HIDDEN, ..hit },
+                    false => IndexHit { seen: VisibleVersion::NONE, ..hit },
                 });
                 match self.overlay {
-                    None => {
-                        batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key.into(), hit.seen)))
-                    }
+                    None => batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key, hit.seen))),
                     Some(own) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
-                            own.row(table, hit.bucket, hit.primary_key).is_some()
+                            own.row(table, hit.bucket, hit.primary_key.as_slice()).is_some()
                         };
                         let hits = hits.map(|hit| {
-                            let seen = if is_replaced(&hit) { HIDDEN } else { hit.seen };
-                            (hit.bucket, hit.index_key.into(), seen)
+                            let seen =
+                                if is_replaced(&hit) { VisibleVersion::NONE } else { hit.seen };
+                            (hit.bucket, hit.index_key, seen)
                         });
                         let own = own.writes.index_scan(table, index, range, own.writes_ts);
                         let own = in_direction(own, backwards)
-                            .map(|hit| (hit.bucket, hit.index_key.into(), hit.seen.into_overlay()));
+                            .map(|hit| (hit.bucket, hit.index_key, hit.seen.into_overlay()));
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
                     }
                 }
@@ -557,6 +555,16 @@ impl StoreReader<'_> {
         })
     }
 
+    /// Fails unless `table` has a key directory in `store` and among the transaction's own writes.
+    fn check_key_order(&self, store: &Store, table: &TableDef) -> SqlResult<()> {
+        let own = self.overlay.map(|own| own.writes).filter(|own| own.bucket_count(table.id) > 0);
+        let mut stored = own.into_iter().chain([store]).filter_map(|store| store.table(table.id));
+        if stored.all(|stored| stored.has_key_directory()) {
+            return Ok(());
+        }
+        Err(SqlError::internal(format!("table {} has no key directory", table.name)))
+    }
+
     /// Returns the columns of `table` that a scan of the index `id` depends on.
     fn columns_with_index(&self, table: &TableDef, id: IndexId) -> ColumnSet {
         let index = table.indexes.iter().find(|index| index.id == id);
@@ -583,7 +591,7 @@ impl StoreReader<'_> {
                 let columns = self.columns_with_index(request.table, id);
                 ReadSource { table, index: Some(id), columns }
             }
-            ScanSource::Bucket(_) => by_key,
+            ScanSource::Bucket(_) | ScanSource::KeyOrder => by_key,
             ScanSource::AllBuckets => {
                 // Record the whole range, because the scan restarts at the first key in each
                 // bucket.
@@ -663,6 +671,27 @@ impl<'s> ScanBatch<'s, '_> {
         let rows = in_direction(rows, backwards).map(|(key, seen)| (bucket, key, seen));
         let own = own.into_iter().flat_map(|own| in_direction(own, backwards));
         let own = own.map(|(key, seen)| (bucket, key, seen.into_overlay()));
+        self.add_all(OverlayMerge::new(rows, own, backwards))
+    }
+
+    /// Adds the rows of `table` in a key range of all buckets that `shard` owns, like
+    /// [`ScanBatch::add_bucket`].
+    fn add_in_key_order(
+        &mut self,
+        shard: &'s ShardReplica,
+        table: TableId,
+        range: StoredRange<'_>,
+    ) -> bool {
+        basalt_runtime::sometimes!("statement: scans all buckets in key order");
+        let backwards = self.position.backwards;
+        let rows = in_direction(shard.store.scan_ordered(table, range, self.snapshot), backwards);
+        let rows = rows.map(|(bucket, key, seen)| {
+            (bucket, key, if shard.ledger.owns(bucket) { seen } else { VisibleVersion::NONE })
+        });
+        let own = self.reader.overlay.filter(|own| own.writes.bucket_count(table) > 0);
+        let own = own.map(|own| own.writes.scan_ordered(table, range, own.writes_ts));
+        let own = in_direction(own.into_iter().flatten(), backwards);
+        let own = own.map(|(bucket, key, seen)| (bucket, key, seen.into_overlay()));
         self.add_all(OverlayMerge::new(rows, own, backwards))
     }
 

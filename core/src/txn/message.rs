@@ -258,6 +258,7 @@ impl Wire for LookupKind {
                 w.u8(2);
                 let (tag, source_id) = match source {
                     ScanSource::AllBuckets => (1, 0),
+                    ScanSource::KeyOrder => (5, 0),
                     ScanSource::Bucket(bucket) => (2, u32::from(bucket.0)),
                     ScanSource::Index(index) => (3, index.0),
                     ScanSource::IndexInBucket(index, _) => (4, index.0),
@@ -291,6 +292,7 @@ impl Wire for LookupKind {
                     2 => ScanSource::Bucket(BucketId(r.varint_as()?)),
                     3 => ScanSource::Index(IndexId(Wire::read(r)?)),
                     4 => ScanSource::IndexInBucket(IndexId(Wire::read(r)?), Wire::read(r)?),
+                    5 => u32::read(r).map(|_| ScanSource::KeyOrder)?,
                     tag => return r.unknown_tag(tag),
                 };
                 let start = r.bytes()?.to_vec();
@@ -508,8 +510,12 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
     let (id, buckets, other) = (transaction.id, vec![BucketId(7)], GroupId(2));
     let lookup = |kind| Lookup { table: TableId(9), version: CatalogVersion(3), kind };
     let range = KeyRange { start: b"a".to_vec(), end: Some(b"b".to_vec()) };
-    let ranges =
-        [ScanSource::AllBuckets, ScanSource::Bucket(BucketId(5)), ScanSource::Index(IndexId(6))];
+    let ranges = [
+        ScanSource::AllBuckets,
+        ScanSource::KeyOrder,
+        ScanSource::Bucket(BucketId(5)),
+        ScanSource::Index(IndexId(6)),
+    ];
     let filter = Some(Bytes::from_static(b"f"));
     let range = |source| {
         let (range, filter) = (range.clone(), filter.clone());

@@ -41,6 +41,8 @@ pub struct ReferencingIndexes {
     pub complete: Vec<IndexId>,
     /// The index whose backfill was within the bucket, and the last key that it had reached.
     pub partial: Option<(IndexId, Key)>,
+    /// Whether the table's key directory lists the rows.
+    pub has_directory: bool,
 }
 
 impl ReferencingIndexes {

@@ -6,9 +6,9 @@
 //! |---|---|
 //! | [`store`], [`table`] | the MVCC store of one Raft group, and its tables |
 //! | `mvcc_tree`, [`version`], `scan` | row versions and visibility within one bucket |
-//! | `btree`, [`inline_key`] | the B+tree that holds the newest row versions |
-//! | `bucket_trees`, `merge_iter` | the buckets of a table, and scans across them in key order |
-//! | [`secondary`] | secondary indexes |
+//! | `btree`, [`inline_key`] | the B+trees that hold the newest row versions and index entries |
+//! | `bucket_trees` | the buckets of a table |
+//! | [`secondary`], `index_tree` | secondary indexes, and the primary keys of all buckets in order |
 //! | [`posting_lists`], [`term_search`] | the entries of inverted indexes, and their search |
 //! | [`cold`] | tables whose rows are on disk |
 //! | `detached_bucket` | the rows of a migrated bucket, until they are freed |
@@ -43,9 +43,9 @@ mod deque;
 mod detached_bucket;
 pub mod disk;
 mod dropped_buckets;
+mod index_tree;
 pub mod inline_key;
 mod intents;
-mod merge_iter;
 #[cfg(any(test, feature = "testing"))]
 pub mod model_disk;
 mod mvcc_tree;

@@ -19,7 +19,7 @@ use super::version::{AsOf, Version, VersionRef};
 use crate::btree::run::KeyChange;
 use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
 use crate::inline_key::{Key, KeyRef};
-use crate::ordered_map::{ALL_KEYS, KeyRange, OrderedMap};
+use crate::ordered_map::{ALL_KEYS, KeyRange, map_entry_bytes};
 
 /// The version chain of a key.
 #[derive(Clone, Copy, Debug)]
@@ -138,11 +138,10 @@ impl MvccTree {
     }
 
     /// Inserts each version of `rows`, whose keys must be strictly ascending, if it is the newest of
-    /// its key. Returns for each whether its key will need garbage collection, or `None` if it was
-    /// not inserted.
+    /// its key. Returns for each whether its key existed, or `None` if it was not inserted.
     pub fn put_run(&mut self, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<Option<bool>> {
         let keys: Vec<&[u8]> = rows.iter().map(|(key, _)| *key).collect();
-        let mut needs_gc = vec![None; rows.len()];
+        let mut existed = vec![None; rows.len()];
         self.newest.change_run(&keys, &mut |at, found| {
             let (key, version) = rows[at];
             if let Some(Record { version: found, .. }) = found {
@@ -151,10 +150,10 @@ impl MvccTree {
                 }
                 self.older.add(key, found);
             }
-            needs_gc[at] = Some(found.is_some() || version.row.is_none());
+            existed[at] = Some(found.is_some());
             KeyChange::Put(Record { version, has_older: found.is_some() })
         });
-        needs_gc
+        existed
     }
 
     /// Converts the intents at the strictly ascending `keys` to versions committed at `commit`.
@@ -170,14 +169,14 @@ impl MvccTree {
     }
 
     /// [Prunes](MvccTree::prune) the strictly ascending `keys`, and calls `removed` with each removed
-    /// version that may have a row.
-    pub fn prune_run(
+    /// version that may have a row. Returns the keys that are no longer in the tree as a result.
+    pub fn prune_run<'k>(
         &mut self,
-        keys: &[&[u8]],
+        keys: &[&'k [u8]],
         horizon: AsOf,
         mut removed: impl FnMut(&[u8], VersionRef<'_>),
-    ) {
-        let mut rewritten = Vec::new();
+    ) -> Vec<&'k [u8]> {
+        let (mut rewritten, mut deleted) = (Vec::new(), Vec::new());
         self.newest.change_run(keys, &mut |at, found| {
             let Some(Record { version, has_older }) = found else { return KeyChange::Keep };
             if !is_visible(version, horizon) {
@@ -187,11 +186,16 @@ impl MvccTree {
             if has_older {
                 self.older.remove(keys[at]).iter().for_each(|old| removed(keys[at], old.get()));
             }
-            if version.row.is_some() { KeyChange::ForgetOlder } else { KeyChange::Remove }
+            if version.row.is_some() {
+                return KeyChange::ForgetOlder;
+            }
+            deleted.push(keys[at]);
+            KeyChange::Remove
         });
         for key in rewritten {
             self.prune(key, horizon).iter().for_each(|old| removed(key, old.get()));
         }
+        deleted
     }
 
     /// Bulk-loads sorted keys with one version each. They must sort after all existing keys.
@@ -450,7 +454,7 @@ impl OlderVersions {
 }
 
 fn entry_bytes(key: &Key) -> u64 {
-    OrderedMap::<Vec<Version>>::ENTRY_BYTES + key.heap_bytes()
+    map_entry_bytes::<Vec<Version>>() + key.heap_bytes()
 }
 
 fn list_bytes(versions: &Vec<Version>) -> u64 {

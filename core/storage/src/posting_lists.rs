@@ -18,7 +18,7 @@ use basalt_runtime::memory::allocation_bytes;
 use basalt_types::inverted::split_key;
 
 use crate::inline_key::Key;
-use crate::ordered_map::OrderedMap;
+use crate::ordered_map::map_entry_bytes;
 
 /// The size in bytes above which a block is split.
 const BLOCK_BYTES_MAX: usize = 384;
@@ -90,7 +90,7 @@ fn set_versions(block: &mut [u8], at: usize, primary_key: &[u8], versions: u32) 
 }
 
 fn block_bytes(key: &Key, block: &Vec<u8>) -> u64 {
-    OrderedMap::<Vec<u8>>::ENTRY_BYTES + key.heap_bytes() + allocation_bytes(block.capacity())
+    map_entry_bytes::<Vec<u8>>() + key.heap_bytes() + allocation_bytes(block.capacity())
 }
 
 /// The entries of one inverted index. The key of an entry is a term followed by a primary key.

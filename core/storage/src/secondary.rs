@@ -13,9 +13,7 @@
 //!
 //! An inverted index has one such entry for each term of a row, in [`PostingLists`].
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use basalt_base::BucketId;
 use basalt_types::inverted::InvertedColumn;
@@ -23,30 +21,11 @@ use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
 use itertools::Either;
 
-use super::sorted_runs::SortedRuns;
 use super::version::VersionRef;
+use crate::btree::entry_map::IndexEntry;
+use crate::index_tree::IndexTree;
 use crate::inline_key::Key;
-use crate::ordered_map::{ALL_KEYS, OrderedMap};
 use crate::posting_lists::{Posting, PostingLists};
-
-/// The value of an index entry: the location of its row and a reference count.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct IndexEntry {
-    pub bucket: BucketId,
-    /// The length in bytes of the primary key at the end of the index key.
-    primary_key_bytes: u16,
-    /// The number of row versions that have this index key.
-    pub versions: u32,
-}
-
-const _: () = assert!(size_of::<IndexEntry>() == 8);
-
-impl IndexEntry {
-    /// Extracts the primary key from this entry's index key.
-    pub fn primary_key(self, index_key: &[u8]) -> &[u8] {
-        &index_key[index_key.len() - usize::from(self.primary_key_bytes)..]
-    }
-}
 
 /// The position, type and sort order of an indexed column.
 #[derive(Clone, Copy, Debug)]
@@ -61,18 +40,10 @@ struct IndexedColumn {
 pub struct SecondaryIndex {
     def: IndexDef,
     columns: Vec<IndexedColumn>,
-    entries: OrderedMap<IndexEntry>,
-    bytes: u64,
-    /// The entries from a snapshot or a backfill that are not inserted yet. `bytes` counts them.
-    ///
-    /// They are inserted in descending order. `BTreeMap` searches each node from its first key, so
-    /// an insert then needs one comparison per level.
-    loaded: SortedRuns<Reverse<Key>, IndexEntry>,
-    /// For keys in `loaded`, the number of their entries whose row versions have been removed since.
-    canceled: BTreeMap<Key, u32>,
+    entries: IndexTree,
     /// The declared columns of an inverted index, each with its position in the table.
     inverted: Vec<(ColumnIndex, InvertedColumn)>,
-    /// The entries of an inverted index, which uses neither `entries` nor `loaded`.
+    /// The entries of an inverted index, which does not use `entries`.
     postings: PostingLists,
 }
 
@@ -87,10 +58,7 @@ impl SecondaryIndex {
         SecondaryIndex {
             columns: columns.collect(),
             def: def.clone(),
-            entries: OrderedMap::default(),
-            bytes: 0,
-            loaded: SortedRuns::default(),
-            canceled: BTreeMap::new(),
+            entries: IndexTree::default(),
             inverted: def.inverted_columns(table),
             postings: PostingLists::default(),
         }
@@ -113,7 +81,7 @@ impl SecondaryIndex {
         }
     }
 
-    pub fn entries(&self) -> &OrderedMap<IndexEntry> {
+    pub(crate) fn entries(&self) -> &IndexTree {
         &self.entries
     }
 
@@ -123,7 +91,7 @@ impl SecondaryIndex {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.bytes + self.postings.bytes()
+        self.entries.bytes() + self.postings.bytes()
     }
 
     /// Returns whether the index is partial and `row` does not satisfy its predicate.
@@ -231,57 +199,23 @@ impl SecondaryIndex {
         if !self.def.is_tree() {
             return self.postings.add(key, bucket);
         }
-        let Ok(primary_key_bytes) = u16::try_from(primary_key.len()) else { return };
-        let key = Key::new(key);
-        self.bytes += entry_bytes(&key);
-        self.loaded.add(Reverse(key), IndexEntry { bucket, primary_key_bytes, versions: 1 });
-    }
-
-    /// Returns whether any queued entries are not inserted yet.
-    pub fn has_queued(&self) -> bool {
-        self.queued().next().is_some()
-    }
-
-    fn queued(&self) -> impl Iterator<Item = (&Key, &IndexEntry)> {
-        self.loaded.iter().map(|(Reverse(key), entry)| (key, entry))
+        self.entries.queue(key, bucket, primary_key);
     }
 
     /// Inserts up to `budget` queued entries in key order and returns how many.
     pub fn fill_loaded(&mut self, budget: usize) -> usize {
-        let mut filled = 0;
-        while filled < budget
-            && let Some((Reverse(key), entry)) = self.loaded.pop()
-        {
-            self.bytes -= entry_bytes(&key);
-            match self.canceled.get_mut(&key) {
-                None => self.insert(key, entry),
-                Some(1) => drop(self.canceled.remove(&key)),
-                Some(count) => *count -= 1,
-            }
-            filled += 1;
-        }
-        filled
+        self.entries.fill(budget)
     }
 
     /// Returns the entries as they will be once the queued ones are inserted, for verification.
-    pub fn all_entries(&self) -> BTreeMap<Key, IndexEntry> {
+    pub(crate) fn all_entries(&self) -> BTreeMap<Key, IndexEntry> {
         let postings = self.postings.iter().map(|(term, posting)| {
             let Posting { primary_key, bucket, versions } = posting;
             let entry =
                 IndexEntry { bucket, primary_key_bytes: primary_key.len() as u16, versions };
             (Key::new(&[term, primary_key].concat()), entry)
         });
-        let mut all: BTreeMap<Key, IndexEntry> = postings.collect();
-        for (key, entry) in self.entries.range(ALL_KEYS).chain(self.queued()) {
-            all.entry(key.clone())
-                .and_modify(|known| known.versions += entry.versions)
-                .or_insert(*entry);
-        }
-        for (key, count) in &self.canceled {
-            all.get_mut(key).expect("a canceled entry is queued").versions -= count;
-        }
-        all.retain(|_, entry| entry.versions > 0);
-        all
+        postings.chain(self.entries.all_entries()).collect()
     }
 
     /// Returns the key that identifies a row's unique value: the index id followed by the indexed
@@ -311,19 +245,7 @@ impl SecondaryIndex {
         if !self.def.is_tree() {
             return self.postings.add(key, bucket);
         }
-        let Ok(primary_key_bytes) = u16::try_from(primary_key.len()) else { return };
-        self.insert(Key::new(key), IndexEntry { bucket, primary_key_bytes, versions: 1 });
-    }
-
-    fn insert(&mut self, key: Key, entry: IndexEntry) {
-        let bytes = entry_bytes(&key);
-        match self.entries.entry(key) {
-            Entry::Occupied(mut known) => known.get_mut().versions += entry.versions,
-            Entry::Vacant(vacant) => {
-                vacant.insert(entry);
-                self.bytes += bytes;
-            }
-        }
+        self.entries.add(key, bucket, primary_key);
     }
 
     /// Drops a removed row version's reference to the entry `key`, and the entry with its last
@@ -332,45 +254,17 @@ impl SecondaryIndex {
         if !self.def.is_tree() {
             return self.postings.remove(key);
         }
-        let is_queued = self.has_queued();
-        match self.entries.entry(Key::new(key)) {
-            Entry::Occupied(last) if last.get().versions == 1 => {
-                self.bytes -= entry_bytes(&last.remove_entry().0);
-            }
-            Entry::Occupied(mut entry) => entry.get_mut().versions -= 1,
-            Entry::Vacant(absent) if is_queued => {
-                *self.canceled.entry(absent.into_key()).or_default() += 1;
-            }
-            Entry::Vacant(_) => {}
-        }
+        self.entries.remove(key);
     }
 
     /// Frees up to `budget` entries of a dropped index and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
-        let mut swept = self.postings.sweep(budget);
-        while swept < budget
-            && let Some((key, _)) = self.entries.pop_first()
-        {
-            self.bytes -= entry_bytes(&key);
-            swept += 1;
-        }
-        while swept < budget
-            && let Some((Reverse(key), _)) = self.loaded.pop()
-        {
-            self.canceled.remove(&key);
-            self.bytes -= entry_bytes(&key);
-            swept += 1;
-        }
-        swept
+        let swept = self.postings.sweep(budget);
+        swept + self.entries.sweep(budget.saturating_sub(swept))
     }
 
     /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
-        let all = self.entries.range(ALL_KEYS).chain(self.queued());
-        all.map(|(key, _)| entry_bytes(key)).sum::<u64>() + self.postings.recount_bytes()
+        self.entries.recount_bytes() + self.postings.recount_bytes()
     }
-}
-
-fn entry_bytes(key: &Key) -> u64 {
-    OrderedMap::<IndexEntry>::ENTRY_BYTES + key.heap_bytes()
 }

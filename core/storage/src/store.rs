@@ -45,16 +45,16 @@ use xxhash_rust::xxh3::Xxh3;
 use super::dropped_buckets::{DroppedBuckets, KeyPosition, keys_after};
 use super::intents::{Intents, LargeWrite};
 use super::scan::BucketScan;
-use super::secondary::{IndexEntry, SecondaryIndex};
+use super::secondary::SecondaryIndex;
 use super::table::{IndexHit, Table, VisibleVersion, visible_version};
 use super::version::{AsOf, VersionRef};
 use crate::changed_keys::{ChangeRecorder, ChangeTracker};
 use crate::deque::SegmentedQueue;
 use crate::detached_bucket::DetachedBucket;
+use crate::index_tree::IndexTree;
 use crate::inline_key::{Key, KeyRef};
-use crate::merge_iter::MergeIter;
 use crate::mvcc_tree::VersionChain;
-use crate::ordered_map::{KeyRange, OrderedMap};
+use crate::ordered_map::KeyRange;
 
 /// The assumed size of an index key in bytes, for memory estimates.
 const INDEX_KEY_BYTES: usize = 32;
@@ -554,9 +554,9 @@ impl Store {
         self.queue_free_indexes(table, removed.flatten().into_iter());
     }
 
-    /// Estimates the bytes that an additional index on `table` would use, for admission control.
+    /// Estimates the bytes that the build of an index on `table` needs, for admission control.
     pub fn index_bytes(&self, table: TableId) -> u64 {
-        let entry = OrderedMap::<IndexEntry>::ENTRY_BYTES + allocation_bytes(INDEX_KEY_BYTES);
+        let entry = IndexTree::QUEUED_ENTRY_BYTES + allocation_bytes(INDEX_KEY_BYTES);
         let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
         buckets.map(|(_, tree)| tree.len() as u64).sum::<u64>() * entry
     }
@@ -757,20 +757,21 @@ impl Store {
         })
     }
 
-    /// Scans the primary key range `range` of `table`, merging all buckets in key order, and
-    /// returns each key with its bucket and the version visible at `at`. Keys that are deleted or
-    /// only written later have `row` set to `None`.
+    /// Scans the primary key range `range` of `table` in key order, and returns each key with its
+    /// bucket and the version visible at `at`. Keys that are deleted or only written later have
+    /// `row` set to `None`.
+    ///
+    /// # Panics
+    /// If the table exists but has no key directory.
     pub fn scan_ordered<'a>(
         &'a self,
         table: TableId,
         range: KeyRange<'_>,
         at: Timestamp,
-    ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
-        let buckets = self.in_memory(table).into_iter().flat_map(Table::buckets);
-        let commit = self.commit_of_intents();
-        let see = move |chain| visible_version(chain, AsOf::ts(at), commit);
-        MergeIter::new(buckets.map(|(bucket, tree)| (bucket, tree.range(range))))
-            .map(move |(bucket, key, chain)| (bucket, key, see(chain)))
+    ) -> impl DoubleEndedIterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
+        let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
+        let keys = self.in_memory(table).map(|table| table.directory_scan(range, at, commit));
+        keys.into_iter().flatten()
     }
 
     /// Scans a secondary index in key order. Entries whose `seen.row` is `None` do not match at

@@ -418,6 +418,12 @@ impl StoreAndModel {
             .filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)))
             .collect();
         assert_eq!(merged, in_key_order);
+        let (low, high) = (key(3), key(9));
+        in_key_order.retain(|(_, key, _)| *key > low[..].into() && *key <= high[..].into());
+        let range = (Bound::Excluded(&low[..]), Bound::Included(&high[..]));
+        let backward = self.store.scan_ordered(id, range, at).rev();
+        let backward = backward.filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)));
+        assert!(backward.eq(in_key_order.into_iter().rev()), "table {id} at {at}");
         self.check_ranges(id, at, &expected);
     }
 
@@ -443,12 +449,12 @@ impl StoreAndModel {
 
     fn check_index(&self, at: Timestamp) {
         let mut found = Vec::new();
-        let mut last_key: Option<&[u8]> = None;
+        let mut last_key = None;
         for hit in self.store.index_scan(TableId(1), INDEX, ALL_KEYS, at) {
             assert!(last_key.is_none_or(|last| last < hit.index_key), "in order, each once");
             last_key = Some(hit.index_key);
             if let Some(row) = hit.seen.row {
-                found.push((value_of(row), hit.bucket, hit.primary_key.to_vec()));
+                found.push((value_of(row), hit.bucket, hit.primary_key.as_slice().to_vec()));
             }
         }
         let expected: BTreeSet<_> = self

@@ -1,4 +1,14 @@
 //! One table on a shard: a primary tree per bucket, and the table's secondary indexes.
+//!
+//! Hashing scatters adjacent primary keys over the buckets. The *key directory* lists the keys of
+//! all buckets in order, so that a short key range costs one lookup per row and not one per bucket:
+//!
+//! ```text
+//!   directory    1 → bucket 7    2 → bucket 3    3 → bucket 7    4 → bucket 5    …
+//!   trees        bucket 3: 2 9 …        bucket 5: 4 6 …        bucket 7: 1 3 …
+//! ```
+//! A key has one reference for each tree that contains it, including those of dropped buckets, so
+//! an update of a row does not change the directory.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +27,7 @@ use super::version::{AsOf, Version, VersionRef};
 use crate::bucket_trees::SparseBuckets;
 use crate::cold::{ColdTable, SpilledWrites};
 use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
+use crate::index_tree::IndexTree;
 use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
@@ -33,11 +44,11 @@ pub struct VisibleVersion<'a> {
 }
 
 /// A secondary index entry returned by a scan.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexHit<'a> {
-    pub index_key: &'a [u8],
+    pub index_key: KeyRef<'a>,
     pub bucket: BucketId,
-    pub primary_key: &'a [u8],
+    pub primary_key: Key,
     /// The version of the indexed row that is visible to the scan. Its `row` is `None` if the row
     /// is deleted, or if this index entry belongs to another version with different indexed values.
     pub seen: VisibleVersion<'a>,
@@ -72,7 +83,7 @@ impl IndexBackfill {
 
     /// Returns whether the index has searchable entries for all rows.
     fn is_complete(&self) -> bool {
-        matches!(self.progress, BackfillProgress::Complete) && !self.index.has_queued()
+        matches!(self.progress, BackfillProgress::Complete) && !self.index.entries().has_queued()
     }
 
     /// Returns whether the backfill has passed this row, so that its versions are indexed.
@@ -95,6 +106,8 @@ pub struct Table {
     layout: RowLayout,
     /// The primary tree of each bucket, created on its first write.
     buckets: SparseBuckets<MvccTree>,
+    /// The key directory, if the definition calls for one.
+    directory: Option<IndexTree>,
     indexes: Vec<SecondaryIndex>,
     backfill: Option<IndexBackfill>,
     /// The progress of adding the rows of a snapshot to the inverted indexes.
@@ -147,6 +160,7 @@ impl Table {
         let indexes = def.indexes.iter().map(|index| SecondaryIndex::new(&def, index)).collect();
         Table {
             layout,
+            directory: def.has_key_directory().then(IndexTree::default),
             indexes,
             backfill: None,
             term_load: BackfillProgress::Complete,
@@ -223,7 +237,56 @@ impl Table {
 
     /// Returns the bytes of the rows and indexes.
     pub fn bytes(&self) -> u64 {
-        self.row_bytes + self.all_indexes().map(SecondaryIndex::bytes).sum::<u64>()
+        let directory = self.directory.as_ref().map_or(0, IndexTree::bytes);
+        self.row_bytes + directory + self.all_indexes().map(SecondaryIndex::bytes).sum::<u64>()
+    }
+
+    pub(crate) fn directory(&self) -> Option<&IndexTree> {
+        self.directory.as_ref()
+    }
+
+    /// Builds the key directory synchronously if only a changed definition calls for one. That is a
+    /// precaution, because a new primary key, distribution or engine comes with new storage.
+    fn match_directory(&mut self) {
+        if self.directory.is_none() && self.def.has_key_directory() {
+            let mut directory = IndexTree::default();
+            for (bucket, key, _) in self.rows_from(BucketId(0), Bound::Unbounded) {
+                let key = key.to_key();
+                directory.add(key.as_slice(), bucket, key.as_slice());
+            }
+            self.directory = Some(directory);
+        }
+    }
+
+    /// Adds a key that is new in the tree of `bucket` to the key directory.
+    fn list_key(&mut self, bucket: BucketId, key: &[u8]) {
+        if let Some(directory) = &mut self.directory {
+            directory.add(key, bucket, key);
+        }
+    }
+
+    /// Removes a key that has left its tree from the key directory.
+    fn unlist_key(&mut self, key: &[u8]) {
+        if let Some(directory) = &mut self.directory {
+            directory.remove(key);
+        }
+    }
+
+    /// Scans `range` of the key directory, and returns each key with its bucket and the version
+    /// that is visible at `at`. `commit` is as for [`Table::index_scan`].
+    pub fn directory_scan<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        at: AsOf,
+        commit: Option<AsOf>,
+    ) -> impl DoubleEndedIterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
+        let directory = self.directory.as_ref().expect("the table has a key directory");
+        directory.range(range).map(move |(key, entry)| {
+            // The keys of a dropped bucket are returned too, so that they count as work.
+            let chain = self.chain(entry.bucket, key.to_key().as_slice());
+            let seen = chain.map(|chain| visible_version(chain, at, commit));
+            (entry.bucket, key, seen.unwrap_or(VisibleVersion::NONE))
+        })
     }
 
     /// Returns all indexes, including one that is being backfilled.
@@ -255,6 +318,7 @@ impl Table {
         }
         self.def_digest.take();
         self.def = def;
+        self.match_directory();
         self.match_cold_indexes();
         removed
     }
@@ -269,6 +333,7 @@ impl Table {
         );
         self.def_digest.take();
         self.def = def;
+        self.match_directory();
     }
 
     /// Starts backfilling an index of the future definition `def`, which [`Table::alter`] later
@@ -395,16 +460,17 @@ impl Table {
         rows_pending_sweep: bool,
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
         index.entries().range(range).filter_map(move |(index_key, entry)| {
-            let index_key = index_key.as_slice();
             let primary_key = entry.primary_key(index_key);
             // The entry may belong to a dropped bucket that has not been swept yet.
-            let chain = self.chain(entry.bucket, primary_key)?;
+            let chain = self.chain(entry.bucket, primary_key.as_slice())?;
             let mut seen = visible_version(chain, at, commit);
             // A row with a single version has a single index entry, so the key needs no recheck.
             let only = chain.is_single() && !rows_pending_sweep;
             if let Some(row) = seen.row
                 && !only
-                && index.key_of(&self.layout, row, primary_key).as_deref() != Some(index_key)
+                && index
+                    .key_of(&self.layout, row, primary_key.as_slice())
+                    .is_none_or(|key| index_key != key[..].into())
             {
                 seen.row = None;
             }
@@ -426,6 +492,9 @@ impl Table {
         let replaced = tree.put(key, version);
         let is_new = tree.len() > keys;
         self.row_bytes = self.row_bytes + tree.bytes() - before;
+        if is_new {
+            self.list_key(bucket, key);
+        }
         if let Some(replaced) = &replaced {
             self.unindex_version(bucket, key.into(), replaced.get());
         }
@@ -441,14 +510,17 @@ impl Table {
         let before = tree.bytes();
         let inserted = tree.put_run(rows);
         self.row_bytes = self.row_bytes + tree.bytes() - before;
-        let finish = |(&(key, version), needs_gc): (&(&[u8], VersionRef<'_>), Option<bool>)| {
-            let Some(needs_gc) = needs_gc else { return self.put(bucket, key, version) };
+        let finish = |(&(key, version), existed): (&(&[u8], VersionRef<'_>), Option<bool>)| {
+            let Some(existed) = existed else { return self.put(bucket, key, version) };
+            if !existed {
+                self.list_key(bucket, key);
+            }
             if !version.is_intent() {
                 self.newest_write = self.newest_write.max(version.ts);
             }
             self.write_count += 1;
             self.index_version(bucket, key, version);
-            needs_gc
+            existed || version.row.is_none()
         };
         rows.iter().zip(inserted).map(finish).collect()
     }
@@ -476,7 +548,7 @@ impl Table {
         self.digests.get_mut().mark_changed(bucket);
         let Some(tree) = self.buckets.get_mut(bucket) else { return };
         let before = tree.bytes();
-        tree.prune_run(keys, horizon, |key, version| {
+        let deleted = tree.prune_run(keys, horizon, |key, version| {
             let Some(row) = version.row else { return };
             let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
             for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
@@ -484,6 +556,7 @@ impl Table {
             }
         });
         self.row_bytes = self.row_bytes + tree.bytes() - before;
+        deleted.into_iter().for_each(|key| self.unlist_key(key));
     }
 
     /// Bulk-loads snapshot rows with one version each, which must sort after the bucket's existing
@@ -493,6 +566,9 @@ impl Table {
         self.newest_write = self.newest_write.max(newest.unwrap_or(Timestamp(0)));
         self.digests.get_mut().mark_changed(bucket);
         self.indexes.iter_mut().for_each(|index| index.load(&self.layout, bucket, rows));
+        if let Some(directory) = &mut self.directory {
+            rows.iter().for_each(|(key, _)| directory.queue(key, bucket, key));
+        }
         if self.indexes.iter().any(|index| !index.def().is_tree()) {
             self.term_load = BackfillProgress::NotStarted;
         }
@@ -506,7 +582,8 @@ impl Table {
     pub fn fill_loaded(&mut self, budget: usize) -> usize {
         let fill = |filled, index: &mut SecondaryIndex| filled + index.fill_loaded(budget - filled);
         let terms = self.load_terms(budget);
-        self.indexes.iter_mut().fold(terms, fill)
+        let keys = self.directory.as_mut().map_or(0, |directory| directory.fill(budget - terms));
+        self.indexes.iter_mut().fold(terms + keys, fill)
     }
 
     /// Adds loaded rows to the inverted indexes until about `budget` entries are inserted, and
@@ -568,9 +645,12 @@ impl Table {
     ) {
         self.digests.get_mut().mark_changed(bucket);
         let Some(tree) = self.buckets.get_mut(bucket) else { return };
-        let before = tree.bytes();
+        let (keys, before) = (tree.len(), tree.bytes());
         let taken = take(tree, key);
         self.row_bytes = self.row_bytes + tree.bytes() - before;
+        if tree.len() < keys {
+            self.unlist_key(key);
+        }
         taken.iter().for_each(|version| self.unindex_version(bucket, key.into(), version.get()));
     }
 
@@ -581,7 +661,8 @@ impl Table {
         self.cold.iter_mut().for_each(|cold| cold.drop_bucket(bucket));
         let tree = Rc::from(self.buckets.take(bucket)?);
         let complete = self.indexes.iter().map(|index| index.def().id).collect();
-        let mut indexes = ReferencingIndexes { complete, partial: None };
+        let has_directory = self.directory.is_some();
+        let mut indexes = ReferencingIndexes { complete, partial: None, has_directory };
         if let Some(IndexBackfill { index, progress }) = &self.backfill {
             match progress {
                 BackfillProgress::NotStarted => {}
@@ -601,16 +682,24 @@ impl Table {
         let DetachedBucket { tree, indexes, .. } = detached;
         let tree = Rc::get_mut(tree).expect("no snapshot scan needs the rows");
         let before = tree.bytes();
-        let mut unindex = |key: KeyRef<'_>, version: VersionRef<'_>| {
-            let (Some(row), key) = (version.row, key.to_key()) else { return };
-            let backfill = self.backfill.as_mut().map(|backfill| &mut backfill.index);
-            for index in self.indexes.iter_mut().chain(backfill) {
-                if indexes.covers(index.def().id, key.as_slice()) {
-                    unindex_row(index, &self.layout, row, key.as_slice());
+        let mut sweep_last = || {
+            let mut last = None;
+            tree.pop_last(|key, version| {
+                let key = last.get_or_insert_with(|| key.to_key()).as_slice();
+                let Some(row) = version.row else { return };
+                let backfill = self.backfill.as_mut().map(|backfill| &mut backfill.index);
+                for index in self.indexes.iter_mut().chain(backfill) {
+                    if indexes.covers(index.def().id, key) {
+                        unindex_row(index, &self.layout, row, key);
+                    }
                 }
+            })?;
+            if indexes.has_directory {
+                self.unlist_key(last?.as_slice());
             }
+            Some(())
         };
-        let swept = (0..budget).take_while(|_| tree.pop_last(&mut unindex).is_some()).count();
+        let swept = (0..budget).take_while(|_| sweep_last().is_some()).count();
         self.row_bytes = self.row_bytes + tree.bytes() - before;
         swept
     }
@@ -618,7 +707,7 @@ impl Table {
     /// Frees up to `budget` index entries or rows of a dropped table, and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
         self.indexes.extend(self.backfill.take().map(|backfill| backfill.index));
-        let mut swept = 0;
+        let mut swept = self.directory.as_mut().map_or(0, |directory| directory.sweep(budget));
         while swept < budget
             && let Some(index) = self.indexes.last_mut()
         {
@@ -765,11 +854,14 @@ pub fn visible_version(
         Some((version, written)) => {
             VisibleVersion { row: version.row, ts: written.ts, log_index: written.log_index }
         }
-        None => VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) },
+        None => VisibleVersion::NONE,
     }
 }
 
 impl VisibleVersion<'_> {
+    /// The result for a key that has no visible version.
+    pub const NONE: Self = VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
+
     /// Returns this version with its log index set to zero, which is how a transaction sees its own
     /// buffered write, because that write is not in the log yet.
     pub fn into_overlay(self) -> Self {

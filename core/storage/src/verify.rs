@@ -9,6 +9,7 @@ use basalt_base::{BucketId, TableId, Timestamp};
 use super::secondary::SecondaryIndex;
 use super::store::Store;
 use super::table::Table;
+use crate::index_tree::IndexTree;
 use crate::mvcc_tree::MvccTree;
 use crate::ordered_map::ALL_KEYS;
 
@@ -37,9 +38,7 @@ impl Store {
     pub(super) fn recount_bytes(&self) -> u64 {
         let rows =
             |table: &Table| self.rows(table).map(|(_, tree)| tree.recount_bytes()).sum::<u64>();
-        let indexes =
-            |table: &Table| indexes(table).map(SecondaryIndex::recount_bytes).sum::<u64>();
-        let tables = self.each_table().map(|table| rows(table) + indexes(table)).sum::<u64>();
+        let tables = self.each_table().map(|table| rows(table) + index_bytes(table)).sum::<u64>();
         tables + self.recount_queued() + self.pending_free_bytes() + self.changes.memory()
     }
 
@@ -58,9 +57,7 @@ impl Store {
                 None => table.buckets().map(rows).sum(),
             }
         };
-        let entries =
-            |table: &Table| indexes(table).map(SecondaryIndex::recount_bytes).sum::<u64>();
-        self.each_table().map(|table| rows(table) + entries(table)).sum()
+        self.each_table().map(|table| rows(table) + index_bytes(table)).sum()
     }
 
     /// Describes the data retained beyond the newest row versions, for diagnosing leaks.
@@ -101,7 +98,24 @@ impl Store {
             self.check_index(table, index)
                 .map_err(|reason| format!("index {}: {reason}", index.def().name))?;
         }
-        Ok(())
+        table.directory().map_or(Ok(()), |directory| self.check_directory(table, directory))
+    }
+
+    fn check_directory(&self, table: &Table, directory: &IndexTree) -> Result<(), String> {
+        let detached = self.dropped_bucket_rows(table.def().id);
+        let detached = detached.filter(|rows| rows.indexes.has_directory);
+        let mut expected = BTreeMap::new();
+        for (bucket, tree) in table.buckets().chain(detached.map(|rows| (rows.bucket, &*rows.tree)))
+        {
+            for (key, _) in tree.range(ALL_KEYS) {
+                expected.entry(key.to_key()).or_insert((bucket, 0)).1 += 1;
+            }
+        }
+        let listed = directory.all_entries().into_iter();
+        if listed.map(|(key, entry)| (key, (entry.bucket, entry.versions))).eq(expected) {
+            return Ok(());
+        }
+        Err("the key directory does not match the rows".into())
     }
 
     fn check_index(&self, table: &Table, index: &SecondaryIndex) -> Result<(), String> {
@@ -148,4 +162,10 @@ impl Store {
 
 fn indexes(table: &Table) -> impl Iterator<Item = &SecondaryIndex> {
     table.indexes().iter().chain(table.backfill().map(|building| building.index()))
+}
+
+/// Recomputes the bytes of a table's indexes and key directory.
+fn index_bytes(table: &Table) -> u64 {
+    let directory = table.directory().map(IndexTree::recount_bytes);
+    indexes(table).map(SecondaryIndex::recount_bytes).chain(directory).sum()
 }

@@ -762,6 +762,17 @@ impl TableDef {
         matches!(self.distribution, Distribution::Global)
     }
 
+    /// Returns whether each replica lists the primary keys of all its buckets in one ordered
+    /// structure. A global table has one bucket anyway, and no query asks for a range of hidden keys.
+    pub fn has_key_directory(&self) -> bool {
+        let is_hidden = |key: &ColumnIndex| self.columns[usize::from(*key)].hidden;
+        !self.is_global()
+            && !self.is_cold()
+            && self.indexed_table().is_none()
+            && self.sequence().is_none()
+            && !self.primary_key.iter().any(is_hidden)
+    }
+
     /// Returns the columns whose hash determines a row's bucket. Empty for a global table.
     pub fn distribution_columns(&self) -> &[ColumnIndex] {
         match &self.distribution {

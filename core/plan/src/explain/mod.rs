@@ -55,7 +55,6 @@ use crate::physical::{
     Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
     MotionKind, NestedLoop, Physical, Sender, TableScan,
 };
-use crate::spans::Span;
 use crate::window::WindowKind;
 use crate::{AnalyzeOptions, Explain, Plan, PointPlan, Prepared, SubqueryKind};
 use expr::{format_expr, format_exprs};
@@ -679,11 +678,8 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
     let columns = scan.columns.iter().map(|at| names[usize::from(*at)].clone()).collect();
     let primary = format!("Index Scan using {}", table.primary_key_name);
     let title = match &scan.access {
-        Access::Full => "Seq Scan".to_owned(),
-        Access::KeyRange { spans, .. } if spans.iter().any(Span::is_unbounded) => {
-            "Seq Scan".to_owned()
-        }
-        Access::Get { .. } | Access::KeyRange { .. } => primary,
+        access if access.is_sequential() => "Seq Scan".to_owned(),
+        Access::Get { .. } | Access::KeyRange { .. } | Access::Full => primary,
         Access::Index { index, .. } | Access::Inverted { index, .. } => {
             format!("Index Scan using {}", table.indexes[*index].name)
         }
@@ -739,6 +735,7 @@ fn scan_buckets(table: &TableDef, access: &Access) -> String {
         | Access::Index { buckets, .. }
         | Access::Inverted { buckets, .. } => match buckets {
             Buckets::All => "all".to_owned(),
+            Buckets::InKeyOrder => "all, in key order".to_owned(),
             Buckets::One(_) => by_distribution(table, "one"),
             Buckets::PerValue | Buckets::Listed(_) => by_distribution(table, "some"),
             Buckets::FromGlobalIndex => "by global index".to_owned(),

@@ -336,7 +336,7 @@ code_enum!(Access {
     4 = Full,
     110 = Inverted { index, conditions, buckets },
 });
-code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), });
+code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), 6 = InKeyOrder, });
 code_struct!(Span { prefix, lower, upper, pattern, is_not_null });
 code_enum!(KeyValues { 1 = AnyOf(values), 2 = NotDistinct(value), });
 code_struct!(BoundExpr { value, inclusive });

@@ -118,7 +118,7 @@ fn remote_cost(plan: &mut Logical, inner: &Logical) -> f64 {
     match path.map(|path| path.access).filter(Access::is_lookup) {
         None => cost::ROUND_TRIP,
         Some(
-            Access::KeyRange { buckets: Buckets::All, .. }
+            Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }
             | Access::Index { buckets: Buckets::All, .. }
             | Access::Inverted { buckets: Buckets::All, .. },
         ) => cost::BATCHED_READ * FAN_OUT,

@@ -132,6 +132,7 @@ impl StoreReader<'_> {
         let ended = match scanned.source {
             ScanSource::Bucket(bucket) => scan.bucket(bucket, &mut batch).map_err(ColdError::Wait),
             ScanSource::AllBuckets => scan.all_buckets(&mut batch).map_err(ColdError::Wait),
+            ScanSource::KeyOrder => unreachable!("a cold table has no key directory"),
             ScanSource::Index(index) | ScanSource::IndexInBucket(index, _) => {
                 scan.index(index, &mut batch)
             }
@@ -342,8 +343,8 @@ impl<'c> ColdScan<'c> {
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
         let own = own.filter(|hit| is_written(&hit.seen)).map(|hit| ColdEntry {
             bucket: hit.bucket,
-            key: Key::new(hit.index_key),
-            primary_key_len: hit.primary_key.len(),
+            key: hit.index_key.to_key(),
+            primary_key_len: hit.primary_key.as_slice().len(),
             seen: own_row(hit.seen),
         });
         Ok(batch.add_all(stored, own, plan.is_backward)?)

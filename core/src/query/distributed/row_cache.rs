@@ -432,7 +432,7 @@ impl RemoteRowCache {
             ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => {
                 vec![self.owner(bucket)]
             }
-            ScanSource::AllBuckets | ScanSource::Index(_) => {
+            ScanSource::AllBuckets | ScanSource::KeyOrder | ScanSource::Index(_) => {
                 self.owners.groups_in(page.tier).iter().copied().collect()
             }
         }
@@ -450,11 +450,7 @@ impl RemoteRowCache {
         position: &mut ScanPosition,
     ) -> SqlResult<()> {
         let next = self.next_position(page, found, position);
-        let is_of_one_set = match page.source {
-            ScanSource::Bucket(_) | ScanSource::IndexInBucket(..) => true,
-            ScanSource::Index(_) => page.tier.is_empty(),
-            ScanSource::AllBuckets => page.tier.is_empty(),
-        };
+        let is_of_one_set = page.source.bucket().is_some() || page.tier.is_empty();
         if !is_of_one_set {
             let mut served = self.served.borrow_mut();
             let served = served.entry(page.tier).or_default();

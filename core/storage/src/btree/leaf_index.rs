@@ -1,4 +1,4 @@
-//! The inner level of the B+tree, which maps a key to its leaf.
+//! The inner level of a B+tree, which maps a key to its leaf.
 //!
 //! A typical bucket has only a few leaves, which are kept in an exactly sized vector. A `BTreeMap`
 //! would allocate eleven slots for the first leaf, as much memory as a dozen rows.
@@ -8,47 +8,39 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use basalt_runtime::memory::allocation_bytes;
 
-use super::leaf::Leaf;
 use crate::inline_key::{Key, compare};
+use crate::ordered_map::map_entry_bytes;
 
 /// The maximum number of leaves in the vector representation, where insertion is O(n). Tests use a
 /// small limit to exercise both representations.
 const LIST_LEAVES: usize = if cfg!(test) { 6 } else { 64 };
 
-/// The estimated bytes per leaf in a map, including a share of unused node capacity. A `BTreeMap`
-/// node holds 11 entries, and ascending inserts leave 6 in each node and move one to its parent.
-const MAP_ENTRY_BYTES: u64 = {
-    let node = 11 * size_of::<(Key, Leaf)>() + 16;
-    let branch = node + 12 * size_of::<usize>();
-    (allocation_bytes(node) + allocation_bytes(branch) / 7) / 7
-};
-
 /// The leaves in key order. Each has a separator key that is at most its smallest key and greater
 /// than all keys of earlier leaves.
 #[derive(Clone, Debug)]
-pub enum LeafIndex {
-    List(Vec<(Key, Leaf)>),
+pub enum LeafIndex<L> {
+    List(Vec<(Key, L)>),
     /// The representation used once the number of leaves has exceeded [`LIST_LEAVES`].
-    Map(BTreeMap<Key, Leaf>),
+    Map(BTreeMap<Key, L>),
 }
 
-impl Default for LeafIndex {
-    fn default() -> LeafIndex {
+impl<L> Default for LeafIndex<L> {
+    fn default() -> LeafIndex<L> {
         LeafIndex::List(Vec::new())
     }
 }
 
-impl LeafIndex {
+impl<L> LeafIndex<L> {
     /// Returns the bytes allocated for the index itself, excluding separator keys and leaves.
     pub fn bytes(&self) -> u64 {
         match self {
-            LeafIndex::List(list) => allocation_bytes(list.capacity() * size_of::<(Key, Leaf)>()),
-            LeafIndex::Map(map) => map.len() as u64 * MAP_ENTRY_BYTES,
+            LeafIndex::List(list) => allocation_bytes(list.capacity() * size_of::<(Key, L)>()),
+            LeafIndex::Map(map) => map.len() as u64 * map_entry_bytes::<L>(),
         }
     }
 
     /// Returns the leaf whose range contains `key`, with its separator key.
-    pub fn leaf_of(&self, key: &[u8]) -> Option<(&Key, &Leaf)> {
+    pub fn leaf_of(&self, key: &[u8]) -> Option<(&Key, &L)> {
         match self {
             LeafIndex::List(list) => {
                 let (first, leaf) = list.get(upper_bound(list, key).checked_sub(1)?)?;
@@ -58,7 +50,7 @@ impl LeafIndex {
         }
     }
 
-    pub fn leaf_of_mut(&mut self, key: &[u8]) -> Option<&mut Leaf> {
+    pub fn leaf_of_mut(&mut self, key: &[u8]) -> Option<&mut L> {
         match self {
             LeafIndex::List(list) => {
                 let at = upper_bound(list, key).checked_sub(1)?;
@@ -71,7 +63,7 @@ impl LeafIndex {
         }
     }
 
-    pub fn last_mut(&mut self) -> Option<(&Key, &mut Leaf)> {
+    pub fn last_mut(&mut self) -> Option<(&Key, &mut L)> {
         match self {
             LeafIndex::List(list) => list.last_mut().map(|(first, leaf)| (&*first, leaf)),
             LeafIndex::Map(map) => map.iter_mut().next_back(),
@@ -79,7 +71,7 @@ impl LeafIndex {
     }
 
     /// Inserts a leaf. Panics if its separator key is already in use.
-    pub fn insert(&mut self, first: Key, leaf: Leaf) {
+    pub fn insert(&mut self, first: Key, leaf: L) {
         if let LeafIndex::List(list) = self
             && list.len() == LIST_LEAVES
         {
@@ -99,7 +91,7 @@ impl LeafIndex {
         }
     }
 
-    pub fn remove(&mut self, first: &Key) -> Option<Leaf> {
+    pub fn remove(&mut self, first: &Key) -> Option<L> {
         match self {
             LeafIndex::List(list) => {
                 let at = list.binary_search_by(|(known, _)| known.cmp(first)).ok()?;
@@ -112,7 +104,7 @@ impl LeafIndex {
     }
 
     /// Returns the leaves whose separator keys are in the range, which must not be inverted.
-    pub fn range(&self, (start, end): (Bound<&[u8]>, Bound<&[u8]>)) -> Leaves<'_> {
+    pub fn range(&self, (start, end): (Bound<&[u8]>, Bound<&[u8]>)) -> Leaves<'_, L> {
         match self {
             LeafIndex::List(list) => {
                 let from = match start {
@@ -133,25 +125,25 @@ impl LeafIndex {
 }
 
 /// Returns the number of leaves whose separator key is at most `key`.
-fn upper_bound(list: &[(Key, Leaf)], key: &[u8]) -> usize {
+fn upper_bound<L>(list: &[(Key, L)], key: &[u8]) -> usize {
     list.partition_point(|(first, _)| compare(first.as_slice(), key).is_le())
 }
 
 /// A double-ended iterator over separator keys and their leaves.
 #[derive(Clone, Debug)]
-pub enum Leaves<'a> {
-    List(std::slice::Iter<'a, (Key, Leaf)>),
-    Map(btree_map::Range<'a, Key, Leaf>),
+pub enum Leaves<'a, L> {
+    List(std::slice::Iter<'a, (Key, L)>),
+    Map(btree_map::Range<'a, Key, L>),
 }
 
-impl Default for Leaves<'_> {
+impl<L> Default for Leaves<'_, L> {
     fn default() -> Self {
         Leaves::List([].iter())
     }
 }
 
-impl<'a> Iterator for Leaves<'a> {
-    type Item = (&'a Key, &'a Leaf);
+impl<'a, L> Iterator for Leaves<'a, L> {
+    type Item = (&'a Key, &'a L);
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
@@ -161,7 +153,7 @@ impl<'a> Iterator for Leaves<'a> {
     }
 }
 
-impl DoubleEndedIterator for Leaves<'_> {
+impl<L> DoubleEndedIterator for Leaves<'_, L> {
     fn next_back(&mut self) -> Option<Self::Item> {
         match self {
             Leaves::List(list) => list.next_back().map(|(first, leaf)| (first, leaf)),

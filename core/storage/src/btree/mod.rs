@@ -11,6 +11,7 @@
 //! [sorted run](run) of changes rebuilds each leaf once.
 
 mod entry;
+pub mod entry_map;
 mod leaf;
 mod leaf_index;
 mod record;
@@ -32,7 +33,7 @@ use crate::ordered_map::{ALL_KEYS, KeyRange, is_inverted};
 #[derive(Clone, Debug, Default)]
 pub struct PackedTree {
     /// The leaves, none of which is empty. The first leaf's separator is the empty key.
-    leaves: LeafIndex,
+    leaves: LeafIndex<Leaf>,
     len: usize,
     /// The bytes allocated for the leaves and their separator keys.
     bytes: u64,
@@ -362,7 +363,7 @@ fn separator(left: KeyRef<'_>, right: KeyRef<'_>) -> Key {
 /// A double-ended iterator over a key range.
 #[derive(Clone, Debug, Default)]
 pub struct Range<'a> {
-    leaves: Leaves<'a>,
+    leaves: Leaves<'a, Leaf>,
     front: LeafCursor<'a>,
     back: LeafCursor<'a>,
 }

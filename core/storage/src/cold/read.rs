@@ -382,11 +382,10 @@ impl<'a> ColdReader<'a> {
         is_wanted: F,
     ) -> Result<impl Iterator<Item = Result<ColdEntry, ColdWait>> + use<'a, F>, ColdError> {
         let (index, tree) = self.complete_index(id)?;
-        let entries =
-            if self.has_buffer { index.entries().range(range) } else { Default::default() };
+        let entries = self.has_buffer.then(|| index.entries().range(range)).into_iter().flatten();
         let entries = entries.map(|(key, entry)| IndexPointer {
-            primary_key: Key::new(entry.primary_key(key.as_slice())),
-            key: key.clone(),
+            primary_key: entry.primary_key(key),
+            key: key.to_key(),
             bucket: entry.bucket,
             is_flushed: false,
         });
