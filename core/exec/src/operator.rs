@@ -11,7 +11,7 @@ use basalt_expr::Expr;
 use basalt_expr::context::{ColumnSource, NoRow};
 use basalt_plan::Physical;
 use basalt_plan::fragment::FragmentRef;
-use basalt_plan::physical::TableScan;
+use basalt_plan::physical::{TableScan, TopN};
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, KeyOrder, RowRef};
 
@@ -585,6 +585,12 @@ pub fn offset_value(expr: Option<&Expr>, context: &ExecContext<'_>) -> SqlResult
     let negative =
         || SqlError::new(SqlState::InvalidRowCountInOffset, "OFFSET must not be negative");
     Ok(row_count(expr, context, negative)?.unwrap_or(0))
+}
+
+/// Evaluates the sum of a LIMIT and its OFFSET, which saturates at `u64::MAX`.
+pub fn top_rows(top: &TopN, context: &ExecContext<'_>) -> SqlResult<u64> {
+    let limit = limit_value(Some(&top.limit), context)?;
+    Ok(limit.saturating_add(offset_value(top.offset.as_ref(), context)?))
 }
 
 fn row_count(

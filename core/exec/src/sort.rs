@@ -3,14 +3,13 @@
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
-use basalt_expr::Expr;
 use basalt_plan::logical::SortKey;
 use basalt_plan::physical::{TOP_ROWS_MAX, TopN};
 use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
 use super::memory::Memory;
-use super::operator::{ExecNode, Operator, Row, RowInput, eval_exprs, limit_value, offset_value};
+use super::operator::{ExecNode, Operator, Row, RowInput, eval_exprs, top_rows};
 use crate::external_sort::{KeyComparator, SortSpec, SortedRows, Sorter};
 
 /// The operator for ORDER BY. The sort is stable.
@@ -34,6 +33,8 @@ struct SortInput {
     sorter: Sorter,
     /// LIMIT plus OFFSET for a top-N sort, or `None` for a full sort.
     limit: Option<usize>,
+    /// The source of the cutoff if the limit is too large for the sorter to apply.
+    large_limit: Option<LargeLimit>,
     /// For a top-N sort, the number of leading sort keys by which the input operator can skip rows
     /// that cannot be in the top N, or 0 if it cannot skip any.
     bound_columns: usize,
@@ -44,12 +45,35 @@ struct SortInput {
     input_done: bool,
 }
 
+/// The last in sort order among the first N rows to arrive. No later row in that order is among the
+/// top N, and finding this one needs no sort.
+struct LargeLimit {
+    order: KeyComparator,
+    /// The number of the N rows that have yet to arrive.
+    missing: usize,
+    last_keys: Row,
+}
+
+impl LargeLimit {
+    fn add(&mut self, keys: &Row) {
+        if self.missing > 0 {
+            self.missing -= 1;
+            if self.last_keys.is_empty() || self.order.compare(keys, &self.last_keys).is_gt() {
+                self.last_keys.clone_from(keys);
+            }
+        }
+    }
+}
+
 impl SortInput {
     /// Returns a new cutoff for a top-N sort: the leading sort keys of the N-th best row so far,
     /// after which the input operator may skip rows. Returns `None` if too few rows have arrived
     /// since the last cutoff, or if the input cannot use one.
     fn next_bound(&mut self, memory: &Memory) -> Option<&[Datum]> {
         let wanted = self.limit.filter(|wanted| *wanted > 0 && self.bound_columns > 0)?;
+        if let Some(LargeLimit { missing, last_keys, .. }) = &self.large_limit {
+            return (*missing == 0).then(|| &last_keys[..self.bound_columns]);
+        }
         // Computing a bound requires a sort, so wait for N / 2 more rows before the next one.
         let enough = if self.is_narrowed { wanted + wanted / 2 + 1 } else { wanted };
         if self.sorter.rows_in_memory() < enough {
@@ -68,17 +92,9 @@ impl<'p> SortExec<'p> {
     fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<SortInput> {
         let wanted = match self.top {
             None => self.kept,
-            Some(top) => {
-                let limit = limit_value(Some(&top.limit), context)?;
-                let wanted = limit.saturating_add(offset_value(top.offset.as_ref(), context)?);
-                (wanted <= TOP_ROWS_MAX).then_some(wanted as usize)
-            }
+            Some(top) => usize::try_from(top_rows(top, context)?).ok().filter(|n| *n < usize::MAX),
         };
-        let columns = self.keys.iter().map(|key| match key.expr {
-            Expr::Column { index, .. } => Some(index),
-            _ => None,
-        });
-        let columns: Vec<Option<usize>> = columns.collect();
+        let columns: Vec<_> = self.keys.iter().map(|key| key.expr.column_position()).collect();
         if let Some(kept) = self.kept {
             let order = columns.iter().zip(self.keys).map(|(at, key)| Some(((*at)?, key.order())));
             if let Some(order) = order.collect::<Option<Vec<_>>>() {
@@ -93,9 +109,19 @@ impl<'p> SortExec<'p> {
             }
             None => 0,
         };
-        let sorter = Sorter::new(SortSpec::new(KeyComparator::new(self.keys), columns), wanted);
+        let order = KeyComparator::new(self.keys);
+        let (small, large) = match wanted {
+            Some(wanted) if wanted as u64 > TOP_ROWS_MAX => (None, Some(wanted)),
+            wanted => (wanted, None),
+        };
+        let large_limit = large.filter(|_| bound_columns > 0).map(|missing| LargeLimit {
+            order: order.clone(),
+            missing,
+            last_keys: Vec::new(),
+        });
+        let sorter = Sorter::new(SortSpec::new(order, columns), small);
         let (is_narrowed, input_done) = (false, false);
-        Ok(SortInput { sorter, limit: wanted, bound_columns, is_narrowed, input_done })
+        Ok(SortInput { sorter, limit: wanted, large_limit, bound_columns, is_narrowed, input_done })
     }
 }
 
@@ -109,6 +135,7 @@ impl Operator for SortExec<'_> {
                 ready!(state.sorter.poll_ready(context))?;
                 let has_more = ready!(self.input.consume_batch(context, |row| {
                     let keys = eval_exprs(self.keys.iter().map(|key| &key.expr), &row, context)?;
+                    state.large_limit.iter_mut().for_each(|limit| limit.add(&keys));
                     state.sorter.add(keys, row, context.memory)
                 }))?;
                 state.input_done = !has_more;

@@ -58,6 +58,14 @@ impl Expr {
             _ => None,
         }
     }
+
+    /// Returns the position of the column if the expression is a plain column reference.
+    pub fn column_position(&self) -> Option<usize> {
+        match self {
+            Expr::Column { index, .. } => Some(*index),
+            _ => None,
+        }
+    }
 }
 
 /// Returns whether `expr` yields NULL whenever any operand is NULL.

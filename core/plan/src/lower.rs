@@ -9,8 +9,8 @@ use basalt_types::{SqlType, memcomparable};
 
 use super::logical::{Join, JoinKind, LockedTable, Logical, Mark, Scan, SetKind, SortKey};
 use super::physical::{
-    AggregatePhase, DependentJoin, HashAggregate, HashJoin, LockPhase, MarkJoin, NestedLoop,
-    Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
+    AggregatePhase, DependentJoin, GroupLimit, HashAggregate, HashJoin, LockPhase, MarkJoin,
+    NestedLoop, Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
 use crate::access_path::PathChooser;
@@ -49,6 +49,7 @@ pub fn lower(plan: Logical) -> Physical {
             calls: group.calls,
             phase: AggregatePhase::Single,
             sets: group.sets,
+            limit: None,
             rows: group.rows.unwrap_or(1.0),
         }),
         Logical::Window { input, windows } => lower_window(*input, windows),
@@ -180,11 +181,7 @@ fn lower_project(input: Logical, exprs: Vec<Expr>) -> Physical {
 
 /// Returns the column positions of `exprs`, or `None` unless all are plain column references.
 pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
-    let column = |e: &Expr| match e {
-        Expr::Column { index, .. } => Some(*index),
-        _ => None,
-    };
-    exprs.iter().map(column).collect()
+    exprs.iter().map(Expr::column_position).collect()
 }
 
 fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
@@ -192,7 +189,45 @@ fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Phy
     if let (Some(top), Some(limit)) = (sort_limit_mut(&mut input), &limit) {
         *top = Some(TopN { limit: limit.clone(), offset: offset.clone() });
     }
+    limit_groups(&mut input);
     Physical::Limit { input, limit, offset }
+}
+
+/// If `plan` is a top-N sort of an aggregation by its grouping keys, and a scan below can stop early
+/// in that order, tells the aggregation which groups are needed.
+fn limit_groups(plan: &mut Physical) -> Option<()> {
+    let (mut below, keys, top) = match plan {
+        Physical::Project { input, .. } => return limit_groups(input),
+        Physical::Mark(mark) => return limit_groups(&mut mark.input),
+        Physical::Sort { input, keys, top: Some(top) } => (&mut **input, keys, top),
+        _ => return None,
+    };
+    let is_key = |key: &&SortKey| {
+        let ty = key.expr.ty();
+        key.expr.column_position().is_some()
+            && memcomparable::is_orderable(ty)
+            && ty.element().is_none()
+    };
+    let mut order: Vec<SortKey> = keys.iter().take_while(is_key).cloned().collect();
+    while let Physical::Project { input, exprs } = below {
+        (!exprs.iter().any(Expr::is_volatile)).then_some(())?;
+        let source = |key: SortKey| {
+            let expr = exprs[key.expr.column_position()?].clone();
+            Some(SortKey { expr, ..key })
+        };
+        order = order.into_iter().map_while(source).collect();
+        below = input;
+    }
+    let Physical::Aggregate(node) = below else { return None };
+    let is_grouped =
+        |key: &SortKey| key.expr.column_position().is_some_and(|at| at < node.keys.len());
+    let order: Vec<SortKey> = order.into_iter().take_while(is_grouped).collect();
+    let is_fixed = !top.limit.is_volatile() && !top.offset.as_ref().is_some_and(Expr::is_volatile);
+    let stops_early = node.input.driving_scans().iter().any(|scan| scan.stops_early);
+    if !order.is_empty() && node.sets.is_none() && is_fixed && stops_early {
+        node.limit = Some(GroupLimit { order, top: top.clone() });
+    }
+    Some(())
 }
 
 /// Finds the sort that feeds a LIMIT and returns its `top` field, so that the caller can make it a

@@ -87,7 +87,7 @@ pub enum Physical {
     },
 }
 
-/// The largest LIMIT plus OFFSET for a top-N sort. Above it, the whole input is sorted.
+/// The largest LIMIT plus OFFSET for which a top-N sort keeps only that many rows in memory.
 pub const TOP_ROWS_MAX: u64 = 16 * 1_024;
 
 /// The LIMIT and OFFSET that make a sort a top-N sort.
@@ -324,8 +324,18 @@ pub struct HashAggregate {
     /// The `GROUPING SETS`, each a list of positions in the grouping keys, or `None` for a plain
     /// `GROUP BY`. Only used in single-phase aggregation.
     pub sets: Option<Vec<Vec<usize>>>,
+    /// The groups that suffice for a top-N sort above, or `None` if all are needed.
+    pub limit: Option<GroupLimit>,
     /// The estimated number of output rows.
     pub rows: f64,
+}
+
+/// The groups that have one of the first `top` values in the sort `order`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupLimit {
+    /// Grouping keys, as columns of the aggregation's output.
+    pub order: Vec<SortKey>,
+    pub top: TopN,
 }
 
 /// The role of an aggregation node in single-phase or two-phase aggregation.
@@ -470,7 +480,8 @@ impl Physical {
             }
             Physical::Aggregate(node) => {
                 let calls = node.calls.iter_mut().flat_map(AggregateCall::exprs_mut);
-                node.keys.iter_mut().chain(calls).collect()
+                let bounds = node.limit.iter_mut().flat_map(|limit| limit.top.exprs_mut());
+                node.keys.iter_mut().chain(calls).chain(bounds).collect()
             }
             Physical::Window { windows, .. } => windows.exprs_mut(),
             Physical::Sort { keys, top, .. } => {

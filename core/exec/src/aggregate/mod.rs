@@ -8,6 +8,7 @@
 //! Input from table scans and hash joins is aggregated in vectorized batches where possible. Groups
 //! that do not fit in memory are spilled to disk.
 
+mod first_groups;
 mod group_ids;
 mod groups;
 mod spill;
@@ -25,6 +26,7 @@ use super::memory::OutputReservation;
 use super::operator::{BATCH_ROWS, Operator, Row, RowInput, open};
 use crate::key_encoding::group_key;
 use crate::vectorized_plan::{BatchInput, BatchOutput};
+use first_groups::FirstGroups;
 use groups::{Group, GroupTable, allocate_group, new_group};
 use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;
@@ -33,6 +35,9 @@ use vectorized::BatchValues;
 pub struct HashAggregateExec<'p> {
     plan: &'p HashAggregate,
     source: AggregateInput<'p>,
+    /// The groups that are needed, if not all are.
+    first: Option<Box<FirstGroups<'p>>>,
+    is_started: bool,
     /// Whether the input is exhausted.
     input_done: bool,
     stage: Stage,
@@ -84,14 +89,22 @@ impl<'p> HashAggregateExec<'p> {
                 assert!(added.is_ok(), "adding a preallocated group cannot fail");
             }
         }
-        let batches =
-            vectorized::is_vectorizable(plan).then(|| BatchInput::open(&plan.input)).flatten();
+        let is_vectorized = plan.limit.is_none() && vectorized::is_vectorizable(plan);
+        let batches = is_vectorized.then(|| BatchInput::open(&plan.input)).flatten();
         let source = match batches {
             Some(input) => AggregateInput::Batches(Box::new(input), Vec::new().into_iter()),
             None => AggregateInput::Rows(RowInput::new(open(&plan.input))),
         };
         let stage = Stage::Build(Box::new(GroupBuilder { groups, ..GroupBuilder::default() }));
-        HashAggregateExec { plan, source, input_done: false, stage, disk_bytes: 0 }
+        HashAggregateExec {
+            plan,
+            source,
+            first: None,
+            is_started: false,
+            input_done: false,
+            stage,
+            disk_bytes: 0,
+        }
     }
 }
 
@@ -200,6 +213,7 @@ impl AggregateInput<'_> {
         &mut self,
         plan: &HashAggregate,
         builder: &mut GroupBuilder,
+        first: Option<&mut FirstGroups<'_>>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<bool>> {
         // A single group cannot be spilled, so it must stay within the memory limit.
@@ -210,7 +224,15 @@ impl AggregateInput<'_> {
         };
         let (input, rows) = match self {
             AggregateInput::Rows(input) => {
-                return input.consume_batch(context, |row| add_row(&row));
+                let Some(first) = first else {
+                    return input.consume_batch(context, |row| add_row(&row));
+                };
+                let has_more = input.consume_batch(context, |row| {
+                    let is_needed = context.memory.overcommit(|| first.admit(&row, context))?;
+                    if is_needed { add_row(&row) } else { Ok(()) }
+                });
+                first.narrow(&mut input.operator);
+                return has_more;
             }
             AggregateInput::Batches(input, rows) => (input, rows),
         };
@@ -250,13 +272,15 @@ impl AggregateInput<'_> {
     }
 }
 
-impl Operator for HashAggregateExec<'_> {
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+impl HashAggregateExec<'_> {
+    /// Returns the next batch of groups, which is empty at the end.
+    fn next_groups(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let plan = self.plan;
         if let Stage::Build(builder) = &mut self.stage {
             while !self.input_done {
                 ready!(builder.poll_ready(plan, context))?;
-                self.input_done = !ready!(self.source.poll_add(plan, builder, context))?;
+                let first = self.first.as_deref_mut();
+                self.input_done = !ready!(self.source.poll_add(plan, builder, first, context))?;
             }
             if is_one_group(plan) {
                 ready!(builder.poll_group(context, |group| group.poll_spilled(plan, context)))?;
@@ -291,7 +315,29 @@ impl Operator for HashAggregateExec<'_> {
             }
             Stage::Merge(groups) => ready!(groups.poll_batch(plan, context))?,
         };
-        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+        Poll::Ready(Ok(batch))
+    }
+}
+
+impl Operator for HashAggregateExec<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if !std::mem::replace(&mut self.is_started, true)
+            && let AggregateInput::Rows(input) = &mut self.source
+        {
+            self.first = FirstGroups::start(self.plan, &mut input.operator, context)?.map(Box::new);
+        }
+        loop {
+            let mut batch = ready!(self.next_groups(context))?;
+            if batch.is_empty() {
+                return Poll::Ready(Ok(None));
+            }
+            if let Some(first) = &self.first {
+                batch = first.complete(batch, context)?;
+            }
+            if !batch.is_empty() {
+                return Poll::Ready(Ok(Some(batch)));
+            }
+        }
     }
 
     fn disk_bytes(&self) -> u64 {

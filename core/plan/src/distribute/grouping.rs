@@ -20,7 +20,10 @@ const ROWS_PER_GROUP: f64 = 4.0;
 
 impl Planner<'_> {
     pub fn place_aggregate(&self, node: &mut HashAggregate, mobility: Mobility) -> Output {
-        let mut input = self.place(&mut node.input, &Demand::All);
+        let mut input = match node.limit {
+            Some(_) => self.place_top_n_input(&mut node.input),
+            None => self.place(&mut node.input, &Demand::All),
+        };
         if !input.is_sharded() || mobility == Mobility::CoordinatorOnly || node.sets.is_some() {
             gather(&mut node.input, &mut input, &Demand::All);
         } else if !input.is_grouped_by(&node.keys) {
@@ -46,6 +49,10 @@ impl Planner<'_> {
                 split(node);
             }
         }
+        if node.limit.is_some() {
+            // Only the cutoff over all replica sets tells which groups each of them has completed.
+            return gather(&mut node.input, input, &Demand::All);
+        }
         self.group(&mut node.input, input, &node.keys);
     }
 
@@ -60,7 +67,12 @@ impl Planner<'_> {
         }
     }
 
-    pub fn place_distinct(&self, input: &mut Physical, columns: &[(usize, SqlType)]) -> Output {
+    pub fn place_distinct(
+        &self,
+        input: &mut Physical,
+        columns: &[(usize, SqlType)],
+        demand: &Demand,
+    ) -> Output {
         let distinct = |input| Physical::Distinct { input, columns: columns.to_vec() };
         let mobility = Mobility::of_node(input);
         // DISTINCT ON keeps the first row of each group in the sort order, and its result is sorted.
@@ -79,7 +91,11 @@ impl Planner<'_> {
             output.locus = Locus::Coordinator;
         } else if !output.is_grouped_by(&keys) {
             wrap(input, distinct);
-            self.group(input, &mut output, &keys);
+            match demand {
+                // That many distinct rows from any one replica set are enough.
+                Demand::First(_) => gather(input, &mut output, demand),
+                _ => self.group(input, &mut output, &keys),
+            }
         }
         Output::new(output.locus, output.rows / ROWS_PER_GROUP)
     }
@@ -189,9 +205,10 @@ fn remove_duplicates(node: &mut HashAggregate, input: &mut Output) {
 /// Turns `node` into the final phase of an aggregation, and inserts the partial phase below it.
 fn split(node: &mut HashAggregate) {
     let (keys, calls, rows) = (node.keys.clone(), node.calls.clone(), node.rows);
+    let limit = node.limit.clone();
     wrap(&mut node.input, |input| {
         let phase = AggregatePhase::Partial;
-        Physical::Aggregate(HashAggregate { input, keys, calls, phase, sets: None, rows })
+        Physical::Aggregate(HashAggregate { input, keys, calls, phase, sets: None, limit, rows })
     });
     node.phase = AggregatePhase::Final;
     node.keys.iter_mut().enumerate().for_each(|(at, key)| *key = Expr::column(at, key.ty()));

@@ -55,7 +55,7 @@ impl Planner<'_> {
             Physical::Mark(mark) => self.place_mark_join(mark, mobility, demand),
             Physical::Aggregate(node) => self.place_aggregate(node, mobility),
             Physical::Window { input, windows } => self.place_window(input, windows, mobility),
-            Physical::Distinct { input, columns } => self.place_distinct(input, columns),
+            Physical::Distinct { input, columns } => self.place_distinct(input, columns, demand),
             Physical::SetOperation { left, right, types, .. } => {
                 self.place_set_operation([left, right], types)
             }
@@ -102,7 +102,7 @@ impl Planner<'_> {
 
     /// Plans the `input` of a top-N sort. No sort can stop a scan on the other side of a motion, so
     /// if one would come between them, the coordinator pages through the scan instead.
-    fn place_top_n_input(&self, input: &mut Physical) -> Output {
+    pub fn place_top_n_input(&self, input: &mut Physical) -> Output {
         let stoppable = |plan: &mut Physical| {
             let scans = plan.driving_scans().into_iter();
             scans.filter(|scan| scan.stops_early && scan.spans_replica_sets()).count()

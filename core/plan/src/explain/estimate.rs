@@ -5,7 +5,7 @@ use basalt_expr::Expr;
 use basalt_types::{Datum, SqlType};
 
 use crate::cost::{self, Estimate};
-use crate::physical::{Physical, TopN};
+use crate::physical::{HashAggregate, Physical, TopN};
 use crate::selectivity::{ColumnProfile, KnownValues, SMALL_TABLE_ROWS, Selectivity};
 
 /// The assumed size in bytes of a value of variable length.
@@ -38,6 +38,9 @@ pub fn of_node(plan: &Physical, inputs: &[Estimate]) -> Estimate {
         Physical::DependentJoin(join) => first.dependent_join(second.total, join.rows),
         Physical::Mark(mark) if mark.arguments.is_empty() => first.hash_join(second, first.rows),
         Physical::Mark(_) => first.dependent_join(second.total, first.rows),
+        Physical::Aggregate(HashAggregate { limit: Some(_), rows, .. }) => {
+            first.streamed(cost::HASH_ROW, *rows)
+        }
         Physical::Aggregate(node) => first.consumed(cost::HASH_ROW, node.rows),
         Physical::Motion(_) => {
             Estimate::new(first.rows, first.total + cost::ROUND_TRIP, first.rows * cost::ROW)

@@ -19,8 +19,8 @@ use crate::logical::{
 };
 use crate::lower::layout_of;
 use crate::physical::{
-    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
-    MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan, TopN,
+    Access, AggregatePhase, Buckets, DependentJoin, GroupLimit, HashAggregate, HashJoin, MarkJoin,
+    Motion, MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan, TopN,
 };
 use crate::spans::{BoundExpr, KeyValues, Span};
 use crate::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind, Windows};
@@ -369,7 +369,8 @@ code_enum!(SetKind { 1 = Union, 2 = Intersect, 3 = Except, });
 code_struct!(SortKey { expr, descending, nulls_first });
 code_struct!(TopN { limit, offset });
 
-code_struct!(HashAggregate { input, keys, calls, phase, sets; rows = 0.0 });
+code_struct!(GroupLimit { order, top });
+code_struct!(HashAggregate { input, keys, calls, phase, sets, limit; rows = 0.0 });
 code_enum!(AggregatePhase { 1 = Single, 2 = Partial, 3 = Final, });
 code_struct!(AggregateCall { aggregate, args, distinct, filter, order });
 code_struct!(Windows { partition, order, calls });

@@ -155,7 +155,8 @@ pub fn push_to_scans(plan: &mut Logical, condition: &Expr) -> bool {
             reads_only(&|at| columns.contains(&at)) && push_to_scans(input, condition)
         }
         Logical::Window { input, windows } => {
-            let keys: Vec<usize> = windows.partition.iter().filter_map(column_position).collect();
+            let keys: Vec<usize> =
+                windows.partition.iter().filter_map(Expr::column_position).collect();
             reads_only(&|at| keys.contains(&at)) && push_to_scans(input, condition)
         }
         Logical::Mark(mark) => {
@@ -180,17 +181,13 @@ pub fn push_to_scans(plan: &mut Logical, condition: &Expr) -> bool {
     }
 }
 
-fn column_position(expr: &Expr) -> Option<usize> {
-    if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
-}
-
 /// Adds `condition`, which is over the output of `scan`, to its conditions if a key could use it.
 fn add_condition(scan: &mut Scan, condition: &Expr) -> bool {
     let Relation::Table(table) = &scan.relation else { return false };
     let mut added = condition.clone();
     renumber(&mut added, |at| scan.columns[at]);
     if let Expr::IsNull { input, negated: true } = &added
-        && column_position(input).is_some_and(|at| !table.columns[at].nullable)
+        && input.column_position().is_some_and(|at| !table.columns[at].nullable)
     {
         return true;
     }

@@ -27,7 +27,6 @@ use basalt_plan::cost::{self, Estimate};
 use basalt_plan::logical::{
     AggregateCall, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan, SetKind, SortKey,
 };
-use basalt_plan::physical::TOP_ROWS_MAX;
 use basalt_plan::{Logical, plain_columns};
 use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::{Datum, KeyOrder, SqlType};
@@ -49,13 +48,22 @@ pub struct Goal {
     pub order: Vec<(usize, KeyOrder)>,
     /// The fraction of the rows after which the consumer stops, if they arrive in that order.
     pub fraction: f64,
-    /// Whether a sort at this place becomes a top-N sort.
-    is_top_n: bool,
+    consumer: Consumer,
+}
+
+/// The node that receives all rows of a plan, after projections at most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Consumer {
+    /// A `LIMIT`, which makes a sort a top-N sort.
+    Limit,
+    /// A top-N sort, which lets an aggregation stop after its first groups.
+    TopNSort,
+    Other,
 }
 
 impl Goal {
     /// The goal of a consumer that reads all rows.
-    pub const ALL: Goal = Goal { order: Vec::new(), fraction: 1.0, is_top_n: false };
+    pub const ALL: Goal = Goal { order: Vec::new(), fraction: 1.0, consumer: Consumer::Other };
 
     /// Returns the goal for an input, in which `position` locates each sort column that it
     /// supplies. Returns `None` if the input cannot provide the order.
@@ -65,7 +73,7 @@ impl Goal {
         (order.is_empty() == self.order.is_empty()).then_some(Goal {
             order,
             fraction: self.fraction,
-            is_top_n: false,
+            consumer: Consumer::Other,
         })
     }
 
@@ -239,13 +247,10 @@ impl Search<'_> {
         if let Logical::Scan(scan) = input {
             goal.order.iter().for_each(|(at, _)| read_indexed_expr(scan, &mut exprs[*at]));
         }
-        let source = |at: usize| match exprs[at] {
-            Expr::Column { index, .. } => Some(index),
-            _ => None,
-        };
+        let source = |at: usize| exprs[at].column_position();
         let may_skip_rows = goal.order.is_empty() || !exprs.iter().any(Expr::is_volatile);
         let below = goal.for_input(source).filter(|_| may_skip_rows);
-        let below = below.map(|below| Goal { is_top_n: goal.is_top_n, ..below });
+        let below = below.map(|below| Goal { consumer: goal.consumer, ..below });
         let planned = self.plan_input(input, below, goal);
         absorb_projection(input, exprs.iter_mut());
         Planned { estimate: planned.estimate.streamed(cost::ROW, planned.estimate.rows), ..planned }
@@ -255,7 +260,9 @@ impl Search<'_> {
         let width = mark.input.width();
         let may_skip_rows = goal.order.is_empty() || !mark.subquery.is_volatile();
         let below = goal.for_input(|at| (at < width).then_some(at)).filter(|_| may_skip_rows);
-        let below = below.map(|below| Goal { is_top_n: goal.is_top_n, ..below });
+        let consumer =
+            if goal.consumer == Consumer::Limit { goal.consumer } else { Consumer::Other };
+        let below = below.map(|below| Goal { consumer, ..below });
         let input = self.plan_input(&mut mark.input, below, goal);
         let (subquery, rows) = (self.plan(&mut mark.subquery, &Goal::ALL), input.estimate.rows);
         let estimate = match mark.kind {
@@ -294,18 +301,16 @@ impl Search<'_> {
         let Some(limit) = limit else { return self.plan_input(input, None, goal) };
         let wanted = self.estimator.limit_rows(limit, offset.as_ref());
         let fraction = (wanted.max(1.0) / self.estimator.rows(input)).min(1.0);
-        let below = Goal { order: Vec::new(), fraction, is_top_n: wanted <= TOP_ROWS_MAX as f64 };
+        let below = Goal { order: Vec::new(), fraction, consumer: Consumer::Limit };
         let estimate = self.plan(input, &below).estimate.limited(wanted);
         Planned { estimate, is_ordered: goal.order.is_empty() }
     }
 
     fn plan_sort(&self, input: &mut Logical, keys: &[SortKey], goal: &Goal) -> Planned {
-        let order = keys.iter().map_while(|key| match key.expr {
-            Expr::Column { index, .. } => Some((index, key.order())),
-            _ => None,
-        });
-        let below = Goal { order: order.collect(), fraction: goal.fraction, is_top_n: false };
-        let estimate = if goal.is_top_n && !below.order.is_empty() {
+        let order = keys.iter().map_while(|key| Some((key.expr.column_position()?, key.order())));
+        let below =
+            Goal { order: order.collect(), fraction: goal.fraction, consumer: Consumer::TopNSort };
+        let estimate = if goal.consumer == Consumer::Limit && !below.order.is_empty() {
             let Planned { estimate, is_ordered } = self.plan(input, &below);
             Estimate::new(
                 estimate.rows,
@@ -325,12 +330,19 @@ impl Search<'_> {
             *plan = extremes;
             return Planned { estimate, is_ordered };
         }
-        let input = self.plan(&mut group.input, &Goal::ALL).estimate;
+        let may_stop = goal.consumer == Consumer::TopNSort
+            && goal.fraction < EARLY_STOP_FRACTION
+            && group.sets.is_none();
+        let below = goal.for_input(|at| group.keys.get(at)?.column_position()).filter(|_| may_stop);
+        let input = self.plan(&mut group.input, below.as_ref().unwrap_or(&Goal::ALL));
         let calls = group.calls.iter_mut().flat_map(AggregateCall::exprs_mut);
         absorb_projection(&mut group.input, group.keys.iter_mut().chain(calls));
         let rows = self.estimator.groups(&group.input, group.keys.iter().flat_map(Expr::columns));
         group.rows = Some(rows);
-        Planned { estimate: input.consumed(cost::HASH_ROW, rows), is_ordered }
+        if below.is_some() && input.is_ordered {
+            return Planned { estimate: input.estimate.streamed(cost::HASH_ROW, rows), ..input };
+        }
+        Planned { estimate: input.estimate.consumed(cost::HASH_ROW, rows), is_ordered }
     }
 
     /// Plans an ungrouped aggregation of only `min` and `max` calls so that each call reads one row
@@ -365,7 +377,7 @@ impl Search<'_> {
         push_to_scans(&mut input, &not_null).then_some(())?;
         let key = SortKey { expr: column.clone(), descending, nulls_first: descending };
         let fraction = 1.0 / self.estimator.rows(&input);
-        let goal = Goal { order: vec![(*index, key.order())], fraction, is_top_n: false };
+        let goal = Goal { order: vec![(*index, key.order())], fraction, consumer: Consumer::Other };
         let planned = Some(self.plan(&mut input, &goal)).filter(|planned| planned.is_ordered)?;
         let first = Logical::Limit {
             input: Box::new(Logical::Sort { input, keys: vec![key] }),
