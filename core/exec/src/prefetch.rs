@@ -270,7 +270,7 @@ impl Reader for Announcer<'_> {
         self.reader.supports_filters()
     }
 
-    fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(&self, _: &VirtualTable, _: Option<&[Datum]>) -> SqlResult<Vec<Vec<Datum>>> {
         Ok(Vec::new())
     }
 }

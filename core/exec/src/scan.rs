@@ -9,6 +9,7 @@ use basalt_base::{BucketId, SqlError, SqlResult, SqlState, Wire};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::access_path::{self, ProvidedOrder};
+use basalt_plan::cost::VIRTUAL_LOOKUP;
 use basalt_plan::explain::Carrier;
 use basalt_plan::inverted_search::Searchable;
 use basalt_plan::logical::Series;
@@ -645,7 +646,7 @@ fn point_keys(
     Ok(found)
 }
 
-/// The operator that scans a virtual table. Such tables are small and are materialized in full.
+/// The operator that scans a virtual table, whose rows are built in full or for certain keys.
 pub struct VirtualScanExec<'p> {
     plan: &'p VirtualScan,
     /// The filter, with parameters and session values inlined.
@@ -658,6 +659,19 @@ pub struct VirtualScanExec<'p> {
 impl<'p> VirtualScanExec<'p> {
     pub fn new(plan: &'p VirtualScan) -> VirtualScanExec<'p> {
         VirtualScanExec { plan, filter: None, rows: None, at: 0 }
+    }
+
+    /// Evaluates the keys to look up. Returns `None` if the filter has none, or if one fails, in
+    /// which case the first row that evaluates it raises the error.
+    fn keys(&self, context: &ExecContext<'_>) -> Option<Vec<Datum>> {
+        let mut keys = Vec::new();
+        for expr in self.plan.table.lookup_values(self.filter.as_ref()?)? {
+            match value(expr, context).ok()? {
+                Datum::Array(elements) => keys.extend(elements.iter().cloned()),
+                key => keys.push(key),
+            }
+        }
+        Some(keys)
     }
 }
 
@@ -675,7 +689,14 @@ impl Operator for VirtualScanExec<'_> {
                     // the failing subexpression.
                     let _ = exchange::inline_session_values(filter, context);
                 }
-                self.rows.insert(context.virtual_rows(&self.plan.table)?)
+                let rows = match self.keys(context) {
+                    Some(keys) => {
+                        context.slice.charge_rows(keys.len() * VIRTUAL_LOOKUP as usize);
+                        Rc::new(context.reader.virtual_rows(&self.plan.table, Some(&keys))?)
+                    }
+                    None => context.virtual_rows(&self.plan.table)?,
+                };
+                self.rows.insert(rows)
             }
         };
         let mut batch = Vec::new();

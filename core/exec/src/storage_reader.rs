@@ -153,8 +153,13 @@ pub trait Reader {
         false
     }
 
-    /// Returns all rows of a virtual table, with all its columns.
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>>;
+    /// Returns the rows of a virtual table, with all its columns. If `keys` is given, it may omit the
+    /// rows that have none of these values in a [key column](VirtualTable::keys).
+    fn virtual_rows(
+        &self,
+        table: &VirtualTable,
+        keys: Option<&[Datum]>,
+    ) -> SqlResult<Vec<Vec<Datum>>>;
 
     /// Reports a row on which the statement's error depends. The error is not final until the row
     /// could be locked in `mode`, because a concurrent transaction may be about to change it.

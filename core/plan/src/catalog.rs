@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, IndexId, SqlResult, TableId, UserId};
 use basalt_catalog::published_tables::RowChange;
+use basalt_expr::operator::OperatorAction;
+use basalt_expr::{CompareOp, Expr};
 use basalt_types::SqlType;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
@@ -21,6 +23,59 @@ pub struct VirtualTable {
     pub schema: String,
     pub name: String,
     pub columns: Vec<VirtualColumn>,
+    /// The positions of the columns by which rows can be looked up.
+    pub keys: Vec<usize>,
+}
+
+impl VirtualTable {
+    /// Returns the values to look up if `condition`, or a part of that conjunction, requires a key
+    /// column to equal one of them. An array stands for its elements.
+    pub fn lookup_values<'c>(&self, condition: &'c Expr) -> Option<&'c [Expr]> {
+        let (key, values): (&Expr, _) = match condition {
+            Expr::And(parts) => return parts.iter().find_map(|part| self.lookup_values(part)),
+            Expr::Compare { op: CompareOp::Eq, left, right } if left.is_row_independent() => {
+                (right, std::slice::from_ref(&**left))
+            }
+            Expr::Compare { op: CompareOp::Eq, left, right } => {
+                (left, std::slice::from_ref(&**right))
+            }
+            Expr::InList { input, list, negated: false } => (input, &list[..]),
+            Expr::AnyArray {
+                left,
+                op: OperatorAction::Compare(CompareOp::Eq),
+                array,
+                all: false,
+            } => (left, std::slice::from_ref(&**array)),
+            _ => return None,
+        };
+        let is_fixed = |value: &Expr| {
+            value.is_row_independent()
+                && !value.is_volatile()
+                && !value.calls_user_code()
+                && value.ty().nondeterministic_collation().is_none()
+        };
+        (self.is_key(key) && values.iter().all(is_fixed)).then_some(values)
+    }
+
+    /// Returns whether `expr` is a key column, possibly converted in a way that keeps its value.
+    fn is_key(&self, expr: &Expr) -> bool {
+        match expr {
+            Expr::Column { index, .. } => self.keys.contains(index),
+            Expr::Collate { input, ty, .. } => {
+                ty.nondeterministic_collation().is_none() && self.is_key(input)
+            }
+            Expr::Cast { input, ty, typmod: -1, .. } => {
+                let types = (input.ty().uncollated(), ty.uncollated());
+                let keeps_value = matches!(
+                    types,
+                    (SqlType::Name, SqlType::Text | SqlType::Varchar)
+                        | (SqlType::Oid, SqlType::Regclass)
+                );
+                keeps_value && ty.nondeterministic_collation().is_none() && self.is_key(input)
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A column of a virtual table.

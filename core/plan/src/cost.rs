@@ -22,6 +22,9 @@ pub const RESTART: f64 = 20.0;
 pub const BATCHED_READ: f64 = 20.0;
 /// The cost of a request to other replica sets that nothing else shares.
 pub const ROUND_TRIP: f64 = 1_000.0;
+/// The cost of building all rows of a virtual table, and those for one key of a lookup.
+pub const VIRTUAL_TABLE: f64 = 10_000.0;
+pub const VIRTUAL_LOOKUP: f64 = 50.0;
 /// The cost that makes a method the last resort if a setting disables it.
 pub const DISABLED: f64 = 1e10;
 /// The assumed value of a `LIMIT` or `OFFSET` that is not known.

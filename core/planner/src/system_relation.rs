@@ -19,5 +19,6 @@ pub(crate) fn relation(found: &virtual_table::VirtualTable, schema: &str) -> Rel
         schema: schema.to_owned(),
         name: found.name.to_owned(),
         columns: found.columns.iter().map(column).collect(),
+        keys: found.key_columns(),
     }))
 }

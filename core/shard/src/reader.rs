@@ -35,6 +35,7 @@ use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
     AllVisibleRows, BucketScan, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
 };
+use basalt_sysviews::lookup::LookupKeys;
 use basalt_sysviews::virtual_table::{self, SessionObjects, SettingRow, VirtualTableContext};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
@@ -515,7 +516,11 @@ impl Reader for StoreReader<'_> {
         Ok(true)
     }
 
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(
+        &self,
+        table: &VirtualTable,
+        keys: Option<&[Datum]>,
+    ) -> SqlResult<Vec<Vec<Datum>>> {
         let Some(found) = virtual_table::by_oid(table.id.0) else {
             return Err(SqlError::internal(format!("virtual table {} does not exist", table.name)));
         };
@@ -531,6 +536,7 @@ impl Reader for StoreReader<'_> {
             activity,
             statistics,
             now,
+            keys: keys.and_then(LookupKeys::new).as_ref(),
         }))
     }
 }

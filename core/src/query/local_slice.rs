@@ -258,9 +258,13 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.with_store(&[], |reader| reader.run_query(plan, access))?
     }
 
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(
+        &self,
+        table: &VirtualTable,
+        keys: Option<&[Datum]>,
+    ) -> SqlResult<Vec<Vec<Datum>>> {
         let settings = self.store.setting_rows();
-        self.with_store(&settings, |reader| reader.virtual_rows(table))?
+        self.with_store(&settings, |reader| reader.virtual_rows(table, keys))?
     }
 
     fn lock_before_error(&self, table: &TableDef, bucket: BucketId, key: &[u8], mode: RowLock) {

@@ -326,7 +326,7 @@ impl Reader for BucketRecorder<'_> {
         true
     }
 
-    fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(&self, _: &VirtualTable, _: Option<&[Datum]>) -> SqlResult<Vec<Vec<Datum>>> {
         Ok(Vec::new())
     }
 }

@@ -585,7 +585,7 @@ impl Reader for Callbacks<'_, '_> {
         self.host.borrow_mut().read_committed_rows(&Arc::new(query), &mut rows).map(|()| rows)
     }
 
-    fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(&self, _: &VirtualTable, _: Option<&[Datum]>) -> SqlResult<Vec<Vec<Datum>>> {
         no_rows()
     }
 }

@@ -4,7 +4,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`virtual_table`] | the definition and lookup of virtual tables |
+//! | [`virtual_table`] | the definitions of virtual tables |
+//! | [`lookup`] | the keys by which a scan builds only some rows |
 //! | [`pg_catalog`] | `pg_catalog`, `information_schema` and the system information functions |
 //! | [`system_tables`] | the `_pico_*` tables |
 //!
@@ -18,6 +19,7 @@
 //! This crate must not know about plans, the executor or storage. It contacts no other instance:
 //! the caller collects cluster-wide activity before the scan.
 
+pub mod lookup;
 pub mod pg_catalog;
 mod plugin_tables;
 pub mod system_tables;

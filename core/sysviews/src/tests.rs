@@ -17,6 +17,7 @@ use basalt_types::privilege::RoleAttribute;
 use basalt_types::schema::{ColumnDef, IndexMethod};
 use basalt_types::{Datum, SqlType};
 
+use crate::lookup::LookupKeys;
 use crate::pg_catalog::deparse::{constraint_definition, index_definition};
 use crate::virtual_table::{
     SessionObjects, SettingRow, VirtualTable, VirtualTableContext, all, by_oid, find,
@@ -94,6 +95,14 @@ fn sample() -> RingState {
 }
 
 fn rows(state: &RingState, table: &VirtualTable) -> Vec<Vec<Datum>> {
+    look_up(state, table, None)
+}
+
+fn look_up(
+    state: &RingState,
+    table: &VirtualTable,
+    keys: Option<&LookupKeys<'_>>,
+) -> Vec<Vec<Datum>> {
     let settings = [SettingRow {
         name: "DateStyle".into(),
         value: "ISO, MDY".into(),
@@ -113,6 +122,7 @@ fn rows(state: &RingState, table: &VirtualTable) -> Vec<Vec<Datum>> {
         session,
         activity,
         now: 0,
+        keys,
     })
 }
 
@@ -256,6 +266,26 @@ fn every_row_fits_its_columns_and_holds_no_secret() {
             }
         }
     }
+}
+
+#[test]
+fn lookups_build_the_matching_rows_and_few_others() {
+    let (state, mut key_count) = (sample(), 0);
+    for table in all() {
+        for column in table.key_columns() {
+            key_count += 1;
+            let every = rows(&state, table);
+            for key in every.iter().map(|row| &row[column..=column]) {
+                let found = look_up(&state, table, LookupKeys::new(key).as_ref());
+                let is_match = |row: &&Vec<Datum>| row[column] == key[0];
+                let matching: Vec<_> = found.iter().filter(is_match).collect();
+                let expected: Vec<_> = every.iter().filter(is_match).collect();
+                assert_eq!(matching, expected, "{} by {key:?}", table.name);
+                assert!(found.len() < matching.len() + 10, "{} by {key:?}", table.name);
+            }
+        }
+    }
+    assert_eq!(key_count, 20, "every declared key is a column");
 }
 
 #[test]

@@ -22,6 +22,7 @@ use basalt_types::schema::{RelationKind, TableDef, ViewDef};
 use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, SqlType};
 
+use super::lookup::LookupKeys;
 use super::{pg_catalog, system_tables};
 
 /// The input from which virtual tables compute their rows: a snapshot of the cluster as seen by one
@@ -41,6 +42,8 @@ pub struct VirtualTableContext<'a> {
     pub statistics: &'a StatisticsByTable,
     /// The current time in microseconds since 2000-01-01 UTC.
     pub now: i64,
+    /// The keys of a [lookup](crate::lookup), or `None` if all rows are needed.
+    pub keys: Option<&'a LookupKeys<'a>>,
 }
 
 impl<'a> VirtualTableContext<'a> {
@@ -203,11 +206,22 @@ pub(super) fn no_rows(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     Vec::new()
 }
 
-/// Returns the user-defined tables, sequences and views, excluding those being created or dropped.
+/// Returns the virtual tables in the current database whose rows are needed, each with its schema.
+pub(super) fn system_relations<'a>(
+    view: &VirtualTableContext<'a>,
+) -> impl Iterator<Item = (&'a str, &'static VirtualTable)> + use<'a> {
+    let view = *view;
+    in_database(&view.ring.catalog).filter(move |(_, table)| view.selects(table.oid, table.name))
+}
+
+/// Returns the user-defined tables, sequences and views whose rows are needed, excluding those being
+/// created or dropped.
 pub(super) fn user_relations<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = &'a TableDef> {
-    view.ring.catalog.tables.iter().map(|t| &**t)
+    let all = view.keys.is_none().then(|| view.ring.catalog.tables.iter().map(|t| &**t));
+    let selected = view.keys.map(|keys| view.relations_with(keys));
+    all.into_iter().flatten().chain(selected.into_iter().flatten())
 }
 
 /// Returns the user-defined tables, excluding those being created or dropped.

@@ -620,7 +620,11 @@ impl Reader for TestDb {
         Ok(examined)
     }
 
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(
+        &self,
+        table: &VirtualTable,
+        _: Option<&[Datum]>,
+    ) -> SqlResult<Vec<Vec<Datum>>> {
         assert_eq!(table.name, "pg_tables");
         Ok(self
             .tables
@@ -654,6 +658,7 @@ impl Catalog for TestDb {
                 schema: schema.into(),
                 name: name.into(),
                 columns: vec![column("schemaname"), column("tablename")],
+                keys: Vec::new(),
             })));
         }
         let table = self.tables.iter().find(|t| t.schema == schema && t.name == name)?;

@@ -79,6 +79,12 @@ impl Tables {
         }
     }
 
+    /// Returns the relations in any schema that have this `name`, or an index that has it.
+    pub fn owners_of_name(&self, name: &str) -> impl Iterator<Item = TableId> {
+        let relations = self.by_name.values().filter_map(move |schema| schema.get(name));
+        relations.map(|(Relation::Table(id) | Relation::Index(id, _))| *id)
+    }
+
     /// Iterates over the tables of a schema in name order.
     pub fn in_schema(&self, schema: &str) -> impl Iterator<Item = &TableRef> {
         let relations = self.by_name.get(schema).into_iter().flat_map(BTreeMap::values);

@@ -429,7 +429,9 @@ fn describe(plan: &Physical) -> Node<'_> {
             let names: Vec<String> = scan.table.columns.iter().map(|c| c.name.clone()).collect();
             let columns = scan.columns.iter().map(|at| names[*at].clone()).collect();
             let filter = scan.filter.as_ref().map(|filter| format_expr(filter, &names));
-            Node::new(scan_title("Virtual Scan", &scan.table.name, &scan.alias), columns)
+            let keys = scan.filter.as_ref().and_then(|filter| scan.table.lookup_values(filter));
+            let title = if keys.is_some() { "Virtual Lookup" } else { "Virtual Scan" };
+            Node::new(scan_title(title, &scan.table.name, &scan.alias), columns)
                 .note_some("Filter", filter)
         }
         Physical::Series(_) => {

@@ -183,9 +183,16 @@ pub fn push_to_scans(plan: &mut Logical, condition: &Expr) -> bool {
 
 /// Adds `condition`, which is over the output of `scan`, to its conditions if a key could use it.
 fn add_condition(scan: &mut Scan, condition: &Expr) -> bool {
-    let Relation::Table(table) = &scan.relation else { return false };
     let mut added = condition.clone();
     renumber(&mut added, |at| scan.columns[at]);
+    let table = match &scan.relation {
+        Relation::Table(table) => table,
+        Relation::Virtual(table) => {
+            let is_usable = table.lookup_values(&added).is_some();
+            scan.conditions.extend(is_usable.then_some(added));
+            return is_usable;
+        }
+    };
     if let Expr::IsNull { input, negated: true } = &added
         && input.column_position().is_some_and(|at| !table.columns[at].nullable)
     {

@@ -192,9 +192,18 @@ impl Search<'_> {
 
     fn plan_scan(&self, plan: &mut Logical, goal: &Goal) -> Planned {
         let Logical::Scan(scan) = plan else { unreachable!("the plan is a scan") };
-        let Relation::Table(table) = scan.relation.clone() else {
-            let estimate = Estimate::new(self.estimator.rows(plan), cost::ROUND_TRIP, 0.0);
-            return Planned { estimate, is_ordered: goal.order.is_empty() };
+        let table = match scan.relation.clone() {
+            Relation::Table(table) => table,
+            Relation::Virtual(table) => {
+                let keys =
+                    scan.conditions.iter().find_map(|condition| table.lookup_values(condition));
+                let count =
+                    keys.map(|keys| self.estimator.catalog.known_values().list_length(keys));
+                let startup =
+                    count.map_or(cost::VIRTUAL_TABLE, |count| count * cost::VIRTUAL_LOOKUP);
+                let estimate = Estimate::new(self.estimator.rows(plan), startup, 0.0);
+                return Planned { estimate, is_ordered: goal.order.is_empty() };
+            }
         };
         if table.is_partitioned() {
             return partition_expansion::plan_partitions(self, plan, goal);

@@ -153,7 +153,11 @@ impl Reader for DistributedReader<'_> {
         Ok(locked.is_some_and(|locked| self.cache.has_seen(&locked)))
     }
 
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(
+        &self,
+        table: &VirtualTable,
+        keys: Option<&[Datum]>,
+    ) -> SqlResult<Vec<Vec<Datum>>> {
         let Some((statement, time)) = self.statement else {
             return Err(SqlError::internal("virtual table read without a session context"));
         };
@@ -164,7 +168,7 @@ impl Reader for DistributedReader<'_> {
         StoreReader::new(None, &ring, context.user, &settings, Timestamp::MAX)
             .with_time(time)
             .view_context(activity, &context.objects, &state.analyze.tables)
-            .virtual_rows(table)
+            .virtual_rows(table, keys)
     }
 }
 

@@ -21,7 +21,7 @@ use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
 use super::{IndexInfo, SchemaInfo, schemas, visible_indexes};
 use crate::virtual_table::{
-    VirtualColumn, VirtualTable, VirtualTableContext, in_database, int, text, text_or_null,
+    VirtualColumn, VirtualTable, VirtualTableContext, int, system_relations, text, text_or_null,
     user_sequences, user_tables, user_views,
 };
 
@@ -296,7 +296,7 @@ fn system_tables<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a str, &'static VirtualTable)> {
     let reads_all = rights(view).includes(READ_ALL_DATA);
-    in_database(&view.ring.catalog)
+    system_relations(view)
         .filter(move |(_, table)| reads_all || restricted_catalog(TableId(table.oid)).is_none())
 }
 
@@ -462,7 +462,7 @@ fn identity<'a>(
     let owns = |s: &SequenceDef| {
         s.owner.is_some_and(|o| o.table == table.id && usize::from(o.column) == column)
     };
-    user_sequences(view).map(|(_, s)| s).find(|s| owns(s))
+    view.ring.catalog.tables.iter().filter_map(|relation| relation.sequence()).find(|s| owns(s))
 }
 
 fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {

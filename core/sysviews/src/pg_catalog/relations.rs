@@ -28,7 +28,7 @@ use super::{
     table, visible_indexes,
 };
 use crate::virtual_table::{
-    VirtualTable, VirtualTableContext, all, array, in_database, int, letter, small, text,
+    VirtualTable, VirtualTableContext, all, array, int, letter, small, system_relations, text,
     text_or_null, user_relations, user_tables, user_views,
 };
 
@@ -354,7 +354,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             bound: None,
         })
     }));
-    rows.extend(in_database(&view.ring.catalog).map(|(schema, t)| {
+    rows.extend(system_relations(view).map(|(schema, t)| {
         class(&ClassRow {
             oid: t.oid,
             name: t.name,
@@ -409,12 +409,15 @@ fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum
     if parameters.is_empty() { Datum::Null } else { array(parameters.into_iter().map(text)) }
 }
 
-/// Returns all user-defined composite types.
+/// Returns the user-defined composite types whose rows are needed.
 fn composites<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a CompositeDef, &'a TypeDef)> + use<'a> {
-    view.ring.catalog.types.iter().filter_map(|type_def| match &type_def.kind {
-        TypeKind::Composite(def) => Some((def, &**type_def)),
+    let view = *view;
+    view.ring.catalog.types.iter().filter_map(move |type_def| match &type_def.kind {
+        TypeKind::Composite(def) if view.selects(def.relation_oid, &def.name) => {
+            Some((def, &**type_def))
+        }
         _ => None,
     })
 }
@@ -553,7 +556,7 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             })
         }));
     }
-    for (_, table) in in_database(&view.ring.catalog) {
+    for (_, table) in system_relations(view) {
         rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
             attribute(&AttributeRow {
                 relation: table.oid,
@@ -764,8 +767,8 @@ fn pg_tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let own = user_tables(view).map(|t| {
         row(&t.schema, &t.name, t.owner, !visible_indexes(t).is_empty(), t.security.is_enabled)
     });
-    let system = all().filter(|t| !is_view(t)).map(|t| row(t.schema, t.name, ADMIN, false, false));
-    own.chain(system).collect()
+    let system = all().filter(|t| view.selects(t.oid, t.name) && !is_view(t));
+    own.chain(system.map(|t| row(t.schema, t.name, ADMIN, false, false))).collect()
 }
 
 fn pg_indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -806,7 +809,7 @@ fn descriptions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |class: u32, oid: u32, part: usize, comment: &str| {
         vec![Datum::Oid(oid), Datum::Oid(class), int(part), text(comment)]
     };
-    let objects = view.ring.catalog.comments.iter();
+    let objects = view.ring.catalog.comments.iter().filter(|(_, oid, _)| view.selects(*oid, ""));
     let mut rows: Vec<_> = objects.map(|(class, oid, text)| row(class, oid, 0, text)).collect();
     if view.ring.catalog.comments.get(PG_NAMESPACE, PUBLIC_NAMESPACE.0).is_none() {
         rows.push(row(PG_NAMESPACE, PUBLIC_NAMESPACE.0, 0, "standard public schema"));
@@ -831,7 +834,7 @@ fn pg_views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             text(default_display(view.ring, &view_definition(v))),
         ]
     });
-    let system = in_database(&view.ring.catalog).filter(|(_, t)| is_view(t));
+    let system = system_relations(view).filter(|(_, t)| is_view(t));
     own.chain(system.map(|(schema, t)| vec![text(schema), text(t.name), name(ADMIN), Datum::Null]))
         .collect()
 }

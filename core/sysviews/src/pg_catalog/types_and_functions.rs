@@ -14,6 +14,7 @@ use basalt_types::SqlType::{
     Bool, Char, CharArray, Float4, Int2, Int4, Name, Oid, OidArray, OidVector, Regproc, Text,
     TextArray,
 };
+use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionVolatility, ParallelSafety, ParameterMode, ROUTE_BY,
 };
@@ -24,7 +25,10 @@ use super::acl::stored_acl;
 use super::extensions::schema_of;
 use super::functions::stored_text::default_display;
 use super::{PG_CATALOG_OID, alignment, is_by_value, schema_oid, storage, table};
-use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
+use crate::lookup::LookupKeys;
+use crate::virtual_table::{
+    VirtualTable, VirtualTableContext, array, letter, small, text, user_relations,
+};
 
 pub(super) static TABLES: [VirtualTable; 4] = [
     table(
@@ -243,6 +247,10 @@ fn enum_labels(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
+    let keys = view.keys.map(with_element_types);
+    let view = &VirtualTableContext { keys: keys.as_ref(), ..*view };
+    let selects =
+        |oid, array_oid, name: &str| view.selects(oid, name) || view.selects(array_oid, name);
     let catalog = &view.ring.catalog;
     let user_types = catalog.types.iter().filter(|def| def.domain().is_none()).map(|def| {
         let schema = schema_oid(catalog, &def.schema);
@@ -251,15 +259,15 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let built_in = SqlType::ALL
         .into_iter()
         .filter_map(|ty| Some((ty, schema_of(catalog, ty.info().oid)?, ADMIN.0)));
-    let relations = catalog
-        .tables
-        .iter()
+    let relations = user_relations(view)
         .filter(|table| table.sequence().is_none() && table.indexed_table().is_none());
     let row_types = relations.map(|table| {
         (SqlType::Composite(table.row_type()), schema_oid(catalog, &table.schema), table.owner.0)
     });
+    let is_listed =
+        |ty: SqlType| !is_array(ty) && selects(ty.info().oid, ty.info().array_oid, ty.info().name);
     for (ty, schema, owner) in
-        built_in.chain(user_types).chain(row_types).filter(|(ty, ..)| !is_array(*ty))
+        built_in.chain(user_types).chain(row_types).filter(|(ty, ..)| is_listed(*ty))
     {
         let pseudo = matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record)
             || ty.is_signature_only();
@@ -295,7 +303,8 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         rows.extend(array_row(&own));
     }
     for def in catalog.types.iter() {
-        let Some(domain) = def.domain() else { continue };
+        let domain = def.domain().filter(|of| selects(of.oid, of.array_oid, &of.name));
+        let Some(domain) = domain else { continue };
         rows.extend(domain_rows(view, domain, schema_oid(catalog, &def.schema), def.owner.0));
     }
     for row in &mut rows {
@@ -304,6 +313,15 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         }
     }
     rows
+}
+
+/// Extends `keys` by the names, and for row types the OIDs, of the element types of the arrays that
+/// they may stand for.
+fn with_element_types<'a>(keys: &LookupKeys<'a>) -> LookupKeys<'a> {
+    let mut all = keys.clone();
+    all.oids.extend(keys.oids.iter().map(|oid| oid.wrapping_sub(ROW_ARRAY_OID_OFFSET)));
+    all.names.extend(keys.names.iter().filter_map(|name| name.strip_prefix('_')));
+    all
 }
 
 /// Returns the row of the array type of `element`, or `None` if it has none.
