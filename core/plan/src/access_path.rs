@@ -404,7 +404,9 @@ impl<'a> Costing<'a> {
             let ties = if is_partial { 1.0 / distinct.product::<f64>() } else { 0.0 };
             let repeats = if in_all_buckets { BUCKET_ORDER_FACTOR } else { 1.0 } * ranges.max(1.0);
             let extra = run * (ties + self.scan.fraction * (repeats - 1.0)).min(1.0);
-            (startup, run) = (startup + extra, run - extra);
+            // The rows that precede the narrowing of the range also pass through the sort.
+            let sorted = if in_all_buckets { self.result_rows * extra / run.max(1.0) } else { 0.0 };
+            (startup, run) = (startup + extra + sorted * cost::TOP_N_ROW, run - extra);
         }
         let is_enabled = if access.is_sequential() {
             settings.enable_seqscan

@@ -166,8 +166,14 @@ pub struct Selectivity<'a> {
 /// The bounds that a conjunction puts on one column.
 #[derive(Default)]
 struct Bounds<'c> {
-    lower: Vec<&'c Expr>,
-    upper: Vec<&'c Expr>,
+    lower: Vec<Bound<'c>>,
+    upper: Vec<Bound<'c>>,
+}
+
+#[derive(Clone, Copy)]
+struct Bound<'c> {
+    value: &'c Expr,
+    is_inclusive: bool,
 }
 
 impl Selectivity<'_> {
@@ -181,11 +187,13 @@ impl Selectivity<'_> {
             };
             let profile = || (self.column)(column);
             match restriction {
-                Restriction::Compare(CompareOp::Gt | CompareOp::Ge, value) => {
-                    ranges.entry(column).or_default().lower.push(value);
+                Restriction::Compare(op @ (CompareOp::Gt | CompareOp::Ge), value) => {
+                    let bound = Bound { value, is_inclusive: op == CompareOp::Ge };
+                    ranges.entry(column).or_default().lower.push(bound);
                 }
-                Restriction::Compare(CompareOp::Lt | CompareOp::Le, value) => {
-                    ranges.entry(column).or_default().upper.push(value);
+                Restriction::Compare(op @ (CompareOp::Lt | CompareOp::Le), value) => {
+                    let bound = Bound { value, is_inclusive: op == CompareOp::Le };
+                    ranges.entry(column).or_default().upper.push(bound);
                 }
                 Restriction::Compare(_, value) => fraction *= self.equal(&profile(), value),
                 Restriction::List(values) => fraction *= self.list(&profile(), values),
@@ -215,8 +223,11 @@ impl Selectivity<'_> {
             return fixed;
         }
         let next = profile(span.prefix.len());
-        let [lower, upper] =
-            [&span.lower, &span.upper].map(|all| all.iter().map(|bound| &bound.value).collect());
+        let [lower, upper] = [&span.lower, &span.upper].map(|all| {
+            all.iter()
+                .map(|bound| Bound { value: &bound.value, is_inclusive: bound.inclusive })
+                .collect()
+        });
         let of_pattern =
             span.pattern.as_ref().map_or(1.0, |pattern| self.prefix(&next, pattern).unwrap_or(1.0));
         fixed * self.range(&next, &Bounds { lower, upper }).min(of_pattern)
@@ -325,15 +336,18 @@ impl Selectivity<'_> {
 
     fn range(self, column: &ColumnProfile, bounds: &Bounds<'_>) -> f64 {
         let not_null = 1.0 - column.null_fraction;
-        let below = |value: &&Expr| {
+        // A common value can account for most rows, so it matters on which side of a bound it is.
+        let below = |value: &Expr, counts_equal: bool| {
             let (statistics, value) = self.comparable(column, value)?;
-            fraction_below(statistics, &value)
+            fraction_below(statistics, &value, counts_equal)
         };
-        let start = bounds.lower.iter().map(below).try_fold(0.0, |a: f64, b| Some(a.max(b?)));
-        let end = bounds.upper.iter().map(below).try_fold(not_null, |a: f64, b| Some(a.min(b?)));
+        let mut starts = bounds.lower.iter().map(|bound| below(bound.value, !bound.is_inclusive));
+        let mut ends = bounds.upper.iter().map(|bound| below(bound.value, bound.is_inclusive));
+        let start = starts.try_fold(0.0, |a: f64, b| Some(a.max(b?)));
+        let end = ends.try_fold(not_null, |a: f64, b| Some(a.min(b?)));
         match (start, end) {
             // The rows that were added after the sample are often just beyond the histogram.
-            (Some(start), Some(end)) => ((end - start).max(0.0) + 1.0 / column.distinct).min(1.0),
+            (Some(start), Some(end)) => ((end - start).max(0.0) + rare_fraction(column)).min(1.0),
             _ if bounds.lower.is_empty() || bounds.upper.is_empty() => OPEN_RANGE,
             _ => CLOSED_RANGE,
         }
@@ -351,7 +365,9 @@ impl Selectivity<'_> {
         };
         let (start, end) = like_bounds(&pattern);
         let [start, end] = [start, &end?].map(|at| Expr::constant(Datum::text(at), SqlType::Text));
-        Some(self.range(column, &Bounds { lower: vec![&start], upper: vec![&end] }))
+        let lower = vec![Bound { value: &start, is_inclusive: true }];
+        let upper = vec![Bound { value: &end, is_inclusive: false }];
+        Some(self.range(column, &Bounds { lower, upper }))
     }
 }
 
@@ -363,18 +379,25 @@ fn equal_fraction(column: &ColumnProfile, statistics: &ColumnStatistics, value: 
     if let Some((_, fraction)) = statistics.common.iter().find(is_equal) {
         return *fraction;
     }
+    rare_fraction(column)
+}
+
+/// Returns the fraction of rows that have one value that is not among the common ones.
+fn rare_fraction(column: &ColumnProfile) -> f64 {
+    let Some(statistics) = &column.statistics else { return 1.0 / column.distinct };
     let others = (column.distinct - statistics.common.len() as f64).max(1.0);
     (statistics.other_fraction() / others).max(1.0 / column.rows)
 }
 
-/// Returns the fraction of rows whose value is less than `value`, or `None` if the sample kept no
-/// values.
-fn fraction_below(statistics: &ColumnStatistics, value: &Datum) -> Option<f64> {
+/// Returns the fraction of rows whose value is less than `value`, or equal if `counts_equal`.
+/// Returns `None` if the sample kept no values.
+fn fraction_below(statistics: &ColumnStatistics, value: &Datum, counts_equal: bool) -> Option<f64> {
     let ColumnStatistics { ty, common, histogram, .. } = statistics;
     if value.is_null() || common.is_empty() && histogram.is_empty() {
         return None;
     }
-    let is_below = |other: &Datum| compare(*ty, other, value).is_lt();
+    let op = if counts_equal { CompareOp::Le } else { CompareOp::Lt };
+    let is_below = |other: &Datum| op.holds(compare(*ty, other, value));
     let of_common: f64 = common.iter().filter(|(of, _)| is_below(of)).map(|(_, part)| part).sum();
     let of_others = match histogram.partition_point(is_below) {
         _ if histogram.is_empty() => 0.5,

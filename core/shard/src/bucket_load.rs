@@ -36,13 +36,23 @@ pub struct BucketLoad {
     /// The starts of the previous and the current window, or `None` before the first.
     starts: Option<(Mono, Mono)>,
     examined: Cell<u64>,
+    scanned_buckets: Cell<u64>,
 }
 
 impl BucketLoad {
-    /// Returns the exact number of keys that scans and lookups other than point queries have
-    /// examined.
+    /// Returns the exact number of keys that scans and lookups have examined.
     pub fn examined(&self) -> u64 {
         self.examined.get()
+    }
+
+    /// Returns the number of times that a scan of all buckets in memory has searched one of them.
+    pub fn scanned_buckets(&self) -> u64 {
+        self.scanned_buckets.get()
+    }
+
+    #[inline]
+    pub fn count_scanned_bucket(&self) {
+        self.scanned_buckets.set(self.scanned_buckets.get().wrapping_add(1));
     }
 
     #[inline]

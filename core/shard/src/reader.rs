@@ -254,6 +254,7 @@ impl<'a> StoreReader<'a> {
             return point_query::send(plan, row.as_deref(), sink);
         }
         load.record_read(table, bucket);
+        load.count_examined(1);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             if let Some(row) = own.row(table, bucket, key) {
@@ -428,6 +429,7 @@ impl Reader for StoreReader<'_> {
                     if !has_all && !ledger.owns(bucket) {
                         return false;
                     }
+                    shard.load.count_scanned_bucket();
                     let is_resumed = after.as_ref().is_some_and(|(b, _)| *b == bucket);
                     let range = rest(resume.filter(|_| is_resumed));
                     batch.add_bucket(store, table, bucket, range)

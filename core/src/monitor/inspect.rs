@@ -208,6 +208,7 @@ impl State {
             failing_subscriptions: self.logical.failing_subscriptions() as u64,
             transactions: self.transactions.count() as u64,
             locked_rows: self.transactions.locks.count() as u64,
+            rows_examined: self.shard.as_ref().map_or(0, |shard| shard.load.examined()),
             ..stats.metrics.clone()
         };
         let blockers = self.outbound_migration().map_or(0, |out| out.drain.blockers().len());

@@ -48,10 +48,14 @@ impl Session {
         }
     }
 
-    /// Runs `sql` and returns its result and the number of rows that all instances examined for it.
+    /// Runs `sql` and returns its result and the number of rows and buckets that all instances
+    /// examined for it.
     fn examine(&mut self, sql: &str) -> (String, u64) {
         let examined = |world: &World| -> u64 {
-            let count = |s: &State| s.shard.as_ref().map_or(0, |shard| shard.load.examined());
+            let count = |s: &State| {
+                let load = s.shard.as_ref().map(|shard| &shard.load);
+                load.map_or(0, |load| load.examined() + load.scanned_buckets())
+            };
             (0..world.nodes.len()).map(|at| world.state(at, count)).sum()
         };
         let before = examined(&self.world);
@@ -165,6 +169,98 @@ fn analyze_estimates_the_whole_cluster_on_every_instance() {
         where relname = 'orders'";
     for at in 0..3 {
         session.world.expect(at, A, &[(query, "ok=true")]);
+    }
+}
+
+#[test]
+fn scan_in_key_order_sees_own_writes_and_records_only_what_it_read() {
+    const B: ConnId = ConnId(2);
+    let page =
+        "select string_agg(id::text, ',') from (select id from product order by id limit 4) p";
+    for set_count in [1, 3] {
+        let mut session = shop(set_count);
+        session.world.connect(0, B);
+        session.expect("begin isolation level serializable", "BEGIN");
+        session.expect("delete from product where id = 2", "DELETE 1");
+        session.expect("insert into product values (0, 'own', 0)", "INSERT 0 1");
+        session.expect(page, "0,1,3,4");
+        session.world.expect(
+            0,
+            B,
+            &[("insert into product values (5000, 'far', 0)", "INSERT 0 1")],
+        );
+        session.expect("commit", "COMMIT");
+
+        session.expect("begin isolation level serializable", "BEGIN");
+        session.expect(page, "0,1,3,4");
+        session.expect("update customer set region = 9 where id = 1", "UPDATE 1");
+        session.world.expect(0, B, &[("insert into product values (2, 'near', 0)", "INSERT 0 1")]);
+        session.expect("commit", "40001");
+    }
+}
+
+#[test]
+fn large_offset_stops_an_ordered_scan() {
+    let mut session = Session::new();
+    session.expect("create table t (id int primary key)", "CREATE TABLE");
+    for first in (0..300_000).step_by(50_000) {
+        let rows = format!("generate_series({first}, {first} + 49999)");
+        session.expect(&format!("insert into t select * from {rows}"), "INSERT 0");
+    }
+    let (result, examined) =
+        session.examine("select id from t order by id desc offset 17000 limit 2");
+    assert_eq!(result, "id\n282999\n282998\nSELECT 2");
+    assert!(examined < 19_000, "{examined} rows");
+}
+
+#[test]
+fn indexes_are_compact() {
+    let mut session = Session::new();
+    session.expect("create table t (id bigint primary key, code int)", "CREATE TABLE");
+    session.expect("create index maintained on t (code)", "CREATE INDEX");
+    let rows = "select g, g * 7919 % 20000 from generate_series(1, 20000) g";
+    session.expect(&format!("insert into t {rows}"), "INSERT 0 20000");
+    session.expect("create index built on t (code)", "CREATE INDEX");
+    for index in ["maintained", "built"] {
+        // An entry of PostgreSQL 15 for a distinct integer takes 22 bytes.
+        let is_small = format!("select 'ok=' || (pg_relation_size('{index}') < 22 * 20000)");
+        session.expect(&is_small, "ok=true");
+    }
+}
+
+#[test]
+fn catalog_lookups_find_the_same_rows_as_scans() {
+    let mut session = Session::new();
+    session.expect(SCHEMA, "CREATE INDEX");
+    session.expect(
+        "create schema other; create type pair as (a int, b text); create domain small as int;
+        create table other.item (
+            id int generated always as identity primary key, p pair default null, s small,
+            customer int not null references customer check (customer > 0), c customer
+        );
+        create view recent as select * from orders; comment on column other.item.p is 'a pair'",
+        "COMMENT",
+    );
+    for sql in [
+        "select c.oid, a.attname, t.typname, d.adbin, e.description from pg_class c
+            join pg_attribute a on a.attrelid KEY = c.oid join pg_type t on t.oid KEY = a.atttypid
+            left join pg_attrdef d on d.adrelid KEY = a.attrelid and d.adnum = a.attnum
+            left join pg_description e on e.objoid KEY = c.oid and e.objsubid = a.attnum
+            where c.relname NAME in ('item', 'pair', 'item_pkey', 'pg_index') order by 1, 2",
+        "select i.relname, k.conname from pg_index x join pg_class i on i.oid KEY = x.indexrelid
+            left join pg_constraint k on k.conrelid KEY = x.indrelid
+            where x.indrelid KEY = 'other.item'::regclass order by 1, 2",
+        "select * from information_schema.columns where table_name NAME = $1 order by 2, 5 \\bind item",
+        "select oid from pg_type where typname NAME = any ('{_small,_customer,_int4,recent}') order by 1",
+    ] {
+        let lookups = sql.replace("KEY", "").replace("NAME", "");
+        let scans = sql.replace("KEY", "::int8::oid").replace("NAME", "|| ''");
+        let plan = session.run(&format!("explain {lookups}"));
+        assert!(plan.contains("Virtual Lookup") && !plan.contains("Virtual Scan"), "{plan}");
+        assert!(!session.run(&format!("explain {scans}")).contains("Virtual Lookup on pg_type"));
+        let found = session.examine(&lookups).0;
+        assert_eq!(found, session.examine(&scans).0, "{sql}");
+        assert!(found.lines().count() > 4, "{sql}: {found}");
     }
 }
 

@@ -43,6 +43,8 @@ pub struct Metrics {
     pub lock_waiters: u64,
     /// The number of errors sent to clients, by SQLSTATE.
     pub errors: BTreeMap<SqlState, u64>,
+    /// The number of keys that scans and lookups have read from this instance's replica.
+    pub rows_examined: u64,
     pub plan_cache_hits: u64,
     pub plan_cache_misses: u64,
 
@@ -164,7 +166,7 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 39] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 40] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
@@ -202,6 +204,7 @@ static UNLABELED_METRICS: [UnlabeledMetric; 39] = [
     gauge("transactions", "Open transactions held by this instance's replica.", |m| m.transactions),
     gauge("locked_rows", "Rows locked by open transactions.", |m| m.locked_rows),
     gauge("lock_waiters", "Statements that are waiting for a lock.", |m| m.lock_waiters),
+    counter("rows_examined_total", "Rows read by scans and lookups.", |m| m.rows_examined),
     counter("plan_cache_hits_total", "Plan cache hits.", |m| m.plan_cache_hits),
     counter("plan_cache_misses_total", "Plan cache misses.", |m| m.plan_cache_misses),
     counter("wal_batches_total", "Batches written to the WAL.", |m| m.wal_batches),

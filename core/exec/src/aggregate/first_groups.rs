@@ -12,6 +12,7 @@
 //! so it is removed from the output.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
@@ -83,9 +84,9 @@ impl<'p> FirstGroups<'p> {
         if self.cutoff().is_some_and(|(last, _)| encoded > *last) {
             return Ok(false);
         }
-        if !self.values.contains_key(&encoded) {
-            context.memory.reserve(encoded.len() + row_bytes(&values))?;
-            self.values.insert(encoded, values);
+        if let Entry::Vacant(new) = self.values.entry(encoded) {
+            context.memory.reserve(new.key().len() + row_bytes(&values))?;
+            new.insert(values);
         }
         if self.values.len() > self.wanted
             && let Some((encoded, values)) = self.values.pop_last()

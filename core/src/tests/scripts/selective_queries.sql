@@ -22,6 +22,8 @@ select * from orders where status = 'done' and created between 100 and 110;
 select * from orders where status = 'open' and created > 0;
 select * from orders where status = $1 and created > $2 \bind open, 0;
 select * from orders where status = $1 and created < $2 \bind done, 20;
+select * from orders where status > 'done';
+select * from orders where status <= 'done' and created < 20;
 select * from customer where region = 1 and name < 'n000020';
 -- Order and LIMIT.
 select * from orders order by created limit 10;
@@ -32,6 +34,19 @@ select min(created), max(created) from orders;
 select o.id, c.name from orders o join customer c on c.id = o.customer order by o.created limit 10;
 select o.id, c.name from orders o left join customer c on c.id = o.customer
     order by o.created limit 10;
+select * from orders order by id limit 10;
+select * from orders where id > $1 order by id limit 10 \bind 700;
+select * from orders where id < 2000 and status = 'done' order by id desc limit 10 offset 20;
+select * from item where (orders, line) > (40, 1) order by orders, line limit 10;
+select min(id), max(id) from orders;
+select o.id, c.name from orders o join customer c on c.id = o.customer order by o.id desc limit 5;
+-- Groups in order.
+select customer, count(*), 10 / (count(*) - 1) from orders group by customer
+    order by customer desc limit 5;
+select o.id, o.status, sum(i.quantity) from orders o left join item i on i.orders = o.id
+    group by o.id order by o.id desc limit 5 offset 3;
+select orders, line, count(*) from item group by line, orders order by orders, count(*), line limit 5;
+select distinct customer from orders order by 1 limit 10;
 -- Joins.
 select o.id from orders o join customer c on c.id = o.customer where c.email = 'c17';
 select p.sku, i.quantity from item i join product p on p.id = i.product
@@ -51,3 +66,5 @@ select c.id, o.id from customer c, lateral
     (select * from orders o where o.customer = c.id order by created desc limit 1) o where c.id < 6;
 select o.id from orders o left join customer c on c.id = o.customer
     join item i on i.orders = o.id where i.product = 30;
+select count(*) from orders o, lateral (select * from customer c where c.id = o.customer) c
+    where o.id between 10 and 30;

@@ -129,9 +129,9 @@ fn inverted_index_is_built_in_slices() {
         load.chunk(&mut store, &chunk).unwrap();
     }
     assert_eq!((load.rows(), store.index_size(id, index)), (100, empty_size));
-    // Each row counts as one entry in addition to its term.
+    // Each row counts as one entry in addition to its term and its key in the directory.
     let slices = (0..).take_while(|_| !load.fill_indexes(&mut store, 10)).count();
-    assert_eq!(slices, 20);
+    assert_eq!(slices, 30);
     load.finish(&mut store);
     assert_eq!(store.check(), Ok(()));
 }
