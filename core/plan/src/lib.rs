@@ -22,6 +22,7 @@
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
 //! | `bulk` | the properties of large writes, and the plans of `COPY` batches and pages |
+//! | `early_stop` | the work that a plan can leave undone if its consumer stops early |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -38,7 +39,6 @@
 
 pub mod access_path;
 pub mod basis;
-pub mod batched;
 mod bulk;
 mod call;
 pub mod catalog;
@@ -48,6 +48,7 @@ pub mod cost;
 pub mod ddl;
 pub mod definition_reads;
 pub mod distribute;
+mod early_stop;
 pub mod exclusion;
 pub mod explain;
 pub mod foreign_key;
@@ -66,6 +67,7 @@ pub mod selectivity;
 pub mod spans;
 pub mod window;
 
+pub use bulk::preserves_keys;
 pub use call::{CallArguments, CallPlan, CallRoute};
 pub use columns_read::{ColumnSet, ColumnsRead};
 pub use copy::Copy;
@@ -135,6 +137,9 @@ pub struct Prepared {
     pub analyze: Option<AnalyzeOptions>,
     /// The rest of the plan of a statement that calls user-defined functions or fires triggers.
     pub hosted: Option<Arc<hosted::HostedPlan>>,
+    /// The plan with which a write to a cold table runs again if its changes do not fit in memory.
+    /// See [`Prepared::as_oversized`].
+    pub oversized: Option<Arc<Prepared>>,
 }
 
 /// The output options of `EXPLAIN ANALYZE`.
@@ -495,8 +500,6 @@ pub struct RowCheckStep {
 pub enum CheckKind {
     /// A generated column, or a constraint of the table or a domain.
     Constraint,
-    /// A row-level security policy. It is checked before all constraints.
-    Policy,
     /// The partition constraint.
     Partition,
 }

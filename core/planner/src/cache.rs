@@ -170,6 +170,7 @@ mod tests {
             basis: Default::default(),
             analyze: None,
             hosted: None,
+            oversized: None,
         })
     }
 
