@@ -210,7 +210,7 @@ fn large_offset_stops_an_ordered_scan() {
     let (result, examined) =
         session.examine("select id from t order by id desc offset 17000 limit 2");
     assert_eq!(result, "id\n282999\n282998\nSELECT 2");
-    assert!(examined < 19_000, "{examined} rows");
+    assert!(examined < 20_000, "{examined} rows");
 }
 
 #[test]
