@@ -153,8 +153,13 @@ pub trait Reader {
         false
     }
 
-    /// Returns all rows of a virtual table, with all its columns.
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>>;
+    /// Returns the rows of a virtual table, with all its columns. If `keys` is given, it may omit the
+    /// rows that have none of these values in a [key column](VirtualTable::keys).
+    fn virtual_rows(
+        &self,
+        table: &VirtualTable,
+        keys: Option<&[Datum]>,
+    ) -> SqlResult<Vec<Vec<Datum>>>;
 
     /// Reports a row on which the statement's error depends. The error is not final until the row
     /// could be locked in `mode`, because a concurrent transaction may be about to change it.
@@ -253,6 +258,8 @@ impl ScanRequest<'_> {
 pub enum ScanSource {
     /// All buckets that the reader covers, in ascending order.
     AllBuckets,
+    /// The same rows in the order of their keys, through the table's key directory.
+    KeyOrder,
     Bucket(BucketId),
     /// A secondary index, in all buckets that the reader covers.
     Index(IndexId),
@@ -266,7 +273,7 @@ impl ScanSource {
     pub fn bucket(self) -> Option<BucketId> {
         match self {
             ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => Some(bucket),
-            ScanSource::AllBuckets | ScanSource::Index(_) => None,
+            ScanSource::AllBuckets | ScanSource::KeyOrder | ScanSource::Index(_) => None,
         }
     }
 

@@ -6,7 +6,7 @@ pub const SEEK: f64 = 4.0;
 pub const BUCKET: f64 = 3.0;
 /// The cost of starting a scan that reads every bucket.
 pub const ALL_BUCKETS: f64 = 100.0;
-/// The cost of fetching a row through a secondary index.
+/// The cost of fetching a row through a secondary index or the key directory.
 pub const INDEX_ROW: f64 = 10.0;
 /// The additional cost of a random read in a cold table, which reads and decompresses a block.
 pub const BLOCK_READ: f64 = 72.0;
@@ -22,6 +22,9 @@ pub const RESTART: f64 = 20.0;
 pub const BATCHED_READ: f64 = 20.0;
 /// The cost of a request to other replica sets that nothing else shares.
 pub const ROUND_TRIP: f64 = 1_000.0;
+/// The cost of building all rows of a virtual table, and those for one key of a lookup.
+pub const VIRTUAL_TABLE: f64 = 10_000.0;
+pub const VIRTUAL_LOOKUP: f64 = 50.0;
 /// The cost that makes a method the last resort if a setting disables it.
 pub const DISABLED: f64 = 1e10;
 /// The assumed value of a `LIMIT` or `OFFSET` that is not known.

@@ -87,7 +87,7 @@ pub enum Physical {
     },
 }
 
-/// The largest LIMIT plus OFFSET for a top-N sort. Above it, the whole input is sorted.
+/// The largest LIMIT plus OFFSET for which a top-N sort keeps only that many rows in memory.
 pub const TOP_ROWS_MAX: u64 = 16 * 1_024;
 
 /// The LIMIT and OFFSET that make a sort a top-N sort.
@@ -173,6 +173,15 @@ impl Access {
         matches!(&keys[..], [key] if key.iter().all(is_scalar))
     }
 
+    /// Returns whether the scan reads whole buckets, one after another.
+    pub fn is_sequential(&self) -> bool {
+        match self {
+            Access::KeyRange { buckets: Buckets::InKeyOrder, .. } => false,
+            Access::KeyRange { spans, .. } => spans.iter().any(Span::is_unbounded),
+            access => *access == Access::Full,
+        }
+    }
+
     /// Returns whether the scan finds its rows by equality on a key or index prefix, or by terms.
     pub fn is_lookup(&self) -> bool {
         match self {
@@ -194,6 +203,8 @@ impl Access {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Buckets {
     All,
+    /// All buckets, whose rows are found one by one through the table's key directory.
+    InKeyOrder,
     /// The single bucket for these values of the distribution columns.
     One(Vec<Expr>),
     /// One bucket for each key prefix of the spans, all of which fix every distribution column.
@@ -316,8 +327,18 @@ pub struct HashAggregate {
     /// The `GROUPING SETS`, each a list of positions in the grouping keys, or `None` for a plain
     /// `GROUP BY`. Only used in single-phase aggregation.
     pub sets: Option<Vec<Vec<usize>>>,
+    /// The groups that suffice for a top-N sort above, or `None` if all are needed.
+    pub limit: Option<GroupLimit>,
     /// The estimated number of output rows.
     pub rows: f64,
+}
+
+/// The groups that have one of the first `top` values in the sort `order`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupLimit {
+    /// Grouping keys, as columns of the aggregation's output.
+    pub order: Vec<SortKey>,
+    pub top: TopN,
 }
 
 /// The role of an aggregation node in single-phase or two-phase aggregation.
@@ -462,7 +483,8 @@ impl Physical {
             }
             Physical::Aggregate(node) => {
                 let calls = node.calls.iter_mut().flat_map(AggregateCall::exprs_mut);
-                node.keys.iter_mut().chain(calls).collect()
+                let bounds = node.limit.iter_mut().flat_map(|limit| limit.top.exprs_mut());
+                node.keys.iter_mut().chain(calls).chain(bounds).collect()
             }
             Physical::Window { windows, .. } => windows.exprs_mut(),
             Physical::Sort { keys, top, .. } => {
@@ -556,7 +578,7 @@ impl TableScan {
             Access::Full
                 | Access::Index { buckets: Buckets::All, .. }
                 | Access::Inverted { buckets: Buckets::All, .. }
-                | Access::KeyRange { buckets: Buckets::All, .. }
+                | Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }
         );
         reads_all_buckets && !self.table.distribution_columns().is_empty()
     }

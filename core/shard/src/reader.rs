@@ -35,6 +35,7 @@ use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
     AllVisibleRows, BucketScan, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
 };
+use basalt_sysviews::lookup::LookupKeys;
 use basalt_sysviews::virtual_table::{self, SessionObjects, SettingRow, VirtualTableContext};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
@@ -138,11 +139,6 @@ pub struct LockContext<'a> {
 
 /// An entry produced by a scan: its bucket, its key in scan order, and the visible version.
 type ScanEntry<'s> = (BucketId, KeyRef<'s>, VisibleVersion<'s>);
-
-/// A placeholder for an index entry whose row the transaction has updated or deleted, or
-/// whose bucket is not served.
-const HIDDEN: VisibleVersion<'static> =
-    VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
 
 impl<'a> StoreReader<'a> {
     pub fn new(
@@ -258,6 +254,7 @@ impl<'a> StoreReader<'a> {
             return point_query::send(plan, row.as_deref(), sink);
         }
         load.record_read(table, bucket);
+        load.count_examined(1);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             if let Some(row) = own.row(table, bucket, key) {
@@ -385,6 +382,9 @@ impl Reader for StoreReader<'_> {
     ) -> SqlResult<usize> {
         let shard = self.shard(request.table)?;
         let (store, ledger) = (&shard.store, &shard.ledger);
+        if request.source == ScanSource::KeyOrder {
+            self.check_key_order(store, request.table)?;
+        }
         let bucket = if request.table.is_global() {
             Some(BucketId::GLOBAL)
         } else {
@@ -429,11 +429,13 @@ impl Reader for StoreReader<'_> {
                     if !has_all && !ledger.owns(bucket) {
                         return false;
                     }
+                    shard.load.count_scanned_bucket();
                     let is_resumed = after.as_ref().is_some_and(|(b, _)| *b == bucket);
                     let range = rest(resume.filter(|_| is_resumed));
                     batch.add_bucket(store, table, bucket, range)
                 })
             }
+            ScanSource::KeyOrder => batch.add_in_key_order(shard, table, rest(resume)),
             ScanSource::Index(index) | ScanSource::IndexInBucket(index, _) => {
                 let range = rest(resume);
                 let hits = in_direction(
@@ -445,23 +447,22 @@ impl Reader for StoreReader<'_> {
                 // because there can be many of them in a row.
                 let hits = hits.map(|hit| match owns_all || ledger.owns(hit.bucket) {
                     true => hit,
-                    false => IndexHit { seen: HIDDEN, ..hit },
+                    false => IndexHit { seen: VisibleVersion::NONE, ..hit },
                 });
                 match self.overlay {
-                    None => {
-                        batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key.into(), hit.seen)))
-                    }
+                    None => batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key, hit.seen))),
                     Some(own) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
-                            own.row(table, hit.bucket, hit.primary_key).is_some()
+                            own.row(table, hit.bucket, hit.primary_key.as_slice()).is_some()
                         };
                         let hits = hits.map(|hit| {
-                            let seen = if is_replaced(&hit) { HIDDEN } else { hit.seen };
-                            (hit.bucket, hit.index_key.into(), seen)
+                            let seen =
+                                if is_replaced(&hit) { VisibleVersion::NONE } else { hit.seen };
+                            (hit.bucket, hit.index_key, seen)
                         });
                         let own = own.writes.index_scan(table, index, range, own.writes_ts);
                         let own = in_direction(own, backwards)
-                            .map(|hit| (hit.bucket, hit.index_key.into(), hit.seen.into_overlay()));
+                            .map(|hit| (hit.bucket, hit.index_key, hit.seen.into_overlay()));
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
                     }
                 }
@@ -517,7 +518,11 @@ impl Reader for StoreReader<'_> {
         Ok(true)
     }
 
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+    fn virtual_rows(
+        &self,
+        table: &VirtualTable,
+        keys: Option<&[Datum]>,
+    ) -> SqlResult<Vec<Vec<Datum>>> {
         let Some(found) = virtual_table::by_oid(table.id.0) else {
             return Err(SqlError::internal(format!("virtual table {} does not exist", table.name)));
         };
@@ -533,6 +538,7 @@ impl Reader for StoreReader<'_> {
             activity,
             statistics,
             now,
+            keys: keys.and_then(LookupKeys::new).as_ref(),
         }))
     }
 }
@@ -555,6 +561,16 @@ impl StoreReader<'_> {
             others.next_if_eq(&next);
             Some(next)
         })
+    }
+
+    /// Fails unless `table` has a key directory in `store` and among the transaction's own writes.
+    fn check_key_order(&self, store: &Store, table: &TableDef) -> SqlResult<()> {
+        let own = self.overlay.map(|own| own.writes).filter(|own| own.bucket_count(table.id) > 0);
+        let mut stored = own.into_iter().chain([store]).filter_map(|store| store.table(table.id));
+        if stored.all(|stored| stored.has_key_directory()) {
+            return Ok(());
+        }
+        Err(SqlError::internal(format!("table {} has no key directory", table.name)))
     }
 
     /// Returns the columns of `table` that a scan of the index `id` depends on.
@@ -583,7 +599,7 @@ impl StoreReader<'_> {
                 let columns = self.columns_with_index(request.table, id);
                 ReadSource { table, index: Some(id), columns }
             }
-            ScanSource::Bucket(_) => by_key,
+            ScanSource::Bucket(_) | ScanSource::KeyOrder => by_key,
             ScanSource::AllBuckets => {
                 // Record the whole range, because the scan restarts at the first key in each
                 // bucket.
@@ -663,6 +679,27 @@ impl<'s> ScanBatch<'s, '_> {
         let rows = in_direction(rows, backwards).map(|(key, seen)| (bucket, key, seen));
         let own = own.into_iter().flat_map(|own| in_direction(own, backwards));
         let own = own.map(|(key, seen)| (bucket, key, seen.into_overlay()));
+        self.add_all(OverlayMerge::new(rows, own, backwards))
+    }
+
+    /// Adds the rows of `table` in a key range of all buckets that `shard` owns, like
+    /// [`ScanBatch::add_bucket`].
+    fn add_in_key_order(
+        &mut self,
+        shard: &'s ShardReplica,
+        table: TableId,
+        range: StoredRange<'_>,
+    ) -> bool {
+        basalt_runtime::sometimes!("statement: scans all buckets in key order");
+        let backwards = self.position.backwards;
+        let rows = in_direction(shard.store.scan_ordered(table, range, self.snapshot), backwards);
+        let rows = rows.map(|(bucket, key, seen)| {
+            (bucket, key, if shard.ledger.owns(bucket) { seen } else { VisibleVersion::NONE })
+        });
+        let own = self.reader.overlay.filter(|own| own.writes.bucket_count(table) > 0);
+        let own = own.map(|own| own.writes.scan_ordered(table, range, own.writes_ts));
+        let own = in_direction(own.into_iter().flatten(), backwards);
+        let own = own.map(|(bucket, key, seen)| (bucket, key, seen.into_overlay()));
         self.add_all(OverlayMerge::new(rows, own, backwards))
     }
 

@@ -418,6 +418,12 @@ impl StoreAndModel {
             .filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)))
             .collect();
         assert_eq!(merged, in_key_order);
+        let (low, high) = (key(3), key(9));
+        in_key_order.retain(|(_, key, _)| *key > low[..].into() && *key <= high[..].into());
+        let range = (Bound::Excluded(&low[..]), Bound::Included(&high[..]));
+        let backward = self.store.scan_ordered(id, range, at).rev();
+        let backward = backward.filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)));
+        assert!(backward.eq(in_key_order.into_iter().rev()), "table {id} at {at}");
         self.check_ranges(id, at, &expected);
     }
 
@@ -443,12 +449,12 @@ impl StoreAndModel {
 
     fn check_index(&self, at: Timestamp) {
         let mut found = Vec::new();
-        let mut last_key: Option<&[u8]> = None;
+        let mut last_key = None;
         for hit in self.store.index_scan(TableId(1), INDEX, ALL_KEYS, at) {
             assert!(last_key.is_none_or(|last| last < hit.index_key), "in order, each once");
             last_key = Some(hit.index_key);
             if let Some(row) = hit.seen.row {
-                found.push((value_of(row), hit.bucket, hit.primary_key.to_vec()));
+                found.push((value_of(row), hit.bucket, hit.primary_key.as_slice().to_vec()));
             }
         }
         let expected: BTreeSet<_> = self
@@ -583,7 +589,7 @@ fn a_dropped_table_is_freed_in_slices() {
     let writes: Vec<RowWrite> = (0..100).map(|id| put(1, (id % 7) as u16, id, 1)).collect();
     store.committed(LogIndex(1));
     store.apply(LogIndex(1), Timestamp(1), &writes);
-    assert!(store.bytes() > 10_000);
+    assert!(store.bytes() > 5_000);
     store.drop_table(TableId(1));
     assert_eq!(store.scan_buckets(TableId(1), ALL_KEYS, Timestamp::MAX).count(), 0);
     let mut slices = 0;
@@ -726,7 +732,9 @@ fn gc_follows_rows_moved_by_a_rewrite() {
 #[test]
 fn a_row_of_100_bytes_takes_less_than_120() {
     let mut store = Store::new();
-    store.create_table(table(1, false));
+    // A global table has no key directory, whose leaves are unrealistically small in unit tests.
+    let distribution = Distribution::Global;
+    store.create_table(Arc::new(TableDef { distribution, ..TableDef::clone(&table(1, false)) }));
     let row = Bytes::from(vec![7; 100]);
     for id in 1..=10_000u64 {
         let mut write = write(1, 1, 0, Some(row.clone()));

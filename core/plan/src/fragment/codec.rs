@@ -19,8 +19,8 @@ use crate::logical::{
 };
 use crate::lower::layout_of;
 use crate::physical::{
-    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
-    MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan, TopN,
+    Access, AggregatePhase, Buckets, DependentJoin, GroupLimit, HashAggregate, HashJoin, MarkJoin,
+    Motion, MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan, TopN,
 };
 use crate::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use crate::spans::{BoundExpr, KeyValues, Span};
@@ -337,7 +337,7 @@ code_enum!(Access {
     4 = Full,
     110 = Inverted { index, conditions, buckets },
 });
-code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), });
+code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), 6 = InKeyOrder, });
 code_struct!(Span { prefix, lower, upper, pattern, is_not_null });
 code_enum!(KeyValues { 1 = AnyOf(values), 2 = NotDistinct(value), });
 code_struct!(BoundExpr { value, inclusive });
@@ -370,7 +370,8 @@ code_enum!(SetKind { 1 = Union, 2 = Intersect, 3 = Except, });
 code_struct!(SortKey { expr, descending, nulls_first });
 code_struct!(TopN { limit, offset });
 
-code_struct!(HashAggregate { input, keys, calls, phase, sets; rows = 0.0 });
+code_struct!(GroupLimit { order, top });
+code_struct!(HashAggregate { input, keys, calls, phase, sets, limit; rows = 0.0 });
 code_enum!(AggregatePhase { 1 = Single, 2 = Partial, 3 = Final, });
 code_struct!(AggregateCall { aggregate, args, distinct, filter, order });
 code_struct!(Windows { partition, order, calls });
