@@ -766,3 +766,8 @@ fn view_dml_script() {
 fn procedures_script() {
     check_on_one_and_three_sets("procedures.txt", include_str!("scripts/procedures.txt"));
 }
+
+#[test]
+fn drop_owned_script() {
+    check_on_one_and_three_sets("drop_owned.txt", include_str!("scripts/drop_owned.txt"));
+}

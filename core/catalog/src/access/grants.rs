@@ -5,7 +5,7 @@
 //! options. `REVOKE` removes only that grantor's grants. Privileges for which the grantor has no
 //! grant option are skipped with a warning (PostgreSQL manual, "GRANT").
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{DatabaseId, NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_types::privilege::{AclKind, GrantAction, PrivilegeList, Privileges};
@@ -312,8 +312,9 @@ impl Editor {
         Ok(())
     }
 
-    /// Revokes all privileges of the roles `names` on objects that they do not own, together with
-    /// the privileges that they have granted on them, and removes their default privileges.
+    /// Revokes the privileges of the roles `names` on objects that they do not own, as
+    /// `REVOKE ALL … CASCADE` by the requester would, and removes their default privileges. Grants
+    /// by other grantors therefore remain.
     pub(super) fn drop_owned_privileges(&mut self, names: &[String]) -> SqlResult<()> {
         for name in names {
             let role = self.catalog.users.require(name)?.id;
@@ -326,13 +327,40 @@ impl Editor {
             let mentioning = self.catalog.stored_acls().filter(|(_, acl)| acl.mentions(role));
             let objects = mentioning.filter_map(|(object, _)| self.catalog.securable(object));
             let objects: Vec<Securable> = objects.filter(|object| object.owner != role).collect();
-            for securable in objects {
-                self.edit_acl(&securable, |editor| {
-                    editor.revoke_everything(role)?;
-                    // A grant on a column can rest on a grant option on its table.
-                    editor.acl.items.retain(|item| item.grantor != role);
-                    Ok(())
-                })?;
+            self.revoke_all(role, &objects)?;
+        }
+        Ok(())
+    }
+
+    fn revoke_all(&mut self, role: UserId, objects: &[Securable]) -> SqlResult<()> {
+        let statement = Statement {
+            action: GrantAction { is_revoke: true, option: false, cascade: true },
+            list: &PrivilegeList { is_all: true, ..PrivilegeList::default() },
+            grantees: vec![role],
+        };
+        let mut relations = BTreeSet::new();
+        for securable in objects {
+            let oid = match securable.object {
+                AclObject::Relation(id) | AclObject::Column(id, _) => {
+                    relations.insert(id);
+                    continue;
+                }
+                AclObject::Default(_) => {
+                    self.edit_acl(securable, |editor| editor.revoke_everything(role))?;
+                    continue;
+                }
+                AclObject::Database(id) => id.0,
+                AclObject::Schema(id) => id.0,
+                AclObject::Role(id) => id.0,
+                AclObject::Function(oid) | AclObject::Type(oid) => oid,
+            };
+            let target = self.object_target(&statement, securable.kind, oid)?;
+            self.change_acl(&statement, &target)?;
+        }
+        for id in relations {
+            let table = self.relation(id, AclKind::Table)?;
+            for target in self.relation_targets(&statement, &table)? {
+                self.change_acl(&statement, &target)?;
             }
         }
         Ok(())
