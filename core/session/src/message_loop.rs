@@ -13,7 +13,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_cluster::activity::BackendState;
 use basalt_expr::SessionValues;
 use basalt_pgwire::{CancelKey, ConnectionEvent, Frame, Message, backend};
@@ -62,6 +62,11 @@ pub(super) struct Session<E> {
     /// Whether the current role has ever changed in this session. Prepared statements are then
     /// replanned, because their privileges may have been checked for another role.
     pub(super) has_changed_role: bool,
+    /// The names by which the settings selected the session user and the current user. The roles may
+    /// have been renamed since.
+    pub(super) selected_users: (Arc<str>, Arc<str>),
+    /// The catalog version from which the context has the names of its users.
+    pub(super) user_names_version: Option<CatalogVersion>,
     /// Whether the client may send replication commands.
     pub(super) is_replication: bool,
     /// The transaction that keeps the snapshot which `CREATE_REPLICATION_SLOT` has exported.
@@ -122,6 +127,8 @@ impl<E: Engine> Session<E> {
             login: Role { id: credentials.id, superuser },
             session_role: Role { id: credentials.id, superuser },
             has_changed_role: false,
+            selected_users: (user.clone(), user),
+            user_names_version: None,
             is_replication: startup.is_replication,
             slot_snapshot: None,
             copy_deadline: None,

@@ -71,6 +71,7 @@ impl<E: Engine> Session<E> {
         if self.applied_settings_version != self.settings.borrow().version() {
             self.apply_settings();
         }
+        self.refresh_user_names();
         let prepared = self.engine.prepare(&self.context, sql, types)?;
         runner::describe(&*self.engine, &self.context, prepared)
     }

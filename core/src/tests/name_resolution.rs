@@ -228,3 +228,17 @@ fn locking_clause_applies_to_the_named_table() {
          a: select v from t join r using (id) for no key update of t, r => 42501",
     );
 }
+
+#[test]
+fn session_follows_a_rename_of_its_roles() {
+    run_on_one_and_three(
+        "a: create role u; create role r role u; create schema s2 authorization r => CREATE SCHEMA
+         a: set session authorization u; set role r => SET
+         a: prepare who as select session_user || '/' || current_user; execute who => u/r
+         b: alter role u rename to u2; alter role r rename to s2; create role r => CREATE ROLE
+         a: execute who => u2/s2
+         a: select 'schema=' || current_schema => schema=s2
+         a: set work_mem = '8MB'; execute who => u2/s2
+         a: reset role; execute who => u2/u2",
+    );
+}
