@@ -771,3 +771,8 @@ fn procedures_script() {
 fn drop_owned_script() {
     check_on_one_and_three_sets("drop_owned.txt", include_str!("scripts/drop_owned.txt"));
 }
+
+#[test]
+fn drop_expression_script() {
+    check_on_one_and_three_sets("drop_expression.txt", include_str!("scripts/drop_expression.txt"));
+}

@@ -97,20 +97,23 @@ impl Binder<'_> {
             alterations: Vec::new(),
             notices: Vec::new(),
         };
-        let mut operations: Vec<&AlterTableOperation> = alter
-            .operations
-            .iter()
-            .filter(|operation| !TableAction::is_placeholder(operation))
-            .filter(|operation| is_named || is_column_operation(operation))
-            .collect();
-        operations.sort_by_key(|operation| action_pass(operation));
-        for operation in operations {
-            self.alteration(&mut state, operation)?;
+        let (mut actions, mut steps) = (actions.iter(), Vec::new());
+        for operation in &alter.operations {
+            let action = TableAction::is_placeholder(operation).then(|| actions.next()).flatten();
+            let (pass, reaches_partitions) = match action {
+                Some(TableAction::DropExpression { .. }) => (0, true),
+                _ => (action_pass(operation), is_column_operation(operation)),
+            };
+            if is_named || reaches_partitions {
+                steps.push((pass, operation, action));
+            }
         }
-        for action in
-            actions.iter().filter(|of| is_named || matches!(of, TableAction::DropExpression { .. }))
-        {
-            state.apply(action)?;
+        steps.sort_by_key(|(pass, ..)| *pass);
+        for (_, operation, action) in steps {
+            match action {
+                Some(action) => state.apply(action)?,
+                None => self.alteration(&mut state, operation)?,
+            }
         }
         for alteration in &state.alterations {
             if let TableAlteration::AddColumn(added) = alteration {
@@ -413,7 +416,7 @@ impl Binder<'_> {
         using: Option<&ast::Expr>,
     ) -> SqlResult<TableAlteration> {
         let ResolvedType { ty, typmod, domain } = self.new_column_type(data_type)?;
-        check_no_generated_dependency(&state.table, at)?;
+        check_no_generated_dependency(state, at)?;
         if domain.is_some() {
             return Err(SqlError::unsupported("changing the type of a column to a domain"));
         }
@@ -537,7 +540,8 @@ impl Binder<'_> {
         let mut expressions = Vec::new();
         for position in dependent_generated_columns(&state.table, column as ColumnIndex) {
             let def = &state.table.columns[usize::from(position)];
-            let Some(old) = generation_expr(def)? else { continue };
+            // A visible column is here only if the statement drops its expression.
+            let Some(old) = generation_expr(def)?.filter(|_| def.hidden) else { continue };
             let text = Deparser { column: &names, style: DeparseStyle::Definition }.text(&old);
             let new = self.index_expression(&parse_expression(&text)?, &state.draft)?;
             let (value, calls) = (new.to_bytes(), def.calls.clone());
@@ -625,6 +629,9 @@ impl AlterTableState {
                 self.alterations.push(TableAlteration::SetDeferral { constraint, deferral });
             }
             TableAction::DropExpression { column, if_exists } => {
+                if let Some(at) = self.column(&column) {
+                    self.draft.columns[at].generated = None;
+                }
                 self.alterations.push(TableAlteration::DropExpression { column, if_exists });
             }
             TableAction::TuneColumn(column) => {
@@ -744,14 +751,24 @@ fn is_binary_compatible(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
 
 /// Rejects (`0A000`) a type change of the column at index `at` if the column is generated, or is
 /// used by a generated column.
-fn check_no_generated_dependency(table: &TableRef, at: usize) -> SqlResult<()> {
+fn check_no_generated_dependency(state: &AlterTableState, at: usize) -> SqlResult<()> {
+    let table = &state.table;
     let Some(column) = table.columns.get(at) else { return Ok(()) };
-    if column.generated.is_some() {
+    let stays_generated = |def: &ColumnDef| {
+        let drops_it = |alteration: &TableAlteration| match alteration {
+            TableAlteration::DropExpression { column, .. } => *column == def.name,
+            _ => false,
+        };
+        def.generated.is_some() && !state.alterations.iter().any(drops_it)
+    };
+    if stays_generated(column) {
         return Err(SqlError::unsupported("changing the type of a generated column"));
     }
     let generated = dependent_generated_columns(table, at as ColumnIndex);
     let mut columns = generated.iter().map(|other| &table.columns[usize::from(*other)]);
-    let Some(other) = columns.find(|other| !other.hidden) else { return Ok(()) };
+    let Some(other) = columns.find(|other| !other.hidden && stays_generated(other)) else {
+        return Ok(());
+    };
     let message = "cannot alter type of a column used by a generated column";
     let detail =
         format!("Column \"{}\" is used by generated column \"{}\".", column.name, other.name);
