@@ -4,7 +4,8 @@
 //! | input | rewritten to |
 //! |---|---|
 //! | `trim(both from x)` | `trim(both ' ' from x)` |
-//! | `substring(x for n from m)`, `substring(x similar p escape e)` | `substring(x, m, n)`, `substring(x, p, e)` |
+//! | `substring(x for n from m)`, `substring(x similar p escape e)` | `substring(x from m for n)`, `substring(x from p for e)` |
+//! | `substring(x, m)`, `from unnest(a)` | `"substring"(x, m)`, `from "unnest"(a)`, which are ordinary calls |
 //! | `fetch first (n) rows only`, `… with ties` | `limit (n)`, `limit "$with ties"(n)`, see [`with_ties`] |
 //! | `identity (start 5 minvalue 1)` | `identity (minvalue 1 start 5)` |
 //! | `insert into t (values …)` | `insert into t values …` |
@@ -150,6 +151,7 @@ fn may_trigger_rewrite(token: &Token) -> bool {
         keyword_of(token),
         Keyword::TRIM
             | Keyword::SUBSTRING
+            | Keyword::UNNEST
             | Keyword::FETCH
             | Keyword::IDENTITY
             | Keyword::VALUES
@@ -299,6 +301,7 @@ impl<'a> TokenRewriter<'a> {
         match self.keyword(at) {
             Keyword::TRIM if self.is(at + 1, &Token::LParen) => self.trim(at + 2),
             Keyword::SUBSTRING if self.is(at + 1, &Token::LParen) => self.substring(at + 1),
+            Keyword::UNNEST if at > 0 && self.is(at + 1, &Token::LParen) => self.unnest(at),
             Keyword::FETCH if at > 0 => self.fetch(at),
             Keyword::IDENTITY if self.is(at + 1, &Token::LParen) => self.identity(at),
             Keyword::VALUES if at > 0 && self.is(at - 1, &Token::LParen) => self.values(at - 1),
@@ -609,8 +612,8 @@ impl<'a> TokenRewriter<'a> {
         let Some(close) = self.closing(open) else { return };
         if let Some(similar) = self.find_in_parens(open, close, Keyword::SIMILAR) {
             if let Some(escape) = self.find_in_parens(open, close, Keyword::ESCAPE) {
-                self.replace(similar, vec![Token::Comma]);
-                self.replace(escape, vec![Token::Comma]);
+                self.replace(similar, vec![word("FROM")]);
+                self.replace(escape, vec![word("FOR")]);
             }
             return;
         }
@@ -618,17 +621,41 @@ impl<'a> TokenRewriter<'a> {
             self.find_in_parens(open, close, Keyword::FOR),
             self.find_in_parens(open, close, Keyword::FROM),
         );
+        if indexes == (None, None) {
+            return self.replace(open - 1, vec![name("substring")]);
+        }
         if let (Some(length), Some(start)) = indexes
             && length < start
         {
             let taken = |range: std::ops::Range<usize>| range.map(|at| self.tokens[at].clone());
-            let mut reordered = vec![Token::Comma];
+            let mut reordered = vec![word("FROM")];
             reordered.extend(taken(start + 1..close));
-            reordered.push(Token::Comma);
+            reordered.push(word("FOR"));
             reordered.extend(taken(length + 1..start));
             (length..close).for_each(|at| self.remove(at));
             self.insert(close, reordered);
             self.moved_to = close;
+        }
+    }
+
+    /// Makes `unnest` at `at` an ordinary call if it may start a `FROM` item and has one argument.
+    /// With more arguments it always means the built-in function, as in PostgreSQL.
+    fn unnest(&mut self, at: usize) {
+        let Some(close) = self.closing(at + 1) else { return };
+        let may_start_item =
+            matches!(self.keyword(at - 1), Keyword::FROM | Keyword::JOIN | Keyword::USING)
+                || matches!(self.tokens[at - 1], Token::Comma | Token::LParen);
+        let mut depth = 0;
+        let has_list = self.tokens[at + 2..close].iter().any(|token| {
+            match token {
+                Token::LParen | Token::LBracket => depth += 1,
+                Token::RParen | Token::RBracket => depth -= 1,
+                _ => {}
+            }
+            depth == 0 && **token == Token::Comma
+        });
+        if may_start_item && !has_list {
+            self.replace(at, vec![name("unnest")]);
         }
     }
 
@@ -1005,10 +1032,10 @@ mod tests {
             ("select trim(from x)", "SELECT TRIM(BOTH ' ' FROM x)"),
             (
                 "select substring(x for 3 from substring(a for b))",
-                "SELECT SUBSTRING(x, SUBSTRING(a FOR b), 3)",
+                "SELECT SUBSTRING(x FROM SUBSTRING(a FOR b) FOR 3)",
             ),
-            ("select substring(x for 3 from (2))", "SELECT SUBSTRING(x, (2), 3)"),
-            ("select substring(x similar 'a' escape '#')", "SELECT SUBSTRING(x, 'a', '#')"),
+            ("select substring(x for 3 from (2))", "SELECT SUBSTRING(x FROM (2) FOR 3)"),
+            ("select substring(x similar 'a' escape '#')", "SELECT SUBSTRING(x FROM 'a' FOR '#')"),
             ("select 1 fetch first (2) rows only", "SELECT 1 LIMIT (2)"),
             ("insert into s.t (values (1), (2))", "INSERT INTO s.t VALUES (1), (2)"),
             ("insert into t (a) (values (1))", "INSERT INTO t (a) VALUES (1)"),

@@ -776,3 +776,8 @@ fn drop_owned_script() {
 fn drop_expression_script() {
     check_on_one_and_three_sets("drop_expression.txt", include_str!("scripts/drop_expression.txt"));
 }
+
+#[test]
+fn special_calls_script() {
+    check_on_one_and_three_sets("special_calls.txt", include_str!("scripts/special_calls.txt"));
+}

@@ -14,6 +14,7 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Span;
 
+use super::arguments::Arguments;
 use super::query::strip_parens;
 use super::row_comparison::check_same_width;
 use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
@@ -698,6 +699,7 @@ impl Binder<'_> {
             && let Ok(name) = object_name(&call.name)
             && set_returning::returns_records(&name.name)
             && self.may_be_built_in(&name)
+            && !self.is_user_call(&name, &Arguments::from_call(&call.args)?, at)?
         {
             return self.srf_field(&name.name, call, &fold(field), at);
         }

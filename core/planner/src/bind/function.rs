@@ -67,6 +67,7 @@ pub(super) fn is_built_in(name: &str) -> bool {
     const SPECIAL_FORMS: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
     SPECIAL_FORMS.contains(&name)
         || function::named(name).next().is_some()
+        || is_json_record_function(name)
         || set_returning::returns_set(name) && function::of_extensions().all(|of| of.name != name)
 }
 
@@ -221,12 +222,6 @@ impl Binder<'_> {
             }
         }
         let args = Arguments::strip_void_params(args);
-        if is_json_record_function(&name.name) {
-            if name.name.ends_with("set") {
-                at.flag_call_arguments(first_mark);
-            }
-            return self.json_rows_in_expr(&name.name, args, at);
-        }
         let known = self.sql_functions(name);
         let provided = self.extension_function(&name.name);
         let has_built_in = match provided.and_then(Extension::of_oid) {
@@ -243,6 +238,12 @@ impl Binder<'_> {
         {
             let call = self.sql_call(name, &known, args, arguments.notation())?;
             return self.sql_call_value(call, at);
+        }
+        if is_json_record_function(&name.name) {
+            if name.name.ends_with("set") {
+                at.flag_call_arguments(first_mark);
+            }
+            return self.json_rows_in_expr(&name.name, args, at);
         }
         let mut args = arguments.to_positional(&name.name, args)?;
         let variadic_operator =

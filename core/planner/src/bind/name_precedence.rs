@@ -17,6 +17,7 @@ use basalt_types::extension::Extension;
 use sqlparser::ast::DataType;
 
 use super::arguments::{Arguments, Notation};
+use super::row_functions::json_record_signature;
 use super::sql_function::call_signature;
 use super::{Binder, CATALOG_SCHEMA, ExprBinder, type_names};
 
@@ -102,6 +103,7 @@ impl Binder<'_> {
         if name.name == "unnest" && matches!(types[..], [ty] if ty.element().is_some()) {
             built_in.push((0, vec![SqlType::AnyElement]));
         }
+        built_in.extend(json_record_signature(&name.name, &types).map(|signature| (0, signature)));
         for (oid, signature) in built_in {
             let mut installed = self.context.catalog.extensions().iter();
             let extension = installed.find(|def| Some(def.extension) == Extension::of_oid(oid));

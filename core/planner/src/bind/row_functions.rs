@@ -23,6 +23,17 @@ pub(super) fn is_json_record_function(name: &str) -> bool {
     matches!(name, Some("to_record" | "to_recordset" | "populate_record" | "populate_recordset"))
 }
 
+/// Returns the parameter types of the JSON record function `name`, in the form of
+/// [`overload::built_in_signatures`]. Returns `None` unless it accepts arguments of `types`.
+pub(super) fn json_record_signature(name: &str, types: &[SqlType]) -> Option<Vec<SqlType>> {
+    let json = if name.starts_with("jsonb_") { SqlType::Jsonb } else { SqlType::Json };
+    let (last, base) = types.split_last()?;
+    let fits = is_json_record_function(name)
+        && base.len() == usize::from(name.contains("populate"))
+        && (*last == json || *last == SqlType::Unknown);
+    fits.then(|| base.iter().map(|_| SqlType::AnyElement).chain([json]).collect())
+}
+
 /// A bound call of a function that expands JSON into records.
 pub(super) enum JsonRows {
     One(Expr),
