@@ -16,7 +16,7 @@ mod tracked_literals;
 
 pub use arrays::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE, SLICE};
 pub use collations::check_sort_collation;
-pub use extensions::sort_expression;
+pub use extensions::{check_stored_order, sort_expression};
 pub(crate) use json::untyped_argument_error;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, limits};
@@ -656,7 +656,7 @@ impl ExprBuilder {
         if !basalt_types::memcomparable::is_orderable(ty) {
             return Err(basalt_types::memcomparable::not_orderable(ty));
         }
-        Ok(ty)
+        check_stored_order(ty).map(|()| ty)
     }
 
     /// Builds `input [NOT] IN (list)`.

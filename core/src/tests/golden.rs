@@ -768,6 +768,11 @@ fn procedures_script() {
 }
 
 #[test]
+fn hstore_order_script() {
+    check_on_one_and_three_sets("hstore_order.txt", include_str!("scripts/hstore_order.txt"));
+}
+
+#[test]
 fn drop_owned_script() {
     check_on_one_and_three_sets("drop_owned.txt", include_str!("scripts/drop_owned.txt"));
 }

@@ -10,7 +10,7 @@ use crate::function::{self, Function};
 use crate::functions::extensions::{FOLD, FOLD_ARRAY, hstore};
 use crate::operator::{Operator, OperatorAction};
 use crate::overload;
-use crate::tree::Expr;
+use crate::tree::{CompareOp, Expr};
 
 fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
     match function::by_oid(oid) {
@@ -43,8 +43,26 @@ pub(super) fn with_folded_elements(name: &str, args: Vec<Expr>) -> SqlResult<Vec
 
 /// Returns the expression by which `ORDER BY` sorts `value`. The stored form of an `hstore`, which
 /// keys use, does not have PostgreSQL's order.
+///
+/// # Errors
+/// `0A000` for an array or row that contains an `hstore`.
 pub fn sort_expression(value: Expr) -> SqlResult<Expr> {
-    if value.ty() == SqlType::Hstore { call(hstore::SORT_KEY, vec![value]) } else { Ok(value) }
+    if value.ty() == SqlType::Hstore {
+        return call(hstore::SORT_KEY, vec![value]);
+    }
+    check_stored_order(value.ty()).map(|()| value)
+}
+
+/// Checks that the stored form of `ty` has PostgreSQL's order, before an operation depends on it.
+///
+/// # Errors
+/// `0A000` if the type is or contains `hstore`.
+pub fn check_stored_order(ty: SqlType) -> SqlResult<()> {
+    if !ty.contains(&|ty| matches!(ty, SqlType::Hstore | SqlType::HstoreArray)) {
+        return Ok(());
+    }
+    Err(SqlError::unsupported("this use of the order of hstore values")
+        .with_hint("Use ORDER BY on the hstore value itself, or cast it to text."))
 }
 
 impl ExprBuilder {
@@ -62,8 +80,13 @@ impl ExprBuilder {
         right: SqlType,
     ) -> SqlResult<Operator> {
         let operator = overload::resolve_operator(name, left, right, self.installed)?;
-        if let OperatorAction::Call(function) = operator.action {
-            self.note_use(function);
+        match operator.action {
+            OperatorAction::Call(function) => _ = self.note_use(function),
+            OperatorAction::Compare(CompareOp::Eq | CompareOp::Ne)
+            | OperatorAction::Like { .. } => {}
+            OperatorAction::Compare(_) => {
+                left.into_iter().chain([right]).try_for_each(check_stored_order)?;
+            }
         }
         Ok(operator)
     }

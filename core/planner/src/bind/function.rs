@@ -3,7 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
-use basalt_expr::typecheck::check_sort_collation;
+use basalt_expr::typecheck::{check_sort_collation, check_stored_order, sort_expression};
 use basalt_expr::window::is_window_function;
 use basalt_expr::{CastContext, Expr, function, overload};
 use basalt_parser::identifiers::QualifiedName;
@@ -436,6 +436,7 @@ impl Binder<'_> {
         let aggregate = resolve_aggregate(&name.name, &types)?;
         if aggregate.min_max_ordering().is_some() {
             check_sort_collation(aggregate.result)?;
+            check_stored_order(aggregate.result)?;
         }
         if aggregate.is_ordered_set() != (call.within_group.len() == 1) {
             let name = &name.name;
@@ -460,6 +461,16 @@ impl Binder<'_> {
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
             ([key], Some(sorted)) => vec![super::select::sort_key(sorted.clone(), key)?],
+            // Removing duplicates sorts the values in their stored form, which is not their order.
+            ([], Some(_))
+                if arguments.distinct
+                    && arguments.order.is_empty()
+                    && name.name.ends_with("_agg")
+                    && types == [SqlType::Hstore] =>
+            {
+                let expr = sort_expression(args[0].clone())?;
+                vec![SortKey { expr, descending: false, nulls_first: false }]
+            }
             _ => self.aggregate_order(arguments, &uncoerced, &args, at)?,
         };
         let distinct = arguments.distinct;
