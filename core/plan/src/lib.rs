@@ -598,9 +598,9 @@ impl RowCheckStep {
                 || column.generated.is_some()
                 || constraints.triggers.iter().any(|trigger| trigger.is_per_row)
                 || constraints.foreign_keys.iter().any(|key| key.columns.contains(&index));
-            // `NOT NULL`, the step without a name, always runs, because outer joins produce NULLs.
-            let steps = RowCheckStep::for_domain(domain, &value)?;
-            checks.extend(steps.into_iter().filter(|step| may_change || step.name.is_empty()));
+            if may_change {
+                checks.extend(RowCheckStep::for_domain(domain, &value)?);
+            }
         }
         Ok(checks)
     }

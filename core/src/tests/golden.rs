@@ -768,6 +768,11 @@ fn procedures_script() {
 }
 
 #[test]
+fn result_domains_script() {
+    check_on_one_and_three_sets("result_domains.txt", include_str!("scripts/result_domains.txt"));
+}
+
+#[test]
 fn hstore_order_script() {
     check_on_one_and_three_sets("hstore_order.txt", include_str!("scripts/hstore_order.txt"));
 }

@@ -8,14 +8,12 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
-use basalt_expr::Expr;
 use basalt_parser::CreateTableAsStmt;
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::catalog::Relation;
-use basalt_plan::{Ddl, Populate, RowCheckStep};
+use basalt_plan::{Ddl, Populate};
+use basalt_types::quote_identifier;
 use basalt_types::schema::RelationKind;
-use basalt_types::user_type::DomainDef;
-use basalt_types::{Datum, quote_identifier};
 
 use super::Binder;
 use super::create_table::{already_exists, check_column_count};
@@ -42,14 +40,7 @@ impl Binder<'_> {
             return already_exists(name, stmt.if_not_exists, tag);
         }
         let too_many = "too many column names were specified";
-        let mut columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;
-        // The `INSERT` would reject such nulls. A materialized view can get them later, if a view
-        // that it reads is replaced.
-        if self.pads_with_nulls || stmt.is_view {
-            for column in &mut columns {
-                column.domain.take_if(|domain| !accepts_null(domain));
-            }
-        }
+        let columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;
         check_column_count(columns.len())?;
         for (at, column) in columns.iter().enumerate() {
             if columns[..at].iter().any(|other| other.name == column.name) {
@@ -124,11 +115,4 @@ impl Binder<'_> {
         let tag = "REFRESH MATERIALIZED VIEW";
         Ok(Ddl { request, populate: Some(populate), ..Ddl::no_op(tag, Vec::new()) })
     }
-}
-
-/// Returns false if a constraint of `domain` is known to reject NULL.
-fn accepts_null(domain: &DomainDef) -> bool {
-    let checks = RowCheckStep::for_domain(domain, &Expr::null(domain.ty)).unwrap_or_default();
-    let mut results = checks.into_iter().map(|check| check.condition.fold());
-    !results.any(|result| matches!(result, Expr::Constant { value: Datum::Bool(false), .. }))
 }

@@ -618,7 +618,6 @@ impl Binder<'_> {
         if flipped || kind == JoinKind::Full {
             reject_lateral_references(&arguments, &left_scope)?;
         }
-        self.pads_with_nulls |= kind != JoinKind::Inner;
         let left_width = left_scope.columns.len();
         // The number of subquery result columns inserted before the right side's columns.
         let mut inserted = 0;
@@ -744,7 +743,10 @@ impl Binder<'_> {
         for (at, (left, right)) in pairs.iter().enumerate() {
             let types = [scope.columns[*left].ty, scope.columns[left_width + right].ty];
             let (visible, common) = (scope.star[at], overload::common_type("JOIN/USING", &types)?);
-            if scope.columns[visible].ty == common {
+            let has_one_domain =
+                scope.columns[*left].domain == scope.columns[left_width + right].domain;
+            let own = &scope.columns[visible];
+            if own.ty == common && (has_one_domain || own.domain.is_none()) {
                 continue;
             }
             let value = exprs[visible].clone();
@@ -788,6 +790,8 @@ impl Binder<'_> {
             let name = scope.columns[left].name.clone();
             let value = self.exprs.coalesce(vec![exprs[left].clone(), exprs[right].clone()])?;
             let (ty, typmod) = (value.ty(), value.typmod());
+            let domain = scope.columns[left].domain;
+            let domain = domain.filter(|_| domain == scope.columns[right].domain);
             for side in [left, right] {
                 scope.columns[side].qualified_only = true;
                 scope.star.retain(|at| *at != side);
@@ -798,7 +802,7 @@ impl Binder<'_> {
                 ty,
                 typmod,
                 origin: None,
-                domain: None,
+                domain,
                 qualified_only: false,
                 required: None,
             });

@@ -291,7 +291,7 @@ impl Binder<'_> {
             return self.srf_in_expr(&name.name, args, at);
         }
         if let ("pg_typeof", [written], [value]) = (&*name.name, &arguments.exprs[..], &args[..])
-            && let Some(domain) = self.domain_of(written, value, at.scope)
+            && let Some(domain) = self.domain_of(written, value, at)
         {
             let oid = Expr::constant(Datum::Oid(domain), SqlType::Oid);
             return self.exprs.object(oid, SqlType::Regtype);

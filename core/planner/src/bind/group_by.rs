@@ -84,7 +84,6 @@ impl Binder<'_> {
             let mut seen = BTreeSet::new();
             sets.retain(|set| seen.insert(set.iter().copied().collect::<BTreeSet<usize>>()));
         }
-        self.pads_with_nulls |= has_sets;
         at.aggregates = aggregates;
         at.column_refs.truncate(column_ref_count);
         Ok(Some(GroupBy { keys, sets: has_sets.then_some(sets) }))

@@ -100,8 +100,8 @@ impl Binder<'_> {
     }
 
     /// Binds the source of an `INSERT` as a plan that produces every column of the table, with
-    /// defaults for the omitted ones. Also returns the columns that are copied from a table column
-    /// of the same domain, whose values have already been checked.
+    /// defaults for the omitted ones. Also returns the columns whose values already have their
+    /// domain. As in PostgreSQL, those are not checked again.
     fn insert_source(
         &mut self,
         target: &DmlTarget,
@@ -247,11 +247,7 @@ impl Binder<'_> {
                 self.coerce_output(&mut bound, index, column.ty, typmod, context)?;
             }
             let source = &bound.columns[index];
-            if column.domain.as_ref().is_some_and(|domain| source.domain == Some(domain.oid))
-                && let Some(origin) =
-                    source.origin.and_then(|(id, _)| self.context.catalog.table(id))
-                && origin.view().is_none()
-            {
+            if column.domain.as_ref().is_some_and(|domain| source.domain == Some(domain.oid)) {
                 copied.push(*target);
             }
             let value = super::query::column_expr(&bound.columns, index);

@@ -62,6 +62,7 @@ mod publication;
 mod query;
 mod record_functions;
 mod recursive_cte;
+mod result_domain;
 mod routine_definition;
 mod row_comparison;
 mod row_domains;
@@ -246,9 +247,6 @@ pub struct Binder<'a> {
     nested_body_bytes: usize,
     /// An upper bound on the number of relations in the statement once its CTEs are inlined.
     expanded_relations: usize,
-    /// Whether the statement has an outer join or grouping sets, which can put NULL in a column
-    /// whose domain rejects it.
-    pads_with_nulls: bool,
     /// The edits to apply to a text before it is stored in the catalog. `None` unless such a text
     /// is being bound.
     edits: Option<Vec<stored_text::TextEdit>>,
@@ -332,6 +330,8 @@ pub struct ExprBinder<'s> {
     /// The set-returning function calls collected so far. Entry `i` is the placeholder column
     /// [`SET_COLUMN`] + `i`.
     set_calls: Vec<SetExpansion>,
+    /// The scalar subqueries whose result has a domain, each with the OID of that domain.
+    subquery_domains: Vec<(Expr, u32)>,
     in_aggregate: bool,
     in_window: bool,
     /// The input columns referenced outside aggregate calls, with their source spans for error
@@ -354,6 +354,7 @@ impl<'s> ExprBinder<'s> {
             windows: Vec::new(),
             named_windows: &[],
             set_calls: Vec::new(),
+            subquery_domains: Vec::new(),
             in_aggregate: false,
             in_window: false,
             column_refs: Vec::new(),
@@ -405,7 +406,6 @@ impl<'a> Binder<'a> {
             inlined_nodes: 0,
             nested_body_bytes: 0,
             expanded_relations: 0,
-            pads_with_nulls: false,
             edits: None,
             only_defines: false,
             in_resolved_text: false,

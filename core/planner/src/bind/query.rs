@@ -347,10 +347,21 @@ impl Binder<'_> {
     fn values(&mut self, values: &ast::Values) -> SqlResult<BoundQuery> {
         let scope = Scope::default();
         let mut rows = Vec::with_capacity(values.rows.len());
+        // The domain that each column has in all rows so far.
+        let mut domains: Vec<Option<u32>> = Vec::new();
         for row in &values.rows {
             super::select::check_target_count(row.content.len())?;
             let mut at = ExprBinder::new(&scope, "VALUES");
-            rows.push(ValuesRow::new(self.exprs(&row.content, &mut at)?, &mut at));
+            let exprs = self.exprs(&row.content, &mut at)?;
+            for (index, (written, value)) in row.content.iter().zip(&exprs).enumerate() {
+                match domains.get_mut(index) {
+                    None => domains.push(self.domain_of(written, value, &at)),
+                    Some(known) => {
+                        known.take_if(|oid| self.domain_of(written, value, &at) != Some(*oid));
+                    }
+                }
+            }
+            rows.push(ValuesRow::new(exprs, &mut at));
         }
         let has_marks = rows.iter().any(ValuesRow::has_marks);
         let width = rows.first().map_or(0, |row| row.exprs.len());
@@ -361,7 +372,7 @@ impl Binder<'_> {
             ));
         }
         let mut columns = Vec::with_capacity(width);
-        for index in 0..width {
+        for (index, domain) in domains.into_iter().enumerate() {
             let mut cells: Vec<&mut Expr> =
                 rows.iter_mut().map(|row| &mut row.exprs[index]).collect();
             // A column can stay `unknown` only in a plain `Values` node, where its literals can be
@@ -372,7 +383,7 @@ impl Binder<'_> {
                 self.exprs.unify("VALUES", &mut cells)?
             };
             let name = format!("column{}", index + 1);
-            columns.push(ResultColumn { name, ty, typmod: -1, origin: None, domain: None });
+            columns.push(ResultColumn { name, ty, typmod: -1, origin: None, domain });
         }
         Ok(BoundQuery { plan: values_plan(width, rows), columns })
     }

@@ -70,6 +70,11 @@ impl Binder<'_> {
                 .map_err(|error| self.with_position(error, right.span()))?;
             let (width, expected) = (next.columns.len(), first.columns.len());
             assert_eq!(width, expected, "columns of a recursive query");
+            // An unchecked value in one column can reach any other in the next iteration.
+            let mut columns = first.columns.iter().zip(&next.columns);
+            if columns.any(|(first, next)| first.domain.is_some() && first.domain != next.domain) {
+                first.columns.iter_mut().for_each(|column| column.domain = None);
+            }
             let all = matches!(set_quantifier, SetQuantifier::All);
             let (first_plan, next) = (Box::new(first.plan), Box::new(next.plan));
             let plan = Logical::RecursiveCte(RecursiveCte { first: first_plan, next, param, all });

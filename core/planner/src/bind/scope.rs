@@ -15,7 +15,7 @@ pub struct ScopeColumn {
     pub ty: SqlType,
     pub typmod: i32,
     pub origin: Option<(TableId, i16)>,
-    /// The OID of the domain of a plain column or a cast. `ty` is then its base type.
+    /// The OID of the column's domain, if it has one. `ty` is then its base type.
     pub domain: Option<u32>,
     /// Whether the column is invisible to unqualified names and `*`. This applies to hidden columns
     /// and to join columns that `USING` has merged into another.

@@ -482,7 +482,7 @@ impl Binder<'_> {
             _ => None,
         };
         let origin = source.and_then(|column| column.origin);
-        let domain = self.domain_of(expr, &bound, at.scope);
+        let domain = self.domain_of(expr, &bound, at);
         let (ty, typmod) = (bound.ty(), bound.typmod());
         outputs.columns.push(ResultColumn { name, ty, typmod, origin, domain });
         outputs.exprs.push(bound);

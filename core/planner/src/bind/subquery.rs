@@ -182,8 +182,10 @@ impl Binder<'_> {
         let [column] = inner.bound.columns.as_slice() else {
             return Err(one_column());
         };
-        let ty = column.ty;
-        Ok(self.subquery_expr(inner, SubqueryKind::Scalar, ty, at))
+        let (ty, domain) = (column.ty, column.domain);
+        let result = self.subquery_expr(inner, SubqueryKind::Scalar, ty, at);
+        at.subquery_domains.extend(domain.map(|domain| (result.clone(), domain)));
+        Ok(result)
     }
 
     /// Binds a subquery that returns at most one row, and returns an expression for each column.

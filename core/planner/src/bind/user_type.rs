@@ -19,10 +19,10 @@ use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::ColumnDef;
 use basalt_types::user_type::{DomainDef, TypeDef};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{self, ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
+use sqlparser::ast::{ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
 
 use super::sql_function::check_depth;
-use super::{Binder, Scope, type_names};
+use super::{Binder, type_names};
 use crate::optimizer::is_volatile;
 
 /// The maximum number of expression nodes that one cast to a domain may expand to (54001).
@@ -101,22 +101,6 @@ impl Binder<'_> {
     /// Returns the OID of the domain that `type_name` names, or `None` for any other type.
     pub(super) fn domain_oid(&mut self, type_name: &DataType) -> Option<u32> {
         Some(self.resolve_type(type_name).ok()?.domain?.oid)
-    }
-
-    /// Returns the OID of the domain of `value`, the bound form of `written`, if it is a cast or a
-    /// column of `scope`. Other expressions have a domain's base type.
-    pub(super) fn domain_of(
-        &mut self,
-        written: &ast::Expr,
-        value: &Expr,
-        scope: &Scope,
-    ) -> Option<u32> {
-        match (super::query::strip_parens(written), value) {
-            (ast::Expr::Cast { data_type, .. }, _) => self.domain_oid(data_type),
-            (ast::Expr::TypedString(typed), _) => self.domain_oid(&typed.data_type),
-            (_, Expr::Column { index, .. }) => scope.columns.get(*index)?.domain,
-            _ => None,
-        }
     }
 
     /// Wraps `value` in an expression that fails at run time unless the value satisfies the

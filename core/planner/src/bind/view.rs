@@ -53,7 +53,7 @@ impl Binder<'_> {
         }
         for (k, (column, def)) in bound.columns.iter_mut().zip(declared).enumerate() {
             column.name.clone_from(&def.name);
-            column.domain = def.domain.as_ref().map(|domain| domain.oid);
+            column.domain.take_if(|oid| def.domain.as_ref().is_none_or(|own| own.oid != *oid));
             column.origin = Some((relation.id, i16::try_from(k + 1).unwrap_or(i16::MAX)));
         }
         Ok(BoundQuery { plan: behind_barrier(bound.plan, view), ..bound })
@@ -137,7 +137,7 @@ impl Binder<'_> {
     }
 
     /// Returns the column definitions of a relation created from a query. `names` overrides the
-    /// names of the leading columns. A plain column or a cast keeps its domain.
+    /// names of the leading columns.
     ///
     /// # Errors
     /// `42601` with the message `too_many` if there are more names than columns.

@@ -1,0 +1,100 @@
+//! The domain of an expression's result, for `pg_typeof` and the columns of a query.
+//!
+//! A bound expression has only base types. As in PostgreSQL (manual, "UNION, CASE, and Related
+//! Constructs"), a construct that returns one of its inputs unchanged has a domain if all of those
+//! inputs have that domain. Such a value has already passed the domain's constraints, unless it is
+//! a NULL that stands for a missing row.
+
+use basalt_expr::Expr;
+use basalt_expr::window::WindowFunction;
+use basalt_plan::window::WindowKind;
+use sqlparser::ast;
+
+use super::arguments::Arguments;
+use super::query::strip_parens;
+use super::{Binder, ExprBinder, WINDOW_COLUMN};
+
+impl Binder<'_> {
+    /// Returns the OID of the domain of `value`, the bound form of `written` in the clause `at`, or
+    /// `None` if it has a base type.
+    pub(super) fn domain_of(
+        &mut self,
+        written: &ast::Expr,
+        value: &Expr,
+        at: &ExprBinder<'_>,
+    ) -> Option<u32> {
+        use ast::Expr as E;
+        match (strip_parens(written), value) {
+            (E::Cast { data_type, .. }, _) => self.domain_oid(data_type),
+            (E::TypedString(typed), _) => self.domain_oid(&typed.data_type),
+            (_, Expr::Collate { input, explicit: false, .. }) => self.domain_of(written, input, at),
+            (E::Collate { expr, .. }, Expr::Collate { input, .. }) => {
+                self.domain_of(expr, input, at)
+            }
+            (E::Subquery(_), _) => {
+                at.subquery_domains.iter().rfind(|(result, _)| result == value).map(|of| of.1)
+            }
+            (E::Case { conditions, else_result, .. }, Expr::Case { arms, otherwise, .. }) => {
+                let results =
+                    conditions.iter().zip(arms).map(|(own, arm)| (&own.result, &arm.then));
+                let last = else_result.as_deref().zip(otherwise.as_deref())?;
+                self.common_domain(results.chain([last]), at)
+            }
+            (E::Function(call), _) => self.call_domain(call, value, at),
+            (_, Expr::Column { index, .. }) => at.scope.columns.get(*index)?.domain,
+            (_, Expr::Param { .. }) => self.outer.iter().find_map(|outer| {
+                match outer.arguments.iter().find(|argument| argument.param == *value)?.value {
+                    Expr::Column { index, .. } => outer.scope.columns.get(index)?.domain,
+                    _ => None,
+                }
+            }),
+            _ => None,
+        }
+    }
+
+    fn call_domain(
+        &mut self,
+        call: &ast::Function,
+        value: &Expr,
+        at: &ExprBinder<'_>,
+    ) -> Option<u32> {
+        use WindowFunction::{FirstValue, Lag, LastValue, Lead, NthValue};
+        // A user-defined function may have been inlined as one of these constructs.
+        let name = basalt_parser::object_name(&call.name).ok()?;
+        let is_special_form =
+            name.schema.is_none() && matches!(&*name.name, "coalesce" | "greatest" | "least");
+        let (args, step) = match value {
+            Expr::Coalesce { args, .. }
+            | Expr::Greatest { args, .. }
+            | Expr::Least { args, .. }
+                if is_special_form =>
+            {
+                (args, 1)
+            }
+            Expr::Column { index, .. } if call.over.is_some() => {
+                let call = &at.windows.get(index.checked_sub(WINDOW_COLUMN)?)?.call;
+                match call.kind {
+                    // The arguments are a value, an offset and a default value.
+                    WindowKind::Function(Lag | Lead | FirstValue | LastValue | NthValue) => {
+                        (&call.args, 2)
+                    }
+                    _ => return None,
+                }
+            }
+            _ => return None,
+        };
+        let written = Arguments::from_call(&call.args).ok()?.exprs;
+        self.common_domain(written.iter().map(|arg| &**arg).zip(args).step_by(step), at)
+    }
+
+    /// Returns the domain that all `inputs` have, each given in its written and its bound form.
+    fn common_domain<'e>(
+        &mut self,
+        inputs: impl Iterator<Item = (&'e ast::Expr, &'e Expr)>,
+        at: &ExprBinder<'_>,
+    ) -> Option<u32> {
+        let mut domains = inputs.map(|(written, value)| self.domain_of(written, value, at));
+        let first = domains.next()??;
+        domains.all(|domain| domain == Some(first)).then_some(first)
+    }
+}
