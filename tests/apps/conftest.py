@@ -55,6 +55,8 @@ def database(server_url, request):
     url = urllib.parse.urlsplit(server_url)
     name = request.node.name
     with psycopg.connect(server_url, autocommit=True) as connection:
-        connection.execute(f"CREATE DATABASE {name}")
+        # Synapse refuses to start in a database with another locale.
+        locale = "TEMPLATE template0 LOCALE 'C'" if "synapse" in name else ""
+        connection.execute(f"CREATE DATABASE {name} {locale}")
         yield Database(url.username, url.password or "", url.hostname, url.port, name)
         connection.execute(f"DROP DATABASE {name} WITH (FORCE)")

@@ -43,7 +43,7 @@ def test_create_copy_list_and_drop(nodes):
     switch = psql(nodes[0], "copy", "DELETE FROM item WHERE id > 7", count, r"\c shop", count)
     assert switch == ["copy|7", "shop|500"]
     (listed,) = psql(nodes[1], "postgres", r"\l+ shop")
-    assert listed.startswith(f"shop|{USER}|UTF8|C|C|") and listed.endswith("|The original")
+    assert listed.startswith(f"shop|{USER}|UTF8|C|C.UTF-8|") and listed.endswith("|The original")
 
     with connect(nodes[1], "shop") as session:
         client(nodes[0], "dropdb", "--force", "shop")

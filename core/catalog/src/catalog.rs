@@ -16,6 +16,7 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId, Wire,
 };
+use basalt_types::collation::Ctype;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::ddl::{
@@ -121,6 +122,11 @@ impl Catalog {
     /// Returns the name of this catalog's database, which is empty if it was dropped.
     pub fn database_name(&self) -> &str {
         self.databases.name(self.database_id())
+    }
+
+    /// Returns the character classification of this catalog's database.
+    pub fn ctype(&self) -> Ctype {
+        self.databases.ctype(self.database_id())
     }
 
     /// Iterates over the plugins of this catalog's database, with their names.

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, TableId, UserId, Wire, wire_struct};
+use basalt_types::collation::Ctype;
 use basalt_types::extension::ExtensionDef;
 use basalt_types::schema::TableRef;
 
@@ -63,6 +64,8 @@ pub struct DatabaseDef {
     pub allows_connections: bool,
     /// The maximum number of concurrent sessions in the cluster, or -1 for no limit.
     pub connection_limit: i32,
+    /// Never changes, because stored expressions have been bound with it.
+    pub ctype: Ctype,
 }
 
 impl DatabaseDef {
@@ -75,6 +78,7 @@ impl DatabaseDef {
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
+            ctype: Ctype::default(),
         }
     }
 }
@@ -146,6 +150,11 @@ impl Databases {
     /// Returns the name of a database, or an empty string if it does not exist.
     pub fn name(&self, id: DatabaseId) -> &str {
         self.get(id).map_or("", |def| &def.name)
+    }
+
+    /// Returns the character classification of a database, or the default if it does not exist.
+    pub fn ctype(&self, id: DatabaseId) -> Ctype {
+        self.get(id).map(|def| def.ctype).unwrap_or_default()
     }
 
     /// Iterates over all databases in OID order.
@@ -271,4 +280,13 @@ impl Wire for Databases {
 }
 
 wire_struct!(Database { def, objects });
-wire_struct!(DatabaseDef { id, name, owner, is_template, allows_connections, connection_limit });
+wire_struct!(DatabaseDef {
+    id,
+    name,
+    owner,
+    is_template,
+    allows_connections,
+    connection_limit,
+    #[since(2)]
+    ctype
+});

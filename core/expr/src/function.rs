@@ -187,7 +187,8 @@ pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
 
 /// Returns the function with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Function> {
-    all().chain(functions::collated_case::ROWS).chain(of_extensions()).find(|f| f.oid == oid)
+    let versions = functions::collated_case::ROWS.iter().chain(functions::regexp::ASCII_ROWS);
+    all().chain(versions).chain(of_extensions()).find(|f| f.oid == oid)
 }
 
 #[cfg(test)]

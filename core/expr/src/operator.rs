@@ -313,7 +313,8 @@ pub fn name_of(function: &Function) -> Option<&'static str> {
         .iter()
         .chain(&extensions::TABLES)
         .flat_map(|(operators, _)| operators.iter().copied());
-    listed.chain(by_type).find(|(_, oid)| *oid == function.oid).map(|(name, _)| name)
+    let listed_oid = crate::functions::regexp::listed_oid(function);
+    listed.chain(by_type).find(|(_, oid)| *oid == listed_oid).map(|(name, _)| name)
 }
 
 /// The name and function OID of each operator of some type. The function gives the operand types.

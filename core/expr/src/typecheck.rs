@@ -20,6 +20,7 @@ pub use extensions::{check_stored_order, sort_expression};
 pub(crate) use json::untyped_argument_error;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, limits};
+use basalt_types::collation::Ctype;
 use basalt_types::extension::ExtensionSet;
 use basalt_types::{Datum, FormatSettings, SqlType, TextContext, text_format, typmod as modifier};
 
@@ -91,6 +92,8 @@ pub struct ExprBuilder {
     copied_nodes: usize,
     /// The string literals of a text that is about to be stored in the catalog.
     tracked: Vec<tracked_literals::TrackedLiteral>,
+    /// The character classification of the default collation.
+    pub ctype: Ctype,
     /// The extensions whose functions and operators exist.
     pub installed: ExtensionSet,
     /// The extensions whose functions and operators have been resolved.
@@ -151,8 +154,8 @@ impl ExprBuilder {
     /// Builds `left name right` for any symbolic operator, including `~~`, `!~~`, `~~*` and `!~~*`
     /// (LIKE, NOT LIKE, ILIKE and NOT ILIKE).
     pub fn binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
-        let collation = collations::derive([&left, &right])?;
-        collations::apply(self.uncollated_binary(name, left, right)?, collation)
+        let locale = self.derive_locale([&left, &right])?;
+        locale.apply(self.uncollated_binary(name, left, right)?)
     }
 
     fn uncollated_binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
@@ -255,8 +258,8 @@ impl ExprBuilder {
         if let ("pg_collation_for", [arg]) = (name, args.as_slice()) {
             return collations::collation_for(arg);
         }
-        let collation = collations::derive(&args)?;
-        collations::apply(self.uncollated_call(name, args)?, collation)
+        let locale = self.derive_locale(&args)?;
+        locale.apply(self.uncollated_call(name, args)?)
     }
 
     fn uncollated_call(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
@@ -706,7 +709,7 @@ impl ExprBuilder {
         form: LikeForm,
     ) -> SqlResult<Expr> {
         let name = like_name(form);
-        let collation = collations::derive([&input, &pattern])?;
+        let locale = self.derive_locale([&input, &pattern])?;
         let operator = self.operator(name, Some(input.ty()), pattern.ty())?;
         let (input, pattern) = self.coerce_operands(&operator, input, pattern)?;
         let escape = escape.map(|e| self.coerce_argument(e, SqlType::Text)).transpose()?;
@@ -720,7 +723,7 @@ impl ExprBuilder {
                 OperatorAction::Like { case_insensitive: true, .. }
             ),
         };
-        collations::apply(like, collation)
+        locale.apply(like)
     }
 
     /// Builds `left op ANY (array)`, or `left op ALL (array)` if `all` is set.
@@ -737,7 +740,7 @@ impl ExprBuilder {
                 ));
             }
         };
-        let collation = collations::derive([&left, &array])?;
+        let locale = self.derive_locale([&left, &array])?;
         let operator = self.operator(op, Some(left.ty()), element)?;
         if operator.result != SqlType::Bool {
             let message = "op ANY/ALL (array) requires operator to yield boolean";
@@ -751,7 +754,7 @@ impl ExprBuilder {
             self.coerce(array, ty, -1, CastContext::Implicit)?
         };
         let (left, array) = (Box::new(left), Box::new(array));
-        collations::apply(Expr::AnyArray { left, op: operator.action, array, all }, collation)
+        locale.apply(Expr::AnyArray { left, op: operator.action, array, all })
     }
 
     /// Builds `ARRAY[elements]`. Fails with 42P18 if there are no elements, because an empty array

@@ -1,5 +1,7 @@
 //! The syntax trees of `CREATE DATABASE`, `ALTER DATABASE` and `DROP DATABASE`.
 
+use basalt_types::collation::Ctype;
+
 use crate::ast::RoleName;
 
 /// A statement about the database `name`.
@@ -13,7 +15,7 @@ pub struct DatabaseStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseChange {
     Create(DatabaseOptions),
-    /// `ALTER DATABASE` with options, which never include an owner or a template.
+    /// `ALTER DATABASE` with options, which never include an owner, a template or a locale.
     Set(DatabaseOptions),
     RenameTo(String),
     OwnerTo(RoleName),
@@ -29,6 +31,7 @@ pub enum DatabaseChange {
 pub struct DatabaseOptions {
     pub owner: Option<String>,
     pub template: Option<String>,
+    pub ctype: Option<Ctype>,
     pub is_template: Option<bool>,
     pub allows_connections: Option<bool>,
     pub connection_limit: Option<i32>,

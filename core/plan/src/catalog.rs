@@ -6,6 +6,7 @@ use std::sync::Arc;
 use basalt_base::{CatalogVersion, IndexId, SqlResult, TableId, UserId};
 use basalt_catalog::published_tables::RowChange;
 use basalt_types::SqlType;
+use basalt_types::collation::Ctype;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
@@ -76,6 +77,10 @@ pub trait Catalog {
     /// Returns the name of the database whose objects these are.
     fn database_name(&self) -> &str {
         basalt_catalog::databases::DEFAULT_NAME
+    }
+    /// Returns the character classification of the database.
+    fn ctype(&self) -> Ctype {
+        Ctype::default()
     }
     /// Returns the stored or virtual table with this name, or `None` if no such table is available
     /// to statements.

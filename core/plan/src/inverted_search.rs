@@ -77,7 +77,7 @@ impl<'a> Searchable<'a> {
                 self.either_way([left, right], [Some(Strategy::Equals); 2])
             }
             Expr::Like { input, pattern, escape: None, negated: false, .. } => {
-                self.column_search(input, Strategy::Like, pattern)
+                self.column_search(input.without_equivalent_collation(), Strategy::Like, pattern)
             }
             Expr::Call { function, args } if matches!(function.body, Body::Native(_)) => {
                 let [left, right] = &args[..] else { return None };

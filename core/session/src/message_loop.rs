@@ -86,6 +86,7 @@ impl<E: Engine> Session<E> {
         let AuthenticatedClient { user, startup, credentials } = login;
         let superuser = credentials.superuser;
         let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
+        settings.set_ctype(database.ctype);
         if let Some(threshold) = engine.log_threshold() {
             settings.follow_log_threshold(threshold);
         }

@@ -35,6 +35,7 @@ use basalt_pgwire::Encoding;
 use basalt_planner::bind::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA};
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
+use basalt_types::collation::Ctype;
 
 use crate::follower_reads::{ReadPreference, Staleness};
 use definitions::{SETTINGS, Setting};
@@ -97,6 +98,8 @@ pub struct Settings {
     read_preference: ReadPreference,
     max_staleness: Staleness,
     is_hot_standby: bool,
+    /// The character classification of the session's database.
+    ctype: Ctype,
     /// Whether the session has applied its startup settings.
     has_started: bool,
     /// Whether the current transaction has run a query, which fixes its isolation level.
@@ -192,6 +195,7 @@ impl Settings {
             read_preference: ReadPreference::Leader,
             max_staleness: Staleness::Strict,
             is_hot_standby: false,
+            ctype: Ctype::default(),
             has_started: false,
             has_queried: false,
             has_savepoint: false,
@@ -391,6 +395,11 @@ impl Settings {
     /// Sets whether the current user is a superuser, which `is_superuser` shows.
     pub fn set_superuser(&mut self, superuser: bool) {
         self.superuser = superuser;
+    }
+
+    /// Sets the character classification of the session's database, which `lc_ctype` shows.
+    pub fn set_ctype(&mut self, ctype: Ctype) {
+        self.ctype = ctype;
     }
 
     fn change(&mut self, scope: SetScope, change: impl Fn(&mut SettingValues)) {
@@ -668,6 +677,7 @@ impl Settings {
         match setting.name {
             SESSION_AUTHORIZATION => return Cow::Borrowed(self.session_user()),
             LOG_MIN_DURATION => return Cow::Owned(self.tracking.threshold_ms().to_string()),
+            "lc_ctype" => return Cow::Borrowed(self.ctype.locale()),
             "is_superuser" => return Cow::Borrowed(if self.superuser { "on" } else { "off" }),
             IN_HOT_STANDBY | "transaction_read_only" if self.is_hot_standby => {
                 return Cow::Borrowed("on");

@@ -65,6 +65,7 @@ pub async fn run<T>(
     settings.set_startup("default_transaction_isolation", "read committed")?;
     let (database, mut values) =
         (subscription.database, session_values(&user, 0, settings.text_style()));
+    settings.set_ctype(catalog.databases.ctype(database));
     values.database = catalog.databases.name(database).into();
     let context = SessionContext::detached(subscription.owner, values, settings);
     SqlHost::run(

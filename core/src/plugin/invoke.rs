@@ -57,6 +57,7 @@ pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResul
     // New objects are created in the first schema.
     let schemas = if is_postgresql { [plugin, PUBLIC_SCHEMA] } else { [PUBLIC_SCHEMA, plugin] };
     let mut values = session_values(&name, 0, settings.text_style());
+    settings.set_ctype(catalog.databases.ctype(database));
     values.database = catalog.databases.name(database).into();
     settings.set_startup("search_path", &schemas.map(basalt_types::quote_identifier).join(", "))?;
     Ok(SessionContext {

@@ -13,6 +13,7 @@ use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::definition_reads::{DefinitionKey, NameKind};
 use basalt_planner::bind::CATALOG_SCHEMA;
 use basalt_storage::Store;
+use basalt_types::collation::Ctype;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
@@ -51,6 +52,10 @@ impl Catalog for CatalogView<'_> {
 
     fn database_name(&self) -> &str {
         self.ring.catalog.database_name()
+    }
+
+    fn ctype(&self) -> Ctype {
+        self.ring.catalog.ctype()
     }
 
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {

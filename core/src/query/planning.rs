@@ -229,7 +229,8 @@ impl State {
         let session_user = session_user.map_or(name.clone(), |(_, user)| user.as_str().into());
         let login = LoginInfo { user: &session_user, superuser };
         let (changed, state) = ForwardedState::split(&forwarded.settings);
-        let settings = self.query.resources.forwarded_settings.build(&login, changed)?;
+        let mut settings = self.query.resources.forwarded_settings.build(&login, changed)?;
+        settings.set_ctype(ring.state.catalog.databases.ctype(forwarded.database));
         let values = session_values(&name, forwarded.backend_pid, settings.text_style());
         Ok(SessionContext {
             user: forwarded.user,

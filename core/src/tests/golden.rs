@@ -768,6 +768,14 @@ fn procedures_script() {
 }
 
 #[test]
+fn character_classes_script() {
+    check_on_one_and_three_sets(
+        "character_classes.txt",
+        include_str!("scripts/character_classes.txt"),
+    );
+}
+
+#[test]
 fn result_domains_script() {
     check_on_one_and_three_sets("result_domains.txt", include_str!("scripts/result_domains.txt"));
 }

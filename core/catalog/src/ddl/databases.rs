@@ -9,6 +9,7 @@ use std::sync::Arc;
 use basalt_base::{
     DatabaseId, SqlError, SqlResult, SqlState, TableId, UserId, wire_enum, wire_struct,
 };
+use basalt_types::collation::Ctype;
 use basalt_types::privilege::RoleAttribute;
 
 use super::{Comment, PG_DATABASE, Resolver, SchemaOp, check_name};
@@ -28,6 +29,8 @@ pub enum DatabaseAction {
     Create {
         owner: UserId,
         template: String,
+        /// `None` selects that of the template.
+        ctype: Option<Ctype>,
         properties: DatabaseProperties,
     },
     Set(DatabaseProperties),
@@ -95,9 +98,9 @@ impl<'a> Resolver<'a> {
     ) -> SqlResult<Option<SchemaOp>> {
         let found = self.catalog.databases.by_name(name);
         let op = match action {
-            DatabaseAction::Create { owner, template, properties } => {
+            DatabaseAction::Create { owner, template, ctype, properties } => {
                 let def = properties.apply(DatabaseDef::new(DatabaseId(0), name, *owner))?;
-                self.create_database(def, template)?
+                self.create_database(def, template, *ctype)?
             }
             DatabaseAction::Drop { if_exists: true, .. } if found.is_none() => {
                 self.skip(SqlState::SuccessfulCompletion, databases::undefined(name).message);
@@ -130,7 +133,12 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the change that creates the database `def`, which has no ID yet.
-    fn create_database(&mut self, def: DatabaseDef, template: &str) -> SqlResult<SchemaOp> {
+    fn create_database(
+        &mut self,
+        def: DatabaseDef,
+        template: &str,
+        ctype: Option<Ctype>,
+    ) -> SqlResult<SchemaOp> {
         let catalog = self.catalog;
         self.check_createdb("create database")?;
         self.check_can_assign_owner(def.owner)?;
@@ -141,6 +149,20 @@ impl<'a> Resolver<'a> {
         if !source.is_template && !catalog.rights(self.requester).includes(source.owner) {
             return Err(denied(format!("permission denied to copy database \"{template}\"")));
         }
+        let ctype = ctype.unwrap_or(source.ctype);
+        // The expressions and indexes of a template are valid only with its own classification.
+        let objects = catalog.databases.objects(source.id);
+        let has_expressions =
+            objects.tables.iter().next().is_some() || objects.types.iter().next().is_some();
+        if ctype != source.ctype && has_expressions {
+            let (new, old) = (ctype.locale(), source.ctype.locale());
+            let message = format!(
+                "new LC_CTYPE ({new}) is incompatible with the LC_CTYPE of the template database ({old})"
+            );
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message).with_hint(
+                "Use the same LC_CTYPE as in the template database, or use template0 as template.",
+            ));
+        }
         self.check_new_database_name(&def.name)?;
         if catalog.databases.iter().len() >= DATABASES_MAX {
             let message = format!("a cluster can have at most {DATABASES_MAX} databases");
@@ -150,7 +172,7 @@ impl<'a> Resolver<'a> {
         if id == DatabaseId::DEFAULT {
             id = DatabaseId(self.allocate_oid());
         }
-        let new = self.copy_template(source.id, DatabaseDef { id, ..def })?;
+        let new = self.copy_template(source.id, DatabaseDef { id, ctype, ..def })?;
         Ok(SchemaOp::CreateDatabase(Box::new(new)))
     }
 
@@ -241,7 +263,7 @@ impl<'a> Resolver<'a> {
 
 wire_struct!(DatabaseRequest { name, action });
 wire_enum!(DatabaseAction {
-    0 = Create { owner, template, properties },
+    0 = Create { owner, template, ctype, properties },
     1 = Set(properties),
     2 = RenameTo(to),
     3 = OwnerTo(owner),

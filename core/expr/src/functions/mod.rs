@@ -23,7 +23,7 @@ mod privileges;
 pub mod range;
 pub mod record;
 pub mod record_sets;
-mod regexp;
+pub(crate) mod regexp;
 mod replication;
 mod series;
 mod session;

@@ -12,7 +12,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::{check_length, count, integer, invalid_parameter, text};
 use crate::context::EvalContext;
-use crate::function::{Function, row};
+use crate::function::{Function, NativeBody, row};
 use crate::like;
 use crate::regex::{Flags, Matches, Regex, Span, similar_to_regex};
 
@@ -30,8 +30,27 @@ pub(crate) const SIMILAR_SUBSTRING: u32 = 2074;
 /// The OID of `similar_to_escape(pattern, escape)`.
 pub(crate) const SIMILAR_TO_ESCAPE: u32 = 1986;
 
+/// The difference between the OID of a function in [`ASCII_ROWS`] and that in [`ROWS`].
+const ASCII_OID_OFFSET: u32 = 1 << 31;
+
+/// Declares the functions twice: for Unicode, and for the locale `C`.
+macro_rules! tables {
+    ($(row($oid:expr, $name:expr, $args:expr, $result:expr, $body:expr),)*) => {
+        pub(super) static ROWS: &[Function] = &[$(row($oid, $name, $args, $result, $body),)*];
+
+        /// The versions for which only A to Z are letters. Type checking substitutes them, so they
+        /// are not in the function table.
+        pub(crate) static ASCII_ROWS: &[Function] = &[$(
+            row($oid + ASCII_OID_OFFSET, $name, $args, $result, |args, context| {
+                let body: NativeBody = $body;
+                body(args, &EvalContext { regex_cache: context.regex_cache.ascii(), ..*context })
+            }),
+        )*];
+    };
+}
+
 #[rustfmt::skip]
-pub(super) static ROWS: &[Function] = &[
+tables![
     row(1254, "textregexeq", &[TEXT, TEXT], BOOL, |a, c| is_match(a, false, c)),
     row(79, "nameregexeq", &[NAME, TEXT], BOOL, |a, c| is_match(a, false, c)),
     row(1658, "bpcharregexeq", &[BPCHAR, TEXT], BOOL, |a, c| is_match(a, false, c)),
@@ -82,6 +101,16 @@ pub(super) static ROWS: &[Function] = &[
     row(1987, "similar_to_escape", &[TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, "\\").map(Datum::text)),
     row(SIMILAR_TO_ESCAPE, "similar_to_escape", &[TEXT, TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, text(a, 1)?).map(Datum::text)),
 ];
+
+/// Returns the version of `function` for the locale `C`, or `None` if it has none.
+pub(crate) fn ascii_version(function: &Function) -> Option<&'static Function> {
+    ROWS.iter().position(|listed| listed == function).map(|at| &ASCII_ROWS[at])
+}
+
+/// Returns the OID in `pg_proc` of the built-in `function`, which may be an [`ascii_version`].
+pub(crate) fn listed_oid(function: &Function) -> u32 {
+    function.oid % ASCII_OID_OFFSET
+}
 
 fn negated(value: Datum) -> Datum {
     match value {

@@ -22,6 +22,7 @@ use basalt_base::{SqlError, SqlResult};
 use super::Span;
 use super::nfa::{Automata, Direction, Positions, Subject};
 use super::parse::{Node, Preference};
+use crate::regex::class::CaseFolding;
 use crate::step_budget::StepBudget;
 
 /// A subexpression of a pattern, as a node in the tree that assigns captures.
@@ -46,7 +47,7 @@ enum SubexprKind {
     /// A back reference, which matches repetitions of the text that a group captured.
     BackReference {
         group: usize,
-        ignores_case: bool,
+        folding: CaseFolding,
         count: RepeatBounds,
     },
 }
@@ -97,13 +98,13 @@ impl Subexpr {
                 let props = SubexprProps { has_groups: true, ..inner.props };
                 Subexpr::from_parts(node, SubexprKind::Group(*number, Box::new(inner)), props)
             }
-            Node::BackReference { group, ignores_case, .. } => {
-                let (group, ignores_case) = (*group, *ignores_case);
+            Node::BackReference { group, folding, .. } => {
+                let (group, folding) = (*group, *folding);
                 let count = RepeatBounds { min: 1, max: Some(1) };
                 let props = SubexprProps { has_back_references: true, ..SubexprProps::default() };
                 Subexpr::from_parts(
                     node,
-                    SubexprKind::BackReference { group, ignores_case, count },
+                    SubexprKind::BackReference { group, folding, count },
                     props,
                 )
             }
@@ -180,10 +181,10 @@ impl Subexpr {
             return Subexpr { props, ..piece };
         }
         let count = RepeatBounds { min: *min, max: *max };
-        if let Node::BackReference { group, ignores_case, .. } = **inner {
+        if let Node::BackReference { group, folding, .. } = **inner {
             return Subexpr::from_parts(
                 node,
-                SubexprKind::BackReference { group, ignores_case, count },
+                SubexprKind::BackReference { group, folding, count },
                 props,
             );
         }

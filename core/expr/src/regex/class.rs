@@ -47,7 +47,7 @@ pub fn char_range(low: char, high: char) -> ClassUnicode {
 
 /// Makes `class` case-insensitive. A class of single characters uses the mappings of `lower` and
 /// `upper`, and a class with ranges uses Unicode simple case folding.
-pub fn fold_case(mut class: ClassUnicode) -> ClassUnicode {
+fn fold_case(mut class: ClassUnicode) -> ClassUnicode {
     let singles: Vec<char> =
         class.ranges().iter().filter(|range| range.len() == 1).map(|range| range.start()).collect();
     if singles.len() == class.ranges().len() {
@@ -62,6 +62,43 @@ pub fn fold_case(mut class: ClassUnicode) -> ClassUnicode {
     }
     class.case_fold_simple();
     class
+}
+
+/// Returns the ASCII characters of `class`.
+pub fn ascii_part(mut class: ClassUnicode) -> ClassUnicode {
+    class.intersect(&char_range('\0', '\x7f'));
+    class
+}
+
+/// The characters that match each other regardless of their case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CaseFolding {
+    None,
+    Ascii,
+    Unicode,
+}
+
+impl CaseFolding {
+    /// Adds the other cases of its characters to `class`.
+    pub fn fold(self, mut class: ClassUnicode) -> ClassUnicode {
+        match self {
+            CaseFolding::None => class,
+            CaseFolding::Ascii => {
+                class.union(&ascii_part(fold_case(ascii_part(class.clone()))));
+                class
+            }
+            CaseFolding::Unicode => fold_case(class),
+        }
+    }
+
+    /// Returns whether `a` matches `b`.
+    pub fn is_same(self, a: char, b: char) -> bool {
+        match self {
+            CaseFolding::None => a == b,
+            CaseFolding::Ascii => a.eq_ignore_ascii_case(&b),
+            CaseFolding::Unicode => a.to_lowercase().eq(b.to_lowercase()),
+        }
+    }
 }
 
 #[cfg(test)]

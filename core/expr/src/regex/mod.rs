@@ -61,6 +61,8 @@ pub struct Flags {
     pub expanded: bool,
     /// `q`: the pattern is a literal string.
     pub literal: bool,
+    /// Only ASCII characters have a case or belong to a named class, as in the locale `C`.
+    pub ascii_only: bool,
 }
 
 /// Returns the 2201B error for an invalid regular expression.
@@ -94,6 +96,10 @@ struct Matcher {
 
 impl Matcher {
     fn new(parsed: &ParsedRegex, is_ascii: bool) -> SqlResult<Matcher> {
+        if !is_ascii && parsed.matches_inside_characters() {
+            return Err(SqlError::unsupported("\\Y on non-ASCII text in the locale C")
+                .with_hint("Use COLLATE to select an ICU collation."));
+        }
         let adapted =
             |node: &Rc<parse::Node>| if is_ascii { node.restrict_to_ascii() } else { node.clone() };
         let node = adapted(&parsed.node);
@@ -221,6 +227,9 @@ impl Matches<'_> {
 #[derive(Debug, Default)]
 pub struct RegexCache {
     entries: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
+    /// Whether all patterns get [`Flags::ascii_only`].
+    is_ascii: bool,
+    ascii: OnceCell<Box<RegexCache>>,
     /// The patterns of text search, which are cached for the same reason.
     pub(crate) search_queries: crate::query_cache::QueryCache,
     /// The arrays of `= ANY`, which are likewise sorted once.
@@ -228,9 +237,15 @@ pub struct RegexCache {
 }
 
 impl RegexCache {
+    /// Returns the cache that compiles patterns for the locale `C`.
+    pub fn ascii(&self) -> &RegexCache {
+        self.ascii.get_or_init(|| Box::new(RegexCache { is_ascii: true, ..RegexCache::default() }))
+    }
+
     /// Returns the compiled pattern, compiling it if it is not cached. Errors are the same as for
     /// [`Regex::new`].
     pub fn get(&self, pattern: &str, flags: Flags) -> SqlResult<Rc<Regex>> {
+        let flags = Flags { ascii_only: self.is_ascii, ..flags };
         let key = (flags, pattern.to_owned());
         let mut entries = self.entries.borrow_mut();
         if let Some(regex) = entries.get(&key) {

@@ -6,7 +6,7 @@ use basalt_base::{SqlError, SqlResult};
 use regex_automata::util::look::Look as AutomataLook;
 use regex_syntax::hir::{Class, ClassUnicode, Hir, Look, Repetition};
 
-use super::class::{char_range, fold_case, named};
+use super::class::{CaseFolding, ascii_part, char_range, named};
 use super::{Flags, invalid, too_complex};
 
 /// The maximum length of a pattern in bytes.
@@ -46,7 +46,7 @@ pub enum Node {
     /// instead, which accepts a superset of that text.
     BackReference {
         group: usize,
-        ignores_case: bool,
+        folding: CaseFolding,
         approximation: Rc<Node>,
     },
     /// A quantified node. A `max` of `None` is unbounded, and without `prefers` the greediness is
@@ -89,6 +89,16 @@ pub struct ParsedRegex {
     pub lookarounds: Vec<LookaroundSpec>,
 }
 
+impl ParsedRegex {
+    /// Returns whether the pattern has `\Y` under [`Flags::ascii_only`]. The automata test it on
+    /// bytes, so it would also hold inside a multibyte character.
+    pub fn matches_inside_characters(&self) -> bool {
+        let nested = self.lookarounds.iter().map(|lookaround| &lookaround.node);
+        let mut nodes = std::iter::once(&self.node).chain(nested);
+        nodes.any(|node| node.hir().properties().look_set().contains(Look::WordAsciiNegate))
+    }
+}
+
 impl Node {
     /// Converts the node to the intermediate representation that `regex-automata` compiles.
     pub fn hir(&self) -> Hir {
@@ -111,27 +121,17 @@ impl Node {
     pub fn restrict_to_ascii(&self) -> Rc<Node> {
         let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.restrict_to_ascii()).collect();
         Rc::new(match self {
-            Node::Chars(class) => {
-                let mut class = class.clone();
-                class.intersect(&char_range('\0', '\x7f'));
-                Node::Chars(class)
-            }
-            Node::Look(look) => Node::Look(match look {
-                Look::WordUnicode => Look::WordAscii,
-                Look::WordUnicodeNegate => Look::WordAsciiNegate,
-                Look::WordStartUnicode => Look::WordStartAscii,
-                Look::WordEndUnicode => Look::WordEndAscii,
-                other => *other,
-            }),
+            Node::Chars(class) => Node::Chars(ascii_part(class.clone())),
+            Node::Look(look) => Node::Look(ascii_look(*look)),
             Node::Lookaround(nth) => Node::Lookaround(*nth),
             Node::Sequence(nodes) => Node::Sequence(all(nodes)),
             Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
             Node::Group(at, node) => Node::Group(*at, node.restrict_to_ascii()),
-            Node::BackReference { group, ignores_case, approximation } => {
-                let (group, ignores_case) = (*group, *ignores_case);
+            Node::BackReference { group, folding, approximation } => {
+                let (group, folding) = (*group, *folding);
                 Node::BackReference {
                     group,
-                    ignores_case,
+                    folding,
                     approximation: approximation.restrict_to_ascii(),
                 }
             }
@@ -200,6 +200,17 @@ pub fn parse(pattern: &str, flags: Flags) -> SqlResult<ParsedRegex> {
     }
 }
 
+/// Returns the form of the assertion `look` for which only ASCII characters form words.
+fn ascii_look(look: Look) -> Look {
+    match look {
+        Look::WordUnicode => Look::WordAscii,
+        Look::WordUnicodeNegate => Look::WordAsciiNegate,
+        Look::WordStartUnicode => Look::WordStartAscii,
+        Look::WordEndUnicode => Look::WordEndAscii,
+        other => other,
+    }
+}
+
 /// Applies the prefixes `***=`, `***:` and `(?flags)`. Returns the rest of the pattern and the
 /// updated flags.
 fn directives(pattern: &str, mut flags: Flags) -> SqlResult<(&str, Flags)> {
@@ -227,6 +238,24 @@ fn directives(pattern: &str, mut flags: Flags) -> SqlResult<(&str, Flags)> {
 }
 
 impl Flags {
+    fn case_folding(self) -> CaseFolding {
+        match (self.case_insensitive, self.ascii_only) {
+            (false, _) => CaseFolding::None,
+            (true, true) => CaseFolding::Ascii,
+            (true, false) => CaseFolding::Unicode,
+        }
+    }
+
+    /// Returns the class called `name`, such as `alpha`, if there is one.
+    fn named_class(self, name: &str) -> Option<ClassUnicode> {
+        named(name).map(|class| if self.ascii_only { ascii_part(class) } else { class })
+    }
+
+    /// Returns the node for the assertion `look`, which may concern words.
+    fn look(self, look: Look) -> Rc<Node> {
+        Rc::new(Node::Look(if self.ascii_only { ascii_look(look) } else { look }))
+    }
+
     /// Applies one flag letter. Returns false if it is unknown, and fails with 0A000 for the basic
     /// and extended syntaxes.
     pub fn set(&mut self, letter: char) -> SqlResult<bool> {
@@ -359,8 +388,8 @@ impl Parser {
             }
             Some('^') => Ok(Rc::new(Node::Look(if lines { Look::StartLF } else { Look::Start }))),
             Some('$') => Ok(Rc::new(Node::Look(if lines { Look::EndLF } else { Look::End }))),
-            Some('[') if self.accept("[:<:]]") => Ok(Rc::new(Node::Look(Look::WordStartUnicode))),
-            Some('[') if self.accept("[:>:]]") => Ok(Rc::new(Node::Look(Look::WordEndUnicode))),
+            Some('[') if self.accept("[:<:]]") => Ok(self.flags.look(Look::WordStartUnicode)),
+            Some('[') if self.accept("[:>:]]") => Ok(self.flags.look(Look::WordEndUnicode)),
             Some('[') => {
                 let class = self.bracket()?;
                 self.class(class)
@@ -373,7 +402,7 @@ impl Parser {
             Some('\\') => match self.escape()? {
                 Escape::Char(c) => self.character(c),
                 Escape::Class(class) => self.class(class),
-                Escape::Look(look) => Ok(Rc::new(Node::Look(look))),
+                Escape::Look(look) => Ok(self.flags.look(look)),
                 Escape::BackReference(group) => self.back_reference(group),
             },
             Some(c) => self.character(c),
@@ -416,10 +445,10 @@ impl Parser {
             return Err(invalid("invalid backreference number"));
         };
         self.add_size(size)?;
-        let ignores_case = self.flags.case_insensitive;
+        let folding = self.flags.case_folding();
         Ok(Rc::new(Node::BackReference {
             group,
-            ignores_case,
+            folding,
             approximation: node.without_assertions(),
         }))
     }
@@ -444,9 +473,7 @@ impl Parser {
     }
 
     fn character(&mut self, c: char) -> SqlResult<Rc<Node>> {
-        let class = char_range(c, c);
-        let class = if self.flags.case_insensitive { fold_case(class) } else { class };
-        self.class(class)
+        self.class(self.flags.case_folding().fold(char_range(c, c)))
     }
 
     fn class(&mut self, class: ClassUnicode) -> SqlResult<Rc<Node>> {
@@ -462,7 +489,7 @@ impl Parser {
             'w' => "word",
             _ => "",
         };
-        if let Some(mut class) = named(name) {
+        if let Some(mut class) = self.flags.named_class(name) {
             if c.is_ascii_uppercase() {
                 class.negate();
             }
@@ -606,9 +633,7 @@ impl Parser {
             class.union(&part);
             first = false;
         }
-        if self.flags.case_insensitive {
-            class = fold_case(class);
-        }
+        class = self.flags.case_folding().fold(class);
         if negated {
             class.negate();
             if self.flags.excludes_newline {
@@ -685,7 +710,7 @@ impl Parser {
             return Err(invalid(message));
         }
         let cased = self.flags.case_insensitive && ["upper", "lower"].contains(&name.as_str());
-        let class = named(if cased { "alpha" } else { &name });
+        let class = self.flags.named_class(if cased { "alpha" } else { &name });
         class.ok_or_else(|| invalid("invalid character class"))
     }
 }

@@ -8,11 +8,12 @@
 //!    collation, which is an error only where one is needed.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::collation::Collation;
+use basalt_types::collation::{Collation, Ctype};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::ExprBuilder;
 use crate::functions::collated_case::CaseRules;
+use crate::functions::regexp;
 use crate::operator::{self, OperatorAction};
 use crate::tree::Expr;
 
@@ -115,6 +116,79 @@ impl ExprBuilder {
     /// `42P21` if their `COLLATE` clauses conflict.
     pub fn input_collation(args: &[Expr]) -> SqlResult<Option<Collation>> {
         derive(args)
+    }
+
+    /// Returns the locale of an operation on `operands`.
+    pub(super) fn derive_locale<'e>(
+        &self,
+        operands: impl IntoIterator<Item = &'e Expr, IntoIter: Clone>,
+    ) -> SqlResult<OperationLocale> {
+        let mut operands = operands.into_iter();
+        let collation = derive(operands.clone())?;
+        let is_ascii = match collation {
+            Some(collation) => CaseRules::of(collation) == CaseRules::Ascii,
+            // The type `name` has the collation `C`, which only a `COLLATE` clause overrides.
+            None => {
+                self.ctype == Ctype::Ascii
+                    || operands.clone().any(is_name) && !operands.any(Expr::has_explicit_collation)
+            }
+        };
+        Ok(OperationLocale { collation, is_ascii })
+    }
+}
+
+/// Returns whether `expr` is a value of type `name`, or one that was cast to another string type.
+fn is_name(expr: &Expr) -> bool {
+    match expr {
+        Expr::Cast { input, ty, .. } if *ty != SqlType::Name => {
+            ty.is_collatable() && is_name(input)
+        }
+        expr => expr.ty() == SqlType::Name,
+    }
+}
+
+/// The collation and the character classification of an operation.
+#[derive(Clone, Copy)]
+pub(super) struct OperationLocale {
+    /// `None` for the default collation.
+    collation: Option<Collation>,
+    /// Whether only A to Z are letters.
+    is_ascii: bool,
+}
+
+impl OperationLocale {
+    /// Like [`apply`], for an operation that may convert case or classify characters.
+    pub fn apply(self, expr: Expr) -> SqlResult<Expr> {
+        let mut expr = apply(expr, self.collation)?;
+        let mut operation = &mut expr;
+        if let Expr::Collate { input, explicit: false, .. } = operation {
+            operation = input;
+        }
+        if self.is_ascii {
+            restrict_to_ascii(operation);
+        }
+        Ok(expr)
+    }
+}
+
+/// Makes `operation` treat only A to Z as letters. The choice is part of the expression, so that a
+/// replica can evaluate an index key or a constraint without knowing its database.
+fn restrict_to_ascii(operation: &mut Expr) {
+    match operation {
+        Expr::Like { input, case_insensitive: true, .. }
+        | Expr::AnyArray {
+            left: input,
+            op: OperatorAction::Like { case_insensitive: true, .. },
+            ..
+        } if input.ty().collation().is_none() => {
+            let text = std::mem::replace(&mut **input, Expr::bool(true));
+            **input = text.with_collation(Some(Collation::c()));
+        }
+        Expr::AnyArray { op: OperatorAction::Call(function), .. } | Expr::Call { function, .. } => {
+            let version = CaseRules::Ascii.version_of(function);
+            *function = version.or_else(|| regexp::ascii_version(function)).unwrap_or(function);
+        }
+        _ => {}
     }
 }
 

@@ -1,12 +1,13 @@
 //! Parsing of `CREATE DATABASE`, `DROP DATABASE` and `ALTER DATABASE`, except for the latter's `SET`
 //! and `RESET` of a parameter.
 //!
-//! All databases have the same encoding, locale and tablespace. An option that asks for those is
+//! All databases have the same encoding, sort order and tablespace. An option that asks for those is
 //! accepted, and one that asks for others is refused.
 
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::collation::Ctype;
 use sqlparser::tokenizer::Token;
 
 use super::{role, schema};
@@ -87,6 +88,12 @@ fn options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<DatabaseOptions> 
             "template" if is_new => options.template = value.map(str::to_owned),
             _ if is_new && FIXED_OPTIONS.contains(&&*name) => {
                 value.map_or(Ok(()), |value| check_fixed(&name, value))?;
+                // `LC_CTYPE` overrides `LOCALE`, whichever comes first.
+                match &*name {
+                    "lc_ctype" => options.ctype = value.map(ctype).or(options.ctype),
+                    "locale" => options.ctype = options.ctype.or(value.map(ctype)),
+                    _ => {}
+                }
             }
             _ => return syntax_error(format!("option \"{name}\" not recognized")),
         }
@@ -103,6 +110,11 @@ fn value(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
         return role::integer(cursor).map(|number| Some(number.to_string()));
     }
     cursor.optional_string().map_or_else(|| cursor.name(), Ok).map(Some)
+}
+
+/// Returns the character classification of a `locale` that [`check_fixed`] has accepted.
+fn ctype(locale: &str) -> Ctype {
+    if locale.ends_with('8') { Ctype::Unicode } else { Ctype::Ascii }
 }
 
 fn boolean(name: &str, value: Option<&str>) -> SqlResult<Option<bool>> {
@@ -133,7 +145,7 @@ const FIXED_OPTIONS: [&str; 9] = [
     "oid",
 ];
 
-/// Fails with 0A000 unless `value` is the setting of the option `name` that all databases have.
+/// Fails with 0A000 unless `value` is a supported setting of the option `name`.
 fn check_fixed(name: &str, value: &str) -> SqlResult<()> {
     let plain: String = value.chars().filter(char::is_ascii_alphanumeric).collect();
     let hint = match (name, &*plain.to_ascii_lowercase()) {

@@ -18,7 +18,7 @@ impl Binder<'_> {
                 let owner = options.owner.clone().map_or(RoleName::Current, RoleName::Named);
                 let template = options.template.as_deref().unwrap_or(DEFAULT_TEMPLATE).to_owned();
                 let (owner, properties) = (self.role(&owner)?, properties(options));
-                DatabaseAction::Create { owner, template, properties }
+                DatabaseAction::Create { owner, template, ctype: options.ctype, properties }
             }
             DatabaseChange::Set(options) => DatabaseAction::Set(properties(options)),
             DatabaseChange::RenameTo(to) => DatabaseAction::RenameTo(to.clone()),

@@ -258,7 +258,7 @@ static COMMON_SETTINGS: &[Setting] = &[
     row("jit", "off", SettingKind::Bool, "Not used: nothing is compiled."),
     row("join_collapse_limit", "8", int(1, i32::MAX as i64), "Not used by the planner."),
     row("lc_collate", "C", SettingKind::Fixed, "Collation order: by byte value."),
-    row("lc_ctype", "C", SettingKind::Fixed, "Locale for character classification."),
+    row("lc_ctype", "C.UTF-8", SettingKind::Fixed, "Locale for character classification."),
     row("lc_messages", "C", SettingKind::Text, "Language of messages: English."),
     row("lc_monetary", "C", ENGLISH_LOCALE, "Locale for monetary amounts."),
     row("lc_numeric", "C", ENGLISH_LOCALE, "Locale for numbers."),

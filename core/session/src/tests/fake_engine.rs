@@ -131,7 +131,12 @@ impl Authenticator for FakeEngine {
         _: &Interrupt,
     ) -> SqlResult<crate::SessionDatabase> {
         let id = basalt_base::DatabaseId::DEFAULT;
-        Ok(crate::SessionDatabase { id, name: "basalt".into(), settings: Vec::new() })
+        Ok(crate::SessionDatabase {
+            id,
+            name: "basalt".into(),
+            ctype: Default::default(),
+            settings: Vec::new(),
+        })
     }
 
     fn salt_secret(&self) -> [u8; 32] {

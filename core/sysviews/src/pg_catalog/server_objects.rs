@@ -240,7 +240,7 @@ fn databases(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Int4(0),
             Datum::Oid(1663),
             text("C"),
-            text("C"),
+            text(def.ctype.locale()),
             Datum::Null,
             Datum::Null,
             stored_acl(&view.ring.catalog, AclObject::Database(def.id)),

@@ -23,7 +23,7 @@ use std::hash::{Hash, Hasher};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
-use basalt_base::{SqlResult, wire_struct};
+use basalt_base::{SqlResult, wire_struct, wire_tags};
 use icu_collator::CollatorBorrowed;
 
 use crate::compare::trim_padding;
@@ -51,6 +51,29 @@ const BYTEWISE: [(u32, &str, &str); 4] = [
     (951, "POSIX", "POSIX"),
     (FIRST_ICU_OID - 1, "ucs_basic", "C"),
 ];
+
+/// The character classification (`LC_CTYPE`) of a database's default collation. It determines which
+/// characters are letters and have a case.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ctype {
+    /// `C.UTF-8`: all letters of Unicode.
+    #[default]
+    Unicode,
+    /// `C` or `POSIX`: only the letters A to Z.
+    Ascii,
+}
+
+wire_tags!(Ctype { Unicode = 0, Ascii = 1 });
+
+impl Ctype {
+    /// Returns the name of the locale, as `pg_database.datctype` shows it.
+    pub fn locale(self) -> &'static str {
+        match self {
+            Ctype::Unicode => "C.UTF-8",
+            Ctype::Ascii => "C",
+        }
+    }
+}
 
 /// The definition of a collation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,6 +174,12 @@ impl Collation {
     /// Returns the database's default collation, which types represent by having none.
     pub fn database_default() -> Collation {
         let [(oid, name, locale), ..] = BYTEWISE;
+        Collation::intern(CollationDef::bytewise(oid, name, locale))
+    }
+
+    /// Returns the collation `C`.
+    pub fn c() -> Collation {
+        let [_, (oid, name, locale), ..] = BYTEWISE;
         Collation::intern(CollationDef::bytewise(oid, name, locale))
     }
 

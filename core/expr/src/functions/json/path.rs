@@ -651,7 +651,7 @@ fn flags_of(pattern: &Pattern) -> Flags {
         excludes_newline: !pattern.dot_matches_newline && !pattern.is_literal,
         newline_anchors: pattern.is_multiline && !pattern.is_literal,
         literal: pattern.is_literal,
-        expanded: false,
+        ..Flags::default()
     }
 }
 

@@ -15,6 +15,7 @@ use basalt_base::SqlResult;
 
 use super::{RepeatBounds, Subexpr, SubexprKind, allowed_ends};
 use crate::regex::Span;
+use crate::regex::class::CaseFolding;
 use crate::regex::nfa::{Positions, Subject};
 use crate::step_budget::StepBudget;
 
@@ -95,10 +96,10 @@ impl Subexpr {
             SubexprKind::VerifiedRepeat(piece, count) => {
                 verify_repeat(piece, *count, text, span, groups, budget)
             }
-            SubexprKind::BackReference { group, ignores_case, count } => {
+            SubexprKind::BackReference { group, folding, count } => {
                 budget.charge(span.len() as u64)?;
                 let Some(captured) = groups[*group].clone() else { return Ok(false) };
-                Ok(is_repeated(&text.string[span], &text.string[captured], *count, *ignores_case))
+                Ok(is_repeated(&text.string[span], &text.string[captured], *count, *folding))
             }
             _ => self.assign_captures(text, span, groups, budget).map(|()| true),
         }
@@ -216,16 +217,14 @@ fn is_repeated(
     text: &str,
     captured: &str,
     RepeatBounds { min, max }: RepeatBounds,
-    ignores_case: bool,
+    folding: CaseFolding,
 ) -> bool {
     if captured.is_empty() {
         return text.is_empty();
     }
-    let is_same =
-        |a: char, b: char| a == b || ignores_case && a.to_lowercase().eq(b.to_lowercase());
     let (mut rest, mut copies) = (text.chars(), 0);
     while !rest.as_str().is_empty() {
-        if !captured.chars().all(|wanted| rest.next().is_some_and(|c| is_same(c, wanted))) {
+        if !captured.chars().all(|wanted| rest.next().is_some_and(|c| folding.is_same(c, wanted))) {
             return false;
         }
         copies += 1;
