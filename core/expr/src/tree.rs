@@ -504,13 +504,14 @@ impl Expr {
         1 + self.children().into_iter().map(Expr::depth).max().unwrap_or(0)
     }
 
-    /// Returns the OID if this is a `regclass` literal in its stored form, `'16390'::regclass`.
-    pub fn relation_literal(&self) -> Option<u32> {
+    /// Returns the OID if this is a literal of a relation, type or function in its stored form, such
+    /// as `'16390'::regclass`.
+    pub fn object_literal(&self) -> Option<u32> {
         let Expr::Call { function, args } = self else { return None };
-        match (function.name, args.as_slice()) {
-            ("regclassin", [Expr::Constant { value: Datum::Text(oid), .. }]) => oid.parse().ok(),
-            _ => None,
-        }
+        let [Expr::Constant { value: Datum::Text(oid), .. }] = &args[..] else { return None };
+        let is_input =
+            matches!(function.name, "regclassin" | "regtypein" | "regprocin" | "regprocedurein");
+        oid.parse().ok().filter(|_| is_input)
     }
 
     /// Calls `visit` on every node in pre-order.

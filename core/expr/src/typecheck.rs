@@ -488,6 +488,7 @@ impl ExprBuilder {
     /// Builds a cast from a name or OID to an object identifier type, as in `'t'::regclass`. The
     /// result is a function call, because the catalog is consulted at execution time.
     pub fn object(&mut self, expr: Expr, ty: SqlType) -> SqlResult<Expr> {
+        self.record_object_literal(&expr, ty);
         let source = expr.ty().element().unwrap_or(expr.ty());
         let is_name = source == SqlType::Unknown || source.info().category == 'S';
         let (function, from) = if is_name { ("in", SqlType::Text) } else { ("out", SqlType::Oid) };

@@ -110,6 +110,10 @@ pub trait Catalog {
         let _ = oid;
         None
     }
+    /// Returns the OID that `name` has as input of the OID alias type `ty`, if it is valid.
+    fn object_oid(&self, _ty: SqlType, _name: &str, _search_path: &[String]) -> Option<u32> {
+        None
+    }
     fn table(&self, id: TableId) -> Option<TableRef>;
     /// Returns the table and OID of each constraint in `schema` that is called `name`.
     fn constraints(&self, _schema: &str, _name: &str) -> Vec<(TableRef, u32)> {

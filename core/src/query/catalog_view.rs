@@ -13,6 +13,8 @@ use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::definition_reads::{DefinitionKey, NameKind};
 use basalt_planner::bind::CATALOG_SCHEMA;
 use basalt_storage::Store;
+use basalt_sysviews::pg_catalog::functions::RingFunctions;
+use basalt_types::SqlType;
 use basalt_types::collation::Ctype;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
@@ -56,6 +58,10 @@ impl Catalog for CatalogView<'_> {
 
     fn ctype(&self) -> Ctype {
         self.ring.catalog.ctype()
+    }
+
+    fn object_oid(&self, ty: SqlType, name: &str, search_path: &[String]) -> Option<u32> {
+        RingFunctions::for_names(self.ring, search_path).object_oid(ty, name)
     }
 
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {

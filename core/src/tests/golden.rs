@@ -776,6 +776,11 @@ fn character_classes_script() {
 }
 
 #[test]
+fn stored_literals_script() {
+    check_on_one_and_three_sets("stored_literals.txt", include_str!("scripts/stored_literals.txt"));
+}
+
+#[test]
 fn result_domains_script() {
     check_on_one_and_three_sets("result_domains.txt", include_str!("scripts/result_domains.txt"));
 }

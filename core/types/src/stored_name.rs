@@ -12,6 +12,9 @@
 //!
 //! Only the OID identifies the object. The name is the one that it had when the text was stored,
 //! which keeps the implied names of output columns stable.
+//!
+//! A literal of an OID alias type has the OID in place of the name, and always a cast:
+//! `'16390'::regclass`, `'{16390,16395}'::regclass[]`, or `'16388[]'::regtype` for an array type.
 
 use std::ops::Range;
 
@@ -19,7 +22,7 @@ use basalt_base::TableId;
 
 use super::collation::CollationDef;
 use super::quoted_tokens::quoted_tokens;
-use super::{SqlType, quote_identifier, typmod};
+use super::{SqlType, array_text, quote_identifier, typmod};
 
 /// The start of every stored reference.
 pub const PREFIX: &str = "\"$";
@@ -63,9 +66,17 @@ pub fn collation_name(def: &CollationDef) -> String {
     }
 }
 
-/// Returns the OIDs of the objects that `text` refers to, in order of appearance.
+/// Returns the OIDs of the objects that `text` refers to: first its references in order of
+/// appearance, and then the types and functions in its literals. A `regclass` literal may be any
+/// number, and an array literal creates no dependency, as in PostgreSQL.
 pub fn referenced_oids(text: &str) -> impl Iterator<Item = u32> {
-    references(text).map(|found| found.oid)
+    let literals = quoted_tokens(text).filter_map(|token| {
+        let literal = ObjectLiteral::parse(&text[token.clone()], &text[token.end..])?;
+        let (oid, _) = literal_oid(literal.items.first()?.as_ref()?)?;
+        let is_dependency = literal.ty != SqlType::Regclass && !literal.is_array;
+        (is_dependency && oid >= TableId::FIRST_USER.0).then_some(oid)
+    });
+    references(text).map(|found| found.oid).chain(literals)
 }
 
 /// Replaces each reference in `text` with `name(oid)`, or with its stored name if that is `None`.
@@ -85,20 +96,88 @@ pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
 pub fn with_oids(text: &str, new: impl Fn(u32) -> u32) -> String {
     replace_quoted(text, |token, following| match token.strip_prefix(PREFIX) {
         Some(rest) => Some(qualifier(new(rest.strip_suffix('"')?.parse().ok()?))),
-        None => Some(format!("'{}'", new(relation_literal(token, following)?))),
+        None => {
+            ObjectLiteral::parse(token, following)?.replace_oids(|oid| Some(new(oid).to_string()))
+        }
     })
 }
 
-/// Returns `text` with `name(oid)` in each literal such as `'16390'::regclass`, unless that is `None`.
-pub fn with_relation_names(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
+/// Returns `text` with `name(type, oid)` in each literal such as `'16390'::regclass`, unless that is
+/// `None`.
+pub fn with_literal_names(text: &str, name: impl Fn(SqlType, u32) -> Option<String>) -> String {
     replace_quoted(text, |token, following| {
-        Some(format!("'{}'", name(relation_literal(token, following)?)?.replace('\'', "''")))
+        let literal = ObjectLiteral::parse(token, following)?;
+        let ty = literal.ty;
+        literal.replace_oids(|oid| name(ty, oid))
     })
 }
 
-fn relation_literal(token: &str, following: &str) -> Option<u32> {
-    let digits = token.strip_prefix('\'')?.strip_suffix('\'')?;
-    digits.parse().ok().filter(|_| following.starts_with("::regclass"))
+/// The OID alias types whose literals are stored as OIDs. A name comes before its own prefix.
+const LITERAL_TYPES: [SqlType; 4] =
+    [SqlType::Regclass, SqlType::Regtype, SqlType::Regprocedure, SqlType::Regproc];
+
+/// A literal of one of the [`LITERAL_TYPES`], or of a one-dimensional array of it.
+pub struct ObjectLiteral {
+    /// The type of each item.
+    pub ty: SqlType,
+    is_array: bool,
+    /// The names or OIDs, with `None` for NULL.
+    items: Vec<Option<String>>,
+}
+
+impl ObjectLiteral {
+    /// Splits `value`, the input of type `ty`. Returns `None` if it is not such a literal.
+    pub fn new(value: &str, ty: SqlType) -> Option<ObjectLiteral> {
+        let (is_array, ty) = (ty.element().is_some(), ty.element().unwrap_or(ty));
+        let items = match is_array {
+            _ if !LITERAL_TYPES.contains(&ty) => return None,
+            true => array_text::split(value).ok().filter(|(dims, _)| dims.len() == 1)?.1,
+            false => vec![Some(value.to_owned())],
+        };
+        Some(ObjectLiteral { ty, is_array, items })
+    }
+
+    /// Parses the quoted `token` if the `following` text starts with its cast.
+    fn parse(token: &str, following: &str) -> Option<ObjectLiteral> {
+        let cast = following.strip_prefix("::")?;
+        let ty = LITERAL_TYPES.into_iter().find(|ty| cast.starts_with(ty.info().name))?;
+        let ty = if cast[ty.info().name.len()..].starts_with("[]") { ty.array()? } else { ty };
+        ObjectLiteral::new(&token.strip_prefix('\'')?.strip_suffix('\'')?.replace("''", "'"), ty)
+    }
+
+    /// Returns the cast that follows the literal in stored text.
+    pub fn cast(&self) -> String {
+        format!("::{}{}", self.ty.info().name, if self.is_array { "[]" } else { "" })
+    }
+
+    /// Returns the quoted literal with `new(item)` in place of each item, unless that is `None`.
+    /// Returns `None` if it is for all items.
+    pub fn replace(self, new: impl Fn(&str) -> Option<String>) -> Option<String> {
+        let (mut value, mut has_changed) = (Vec::new(), false);
+        for (at, item) in self.items.into_iter().enumerate() {
+            let replaced = item.as_deref().and_then(&new);
+            has_changed |= replaced.is_some();
+            let item = replaced.or(item).map(String::into_bytes);
+            if self.is_array {
+                value.push(if at == 0 { b'{' } else { b',' });
+                array_text::write_element(item.as_ref(), &mut value);
+            } else {
+                value = item?;
+            }
+        }
+        value.extend(self.is_array.then_some(b'}'));
+        has_changed.then(|| format!("'{}'", String::from_utf8_lossy(&value).replace('\'', "''")))
+    }
+
+    fn replace_oids(self, new: impl Fn(u32) -> Option<String>) -> Option<String> {
+        self.replace(|item| literal_oid(item).and_then(|(oid, suffix)| Some(new(oid)? + suffix)))
+    }
+}
+
+/// Returns the OID in the `item` of a stored literal, and the `[]` after it if there is one.
+pub fn literal_oid(item: &str) -> Option<(u32, &str)> {
+    let digits = item.strip_suffix("[]").unwrap_or(item);
+    Some((digits.parse().ok()?, &item[digits.len()..]))
 }
 
 /// Replaces each of the [`quoted_tokens`] with `new(token, following text)`, unless that is `None`.
@@ -157,6 +236,15 @@ mod tests {
     }
 
     #[test]
+    fn literals_of_other_types_and_arrays_hold_oids() {
+        let text = "'17000[]'::regtype, '{17001,NULL,pg_class}'::regclass[], '23'::regtype";
+        assert_eq!(referenced_oids(text).collect::<Vec<_>>(), [17_000]);
+        let shown = with_literal_names(text, |_, oid| (oid > 23).then(|| "\"it's\"".into()));
+        let names = r#"'"it''s"[]'::regtype, '{"\"it''s\"",NULL,pg_class}'::regclass[]"#;
+        assert_eq!(shown, format!("{names}, '23'::regtype"));
+    }
+
+    #[test]
     fn contents_of_strings_and_comments_are_not_references() {
         for text in [
             r#"'a''"$7".f'"#,
@@ -169,7 +257,7 @@ mod tests {
             r"$1 || a$b$ || date'\' || é",
         ] {
             let stored = format!("{text}, \"$7\".f('7'::regclass)");
-            let shown = with_relation_names(&stored, |_| Some("t".into()));
+            let shown = with_literal_names(&stored, |_, _| Some("t".into()));
             assert_eq!(display(&shown, |_| Some("g".into())), format!("{text}, g('t'::regclass)"));
             assert_eq!(with_oids(&stored, |_| 8), format!("{text}, \"$8\".f('8'::regclass)"));
         }

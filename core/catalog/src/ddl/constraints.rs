@@ -379,11 +379,11 @@ pub fn check_condition(check: &CheckDef) -> SqlResult<Expr> {
     condition.map_err(|error| SqlError::internal(format!("constraint \"{}\": {error}", check.name)))
 }
 
-/// Returns the OIDs of the relations that the `regclass` literals of `check` refer to.
-pub fn referenced_relations(check: &CheckDef) -> Vec<u32> {
+/// Returns the OIDs of the objects that the literals of `check` refer to, such as `regclass` ones.
+pub fn literal_objects(check: &CheckDef) -> Vec<u32> {
     let mut oids = Vec::new();
     if let Ok(condition) = check_condition(check) {
-        condition.walk(&mut |node| oids.extend(node.relation_literal()));
+        condition.walk(&mut |node| oids.extend(node.object_literal()));
     }
     oids
 }

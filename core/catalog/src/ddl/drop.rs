@@ -22,7 +22,7 @@ use basalt_types::trigger::TriggerDef;
 use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{SqlType, stored_name};
 
-use super::constraints::{disable_unused_expression_columns, referenced_relations};
+use super::constraints::{disable_unused_expression_columns, literal_objects};
 use super::extensions::Dependence;
 use super::functions::bound_objects;
 use super::namespaces::{self, Namespace};
@@ -361,9 +361,9 @@ impl<'a> Resolver<'a> {
         found
     }
 
-    /// Describes a `dropped` relation that a `regclass` literal of `check` refers to, if any.
-    fn lost_relation(&self, check: &CheckDef, dropped: &BTreeSet<TableId>) -> Option<String> {
-        let mut relations = referenced_relations(check).into_iter().map(TableId);
+    /// Describes a `dropped` object that a literal of `check` refers to, if any.
+    fn lost_object(&self, check: &CheckDef, dropped: &BTreeSet<TableId>) -> Option<String> {
+        let mut relations = literal_objects(check).into_iter().map(TableId);
         relations.find(|id| dropped.contains(id)).map(|id| self.describe_source(id))
     }
 
@@ -379,7 +379,7 @@ impl<'a> Resolver<'a> {
         let mut found = Vec::new();
         let types = self.catalog.types.iter().filter(|def| !dropped.contains(&TableId(def.oid())));
         for check in types.filter_map(|def| def.domain()).flat_map(|domain| &domain.checks) {
-            if let Some(depends_on) = self.lost_relation(check, dropped) {
+            if let Some(depends_on) = self.lost_object(check, dropped) {
                 found.push(Dependent { object: format!("constraint {}", check.name), depends_on });
             }
         }
@@ -418,7 +418,7 @@ impl<'a> Resolver<'a> {
         for check in &table.constraints.checks {
             let condition = Expr::from_bytes(check.condition.clone()).ok();
             let ty = condition.and_then(|expr| find_type(&expr, is_lost));
-            let source = ty.map(describe_definition).or_else(|| self.lost_relation(check, dropped));
+            let source = ty.map(describe_definition).or_else(|| self.lost_object(check, dropped));
             let Some(depends_on) = source else { continue };
             let object = format!("constraint {} on {}", check.name, describe_relation(table));
             dependents.push(Dependent { object, depends_on });
@@ -627,7 +627,9 @@ impl<'a> Resolver<'a> {
             // A column of a dropped type is itself a dependent.
             let own = [column.ty.definition_oid(), column.domain.as_ref().map(|of| of.oid)];
             let types = stored_name::referenced_oids(default).filter(|oid| {
-                self.catalog.types.by_oid(*oid).is_some() && !own.contains(&Some(*oid))
+                self.catalog.functions.by_oid(*oid).is_none()
+                    && *oid >= TableId::FIRST_USER.0
+                    && !own.contains(&Some(*oid))
             });
             let mut named = sequences::referenced_sequences(default).chain(types.map(TableId));
             let Some(sequence) = named.find(|id| dropped.contains(id)) else { continue };

@@ -73,7 +73,7 @@ pub use comments::{
 };
 pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr,
-    named_constraints, referenced_relations, remap_columns,
+    literal_objects, named_constraints, remap_columns,
 };
 pub use databases::{DatabaseAction, DatabaseProperties, DatabaseRequest, NewDatabase};
 pub use drop::needed_by_constraint;

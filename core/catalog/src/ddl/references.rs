@@ -133,7 +133,7 @@ impl References {
     fn add_checks(&mut self, checks: &[CheckDef]) {
         for check in checks {
             self.oids.extend(&check.calls);
-            self.oids.extend(super::referenced_relations(check));
+            self.oids.extend(super::literal_objects(check));
             self.add_expression(&check.condition);
         }
     }

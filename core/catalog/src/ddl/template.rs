@@ -174,7 +174,7 @@ impl Copier {
         let reader = Reader::new(encoded.clone(), "template");
         let mut expr = Expr::decode(&mut reader.with_relocation(self.0.clone()))?;
         expr.rewrite(&mut |node| {
-            if let Some(oid) = node.relation_literal()
+            if let Some(oid) = node.object_literal()
                 && let Expr::Call { args, .. } = node
             {
                 args[0] = Expr::constant(Datum::text(self.0.oid(oid).to_string()), SqlType::Text);

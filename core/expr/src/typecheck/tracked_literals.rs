@@ -1,8 +1,8 @@
-//! Tracking of the string literals whose meaning depends on the session's format settings.
+//! Tracking of the string literals whose meaning depends on the session.
 //!
-//! `'01/02/2020'` is a different date under each `DateStyle`. SQL text that is stored in the
-//! catalog must contain such a literal in its canonical form, but its type is known only after
-//! coercion.
+//! `'01/02/2020'` is a different date under each `DateStyle`, and `'t'` a different `regclass` under
+//! each search path. SQL text that is stored in the catalog must contain such a literal in its
+//! canonical form, but its type is known only after coercion.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,13 +19,36 @@ pub(super) struct TrackedLiteral {
     text: Arc<str>,
     range: Range<usize>,
     canonical: Vec<String>,
+    /// The OID alias type, or array of one, that the literal was coerced to.
+    object_type: Option<SqlType>,
 }
 
 impl ExprBuilder {
     /// Starts tracking the untyped `literal`, which occupies the byte `range` of the statement.
     pub fn track_literal(&mut self, literal: &Expr, range: Range<usize>) {
         if let Some(Datum::Text(text)) = literal.as_constant() {
-            self.tracked.push(TrackedLiteral { text: text.clone(), range, canonical: Vec::new() });
+            self.tracked.push(TrackedLiteral {
+                text: text.clone(),
+                range,
+                canonical: Vec::new(),
+                object_type: None,
+            });
+        }
+    }
+
+    /// Returns the byte range, text and type of each tracked literal that names catalog objects.
+    pub fn object_literals(&self) -> Vec<(Range<usize>, Arc<str>, SqlType)> {
+        let literal =
+            |of: &TrackedLiteral| Some((of.range.clone(), of.text.clone(), of.object_type?));
+        self.tracked.iter().filter_map(literal).collect()
+    }
+
+    /// Records that `literal`, if it is an untyped one, is input of the OID alias type `ty`.
+    pub fn record_object_literal(&mut self, literal: &Expr, ty: SqlType) {
+        if let Expr::Constant { value: Datum::Text(text), ty: SqlType::Unknown } = literal
+            && let Some(found) = self.tracked.iter_mut().rfind(|of| Arc::ptr_eq(&of.text, text))
+        {
+            found.object_type = Some(ty);
         }
     }
 

@@ -241,6 +241,7 @@ impl Binder<'_> {
             let message = format!("relation \"{}\" already exists", to.name);
             return Err(SqlError::new(SqlState::DuplicateTable, message));
         }
+        self.check_not_named_in_checks(table)?;
         Ok(TableAlteration::RenameTo(to.name.clone()))
     }
 

@@ -59,19 +59,11 @@ impl Binder<'_> {
                         true => Expr::literal("{}"),
                         false => self.expr(expr, at)?,
                     };
-                let is_literal = input.ty() == SqlType::Unknown;
-                let value = self.cast(input, data_type);
-                let value = value.map_err(|error| self.with_position(error, expr.span()))?;
-                if is_literal {
-                    self.record_object_literal(expr, value.ty());
-                }
-                Ok(value)
+                self.cast(input, data_type).map_err(|error| self.with_position(error, expr.span()))
             }
             E::TypedString(typed) => {
                 let text = self.value(&typed.value.value, typed.value.span)?;
-                let value = self.cast(text, &typed.data_type)?;
-                self.record_object_literal(expr, value.ty());
-                Ok(value)
+                self.cast(text, &typed.data_type)
             }
             E::Function(call) => self.function(call, at),
             E::Case { operand, conditions, else_result, .. } => {

@@ -204,11 +204,6 @@ impl Binder<'_> {
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
-        if let (true, Some(arg)) =
-            (sequence::FUNCTIONS.contains(&&*name.name), arguments.exprs.first())
-        {
-            self.record_object_literal(arg, SqlType::Regclass);
-        }
         for arg in &arguments.exprs {
             let marks = at.marks.len();
             args.push(match name.name == "coalesce" && !args.is_empty() {
@@ -279,6 +274,9 @@ impl Binder<'_> {
         self.record_call_effects(&name.name);
         if let ("set_config", [_, _, is_local]) = (name.name.as_str(), args.as_slice()) {
             self.access.sets_locally |= is_local.as_constant() != Some(&Datum::Bool(false));
+        }
+        if let (true, Some(arg)) = (sequence::FUNCTIONS.contains(&&*name.name), args.first()) {
+            self.exprs.record_object_literal(arg, SqlType::Regclass);
         }
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {

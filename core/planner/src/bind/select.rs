@@ -803,6 +803,11 @@ pub(super) fn column_name(expr: &ast::Expr) -> String {
     figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
+/// Returns whether `expr` has a column name that a cast around it keeps.
+pub(super) fn has_own_name(expr: &ast::Expr) -> bool {
+    figure_column_name(expr).is_some_and(|(_, is_strong)| is_strong)
+}
+
 /// Derives an output column name from an expression, like PostgreSQL's `FigureColname`. The flag is
 /// false for a weak name, such as a cast's type, which an enclosing expression may override.
 fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {

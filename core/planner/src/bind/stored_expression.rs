@@ -1,12 +1,13 @@
 //! Binding of expressions that are stored with a table and evaluated on a single row: `CHECK`
 //! conditions, generated columns, index expressions and index predicates.
 
-use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::{CreateTableRequest, IndexExpression};
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::{fold, parse_name};
-use basalt_plan::catalog::Relation;
-use basalt_types::schema::{ColumnDef, ColumnIndex};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 use sqlparser::ast::{self, ColumnOption, GeneratedAs, GeneratedExpressionMode, Spanned};
 
@@ -34,7 +35,7 @@ impl Binder<'_> {
         let mut at = ExprBinder::new(&scope, plural);
         let subqueries = self.subqueries.len();
         let mut bound = self.expr(expr, &mut at)?;
-        bound.rewrite(&mut |node| self.resolve_regclass(node));
+        bound.rewrite(&mut |node| self.resolve_object_literal(node));
         if self.subqueries.len() > subqueries || at.reject_marks().is_err() {
             let message = format!("cannot use subquery in {singular}");
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -52,24 +53,42 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Replaces the name in `node` with an OID if it is a `regclass` literal, so that it is
-    /// independent of renames and of the writer's search path. The name of a temporary relation is
+    /// Replaces the name in `node` with an OID if it is a literal such as `'t'::regclass`, so that it
+    /// is independent of renames and of the writer's search path. The name of a temporary relation is
     /// only qualified, because no dependency may prevent dropping it when its session ends.
-    fn resolve_regclass(&self, node: &mut Expr) {
-        if node.relation_literal().is_none()
-            && let Expr::Call { function, args } = node
-            && function.name == "regclassin"
-            && let [Expr::Constant { value: Datum::Text(text), .. }] = &mut args[..]
-            && let Ok(name) = parse_name(text)
-            && let Some(Relation::Table(table)) = self.find_relation(&name)
-        {
-            let stored = if is_temporary(&table.schema) {
+    fn resolve_object_literal(&self, node: &mut Expr) {
+        let Some((ty, name)) = object_input(node) else { return };
+        let Some(oid) = self.literal_object(name, ty) else { return };
+        *name = match self.context.catalog.table(TableId(oid)) {
+            Some(table) if is_temporary(&table.schema) => {
                 format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name))
-            } else {
-                table.id.0.to_string()
-            };
-            *text = stored.into();
+            }
+            _ => oid.to_string(),
         }
+        .into();
+    }
+
+    /// Fails with 0A000 if a `CHECK` constraint of `table` refers to it by name, which a rename would
+    /// not update. The table had no OID yet when its `CREATE TABLE` was bound.
+    pub(super) fn check_not_named_in_checks(&self, table: &TableDef) -> SqlResult<()> {
+        for check in &table.constraints.checks {
+            let mut is_named = false;
+            check_condition(check)?.rewrite(&mut |node| {
+                is_named |= object_input(node).is_some_and(|(ty, name)| {
+                    matches!(ty, SqlType::Regclass | SqlType::Regtype)
+                        && parse_name(name).is_ok_and(|name| {
+                            name.name == table.name
+                                && name.schema.is_none_or(|schema| schema == table.schema)
+                        })
+                });
+            });
+            if is_named {
+                let feature = format!("renaming a table that constraint \"{}\" names", check.name);
+                return Err(SqlError::unsupported(feature)
+                    .with_hint("Drop the constraint first, and recreate it afterward."));
+            }
+        }
+        Ok(())
     }
 
     /// Like [`Binder::row_expression`], for a value that the replica sets compute. They cannot run user
@@ -209,6 +228,14 @@ impl Binder<'_> {
         }
         Ok(bound)
     }
+}
+
+/// Returns the type and text of `node` if it is a literal of an OID alias type.
+fn object_input(node: &mut Expr) -> Option<(SqlType, &mut Arc<str>)> {
+    let Expr::Call { function, args } = node else { return None };
+    let [Expr::Constant { value: Datum::Text(text), .. }] = &mut args[..] else { return None };
+    let is_input = function.name.strip_suffix("in") == Some(function.result.info().name);
+    (is_input && function.result.is_oid_alias()).then_some((function.result, text))
 }
 
 /// Returns the expression of a `GENERATED ALWAYS AS (…)` column option, or `None` for any other

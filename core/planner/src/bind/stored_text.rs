@@ -10,10 +10,10 @@
 //! | a relation `t` | `public.t`, or a reference by OID in a function's body |
 //! | `shop.public.t` | `public.t`, because a database can be renamed or copied |
 //! | a user-defined function or type | a reference by OID, see [`stored_name`] |
-//! | `SELECT f()`, `FROM f()` | `f() AS f`, because a user-defined function can be renamed |
+//! | `SELECT f()`, `FROM f()`, `SELECT 1::d` | `f() AS f`, `1::d AS d`, because they can be renamed |
 //! | the parameter `f.a` in the body of `f` | `$1`, for the same reason |
 //! | `nextval('s')`, `'s'::regclass` | `'16390'::regclass` |
-//! | `'state'::regtype` | `'public.state'::regtype` |
+//! | `'state'::regtype` | `'16388'::regtype`, and likewise for functions and in arrays |
 //! | `*`, `TABLE t` | the list of columns |
 //! | `NATURAL JOIN u` | `JOIN u USING (a, b)` |
 //! | a date or time, such as `'01/02/2020'` or `'today'` | `'2020-02-01'` |
@@ -32,16 +32,14 @@ use basalt_parser::{
 };
 use basalt_plan::catalog::Relation;
 use basalt_types::extension::Extension;
-use basalt_types::{SqlType, array_text, quote_identifier, stored_name};
+use basalt_types::stored_name::ObjectLiteral;
+use basalt_types::{SqlType, quote_identifier, stored_name};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
-use super::function::is_built_in;
 use super::scope::{ColumnLookup, Scope};
-use super::select::column_name;
+use super::select::{column_name, has_own_name};
 use super::{Binder, ExprBinder};
-
-const REGCLASS_CAST: &str = "::regclass";
 
 /// A replacement for a byte range of the statement text, applied before the text is stored.
 #[derive(Debug)]
@@ -84,9 +82,6 @@ impl Binder<'_> {
         let mut binder = self.for_stored_text(&source);
         let parsed = parse_expression(text)?;
         let value = binder.expr(&parsed, &mut ExprBinder::new(&scope, "DEFAULT"))?;
-        if value.ty() == SqlType::Unknown {
-            binder.record_object_literal(&parsed, ty);
-        }
         binder.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
         Ok(binder.apply_edits(0..text.len()))
     }
@@ -159,7 +154,8 @@ impl Binder<'_> {
     /// that comes from a name that is stored as an OID or as a parameter number.
     pub(super) fn record_output_alias(&mut self, expr: &ast::Expr) {
         let Some(edits) = &self.edits else { return };
-        let Some((name, prefix)) = naming_part(expr) else { return };
+        let of_type = || Some((naming_type(expr)?, stored_name::PREFIX));
+        let Some((name, prefix)) = of_type().or_else(|| naming_part(expr)) else { return };
         let range = self.source.bytes(name);
         if !edits.iter().any(|of| range.contains(&of.range.start) && of.text.starts_with(prefix)) {
             return;
@@ -205,72 +201,48 @@ impl Binder<'_> {
         stored_name::qualifier_oid(name.schema.as_deref()?)
     }
 
-    /// Records an edit that makes `expr` independent of the search path, if it is a literal of the
-    /// OID alias type `ty`. A name that is cast to `text` is looked up at each use, as in PostgreSQL.
-    pub(super) fn record_object_literal(&mut self, expr: &ast::Expr, ty: SqlType) {
-        if self.edits.is_none() || !ty.element().unwrap_or(ty).is_oid_alias() {
-            return;
+    /// Records an edit that replaces the names in the literal `text` at `range`, which is input of
+    /// type `ty`, with OIDs. A name that is cast to `text` is looked up at each use.
+    fn record_object_literal(&mut self, mut range: Range<usize>, text: &str, ty: SqlType) {
+        let Some(literal) = ObjectLiteral::new(text, ty) else { return };
+        let (cast, ty) = (literal.cast(), literal.ty);
+        let stored = literal.replace(|name| {
+            let element = name.trim().strip_suffix("[]").filter(|_| ty == SqlType::Regtype);
+            let oid = self.literal_object(element.unwrap_or(name), ty)?;
+            Some(format!("{oid}{}", element.map_or("", |_| "[]")))
+        });
+        let Some(stored) = stored else { return };
+        if self.source.part(range.end..range.end + cast.len()).eq_ignore_ascii_case(&cast) {
+            range.end += cast.len();
         }
-        let (literal, is_prefixed) = match super::query::strip_parens(expr) {
-            ast::Expr::Value(literal) => (literal, false),
-            ast::Expr::TypedString(typed) => (&typed.value, true),
-            _ => return,
-        };
-        let Some(name) = literal.value.clone().into_string() else { return };
-        if ty == SqlType::Regclass && !is_prefixed {
-            self.record_relation_literal(&name, literal.span);
-        } else if let Some(name) = self.qualified_object_name(&name, ty) {
-            self.record_edit(literal.span, format!("'{}'", name.replace('\'', "''")));
-        }
+        self.push_edit(range, stored + &cast);
     }
 
-    /// Adds the schemas of user-defined objects to `text`, the input of the OID alias type `ty` or
-    /// of a one-dimensional array of such a type. Returns `None` if there is no schema to add.
-    pub(super) fn qualified_object_name(&self, text: &str, ty: SqlType) -> Option<String> {
-        if let Some(ty) = ty.element() {
-            let (_, names) = array_text::split(text).ok().filter(|(dims, _)| dims.len() == 1)?;
-            let element = |name: Option<String>| {
-                let name = name.map(|name| self.qualified_object_name(&name, ty).unwrap_or(name));
-                let mut written = Vec::new();
-                array_text::write_element(name.map(String::into_bytes).as_ref(), &mut written);
-                String::from_utf8_lossy(&written).into_owned()
-            };
-            return Some(format!(
-                "{{{}}}",
-                names.into_iter().map(element).collect::<Vec<_>>().join(",")
-            ));
-        }
-        let name =
-            parse_name(text).or_else(|_| parse_name(text.split(['(', '[']).next().unwrap_or(text)));
-        let name = name.ok().filter(|name| name.schema.is_none())?;
-        let is_built_in_type = SqlType::ALL.iter().any(|ty| ty.info().name == name.name);
-        let schema = match ty {
-            SqlType::Regclass => match self.find_relation(&name)? {
-                Relation::Table(table) => table.schema.clone(),
-                Relation::Virtual(_) => return None,
-            },
-            SqlType::Regtype if !is_built_in_type => self.type_schema(&name.name)?.to_owned(),
-            SqlType::Regproc | SqlType::Regprocedure if !is_built_in(&name.name) => {
-                self.sql_functions(&name).first()?.schema.clone()
+    /// Returns the OID of the user-defined relation, type or function that `name` means as input of
+    /// the OID alias type `ty`. Returns `None` for any other object, including an index.
+    pub(super) fn literal_object(&self, name: &str, ty: SqlType) -> Option<u32> {
+        let catalog = self.context.catalog;
+        let oid = match name.parse() {
+            Ok(oid) => oid,
+            Err(_) if ty == SqlType::Regclass => {
+                self.find_relation(&parse_name(name).ok()?)?.id().0
             }
-            _ => return None,
+            Err(_) => catalog.object_oid(
+                ty,
+                name,
+                &self.schemas().map(str::to_owned).collect::<Vec<_>>(),
+            )?,
         };
-        Some(format!("{}.{}", quote_identifier(&schema), text.trim()))
-    }
-
-    /// Records an edit that replaces the literal at `span` with an OID, if `name` is a user relation.
-    fn record_relation_literal(&mut self, name: &str, span: Span) {
-        let relation = match name.parse() {
-            Ok(oid) => self.context.catalog.table(TableId(oid)).map(Relation::Table),
-            Err(_) => parse_name(name).ok().and_then(|name| self.find_relation(&name)),
+        let is_table = || catalog.table(TableId(oid)).is_some();
+        let exists = match ty {
+            SqlType::Regclass => is_table(),
+            SqlType::Regtype => {
+                catalog.user_type_by_oid(oid).is_some_and(|def| def.oid() == oid) || is_table()
+            }
+            SqlType::Regproc | SqlType::Regprocedure => catalog.function_by_oid(oid).is_some(),
+            _ => false,
         };
-        let Some(Relation::Table(table)) = relation else { return };
-        let mut range = self.source.bytes(span);
-        let following = self.source.part(range.end..range.end + REGCLASS_CAST.len());
-        if following.eq_ignore_ascii_case(REGCLASS_CAST) {
-            range.end += REGCLASS_CAST.len();
-        }
-        self.push_edit(range, format!("'{}'{REGCLASS_CAST}", table.id));
+        (exists && oid >= TableId::FIRST_USER.0).then_some(oid)
     }
 
     /// Arranges for the string `literal` at `span` to be stored in its canonical form.
@@ -368,6 +340,9 @@ impl Binder<'_> {
 
     /// Returns the byte range `part` of the statement, with the edits that have been recorded so far.
     fn edited_text(&mut self, part: Range<usize>) -> String {
+        for (range, text, ty) in self.exprs.object_literals() {
+            self.record_object_literal(range, &text, ty);
+        }
         for (range, text) in self.exprs.take_canonical_literals() {
             self.push_edit(range, format!("'{}'", text.replace('\'', "''")));
         }
@@ -406,6 +381,21 @@ fn naming_part(expr: &ast::Expr) -> Option<(Span, &'static str)> {
         | E::CompoundFieldAccess { root: inner, .. } => naming_part(inner),
         _ => None,
     }
+}
+
+/// Returns the span of the name of the type that `expr` takes its column name from, if there is one.
+fn naming_type(expr: &ast::Expr) -> Option<Span> {
+    use ast::Expr as E;
+    let mut ty = match expr {
+        E::Nested(inner) | E::Collate { expr: inner, .. } => return naming_type(inner),
+        E::Cast { expr, data_type, .. } if !has_own_name(expr) => data_type,
+        E::TypedString(typed) => &typed.data_type,
+        _ => return None,
+    };
+    while let ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) = ty {
+        ty = element;
+    }
+    if let ast::DataType::Custom(name, _) = ty { Some(name.span()) } else { None }
 }
 
 /// Returns the select list items for `columns`, which are indexes into `scope`. A subquery with

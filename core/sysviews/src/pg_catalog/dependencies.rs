@@ -6,9 +6,7 @@ use std::collections::BTreeSet;
 use basalt_base::TableId;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::sequences::referenced_sequences;
-use basalt_catalog::ddl::{
-    PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, referenced_relations,
-};
+use basalt_catalog::ddl::{PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, literal_objects};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{CheckDef, TableDef, ViewDef};
 use basalt_types::user_type::{DomainDef, TypeKind};
@@ -167,7 +165,7 @@ impl Dependencies<'_> {
 
     fn add_checks(&mut self, checks: &[CheckDef]) {
         for check in checks {
-            let used = check.calls.iter().copied().chain(referenced_relations(check));
+            let used = check.calls.iter().copied().chain(literal_objects(check));
             self.add_normal(Address::new(PG_CONSTRAINT, check.id.0), used);
         }
     }

@@ -10,7 +10,7 @@ use basalt_catalog::ddl::namespaces;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::FunctionDef;
-use basalt_types::{Datum, SqlType, quote_identifier};
+use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
 use super::RingFunctions;
 use crate::pg_catalog::{operators, schema_oid, schemas};
@@ -73,13 +73,19 @@ impl RingFunctions<'_> {
         }
     }
 
+    /// Returns the OID that `name` has as input of the OID alias type `ty`, if it is valid.
+    pub fn object_oid(&self, ty: SqlType, name: &str) -> Option<u32> {
+        self.find(ty.info().name.strip_prefix("reg")?, name).ok()
+    }
+
     /// Resolves a name as the input function of the type `reg<kind>` does.
     pub(super) fn find(&self, kind: &str, text: &str) -> SqlResult<u32> {
         match kind {
             "class" => self.find_relation(text),
             "type" => find_type(text).or_else(|error| {
                 let found = self.find_user_type(text).or_else(|| self.find_extension_type(text));
-                found.or_else(|| self.find_row_type(text)).ok_or(error)
+                let found = found.or_else(|| self.find_row_type(text));
+                found.or_else(|| self.find_stored_array_type(text)).ok_or(error)
             }),
             "proc" => self.find_function(text),
             "procedure" => self.find_signature(text),
@@ -182,6 +188,15 @@ impl RingFunctions<'_> {
         let oid = self.find_relation(element.unwrap_or(text)).ok()?;
         self.ring.catalog.by_id(basalt_base::TableId(oid))?;
         Some(if element.is_some() { oid + ROW_ARRAY_OID_OFFSET } else { oid })
+    }
+
+    /// Resolves `16390[]`, the [stored form](stored_name) of the array type of a user-defined type.
+    fn find_stored_array_type(&self, text: &str) -> Option<u32> {
+        let (oid, "[]") = stored_name::literal_oid(text)? else { return None };
+        let catalog = &self.ring.catalog;
+        let of_rows =
+            || catalog.by_id(basalt_base::TableId(oid)).map(|_| oid + ROW_ARRAY_OID_OFFSET);
+        catalog.types.by_oid(oid).map(|def| def.array_oid()).or_else(of_rows)
     }
 
     /// Returns the text of a `regtype`, or `None` if there is no such type.

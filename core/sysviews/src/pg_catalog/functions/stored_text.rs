@@ -3,7 +3,7 @@
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_cluster::ring::RingState;
 use basalt_expr::function;
-use basalt_types::{Datum, quote_identifier, stored_name};
+use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
 use super::RingFunctions;
 
@@ -16,7 +16,12 @@ impl RingFunctions<'_> {
     /// Returns the stored `text` with the current names of the objects that it refers to. A name is
     /// schema-qualified unless it is visible in the search path.
     pub(super) fn display(&self, text: &str) -> String {
-        let text = stored_name::with_relation_names(text, |oid| self.relation_display_name(oid));
+        let text = stored_name::with_literal_names(text, |ty, oid| match ty {
+            SqlType::Regclass => self.relation_display_name(oid),
+            SqlType::Regtype => self.type_name(oid),
+            SqlType::Regproc => self.function_display_name(oid),
+            _ => self.function_signature(oid),
+        });
         stored_name::display(&text, |oid| self.object_display_name(oid))
     }
 
