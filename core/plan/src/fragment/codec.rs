@@ -19,10 +19,11 @@ use crate::logical::{
 };
 use crate::lower::layout_of;
 use crate::physical::{
-    Access, AggregatePhase, BoundExpr, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin,
-    Motion, MotionKind, NestedLoop, Physical, PhysicalProjectSet, RangeExprs, Receive, TableScan,
-    TopN,
+    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
+    MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan, TopN,
 };
+use crate::row_security::{CheckedRow, PolicyCheck, PolicyTest};
+use crate::spans::{BoundExpr, KeyValues, Span};
 use crate::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind, Windows};
 use crate::{
     Arbiter, CheckKind, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep, Update,
@@ -323,17 +324,22 @@ code_struct!(TableScan {
     layout = table_layout(&table),
     alias = String::new(),
     enforced = Vec::new(),
-    claim_mode = None
+    claim_mode = None,
+    estimate = Default::default(),
+    table_rows = 0.0,
+    stops_early = false,
+    is_paged = false
 } if fits_table);
 code_enum!(Access {
     1 = Get { keys },
-    2 = KeyRange { range, buckets },
-    3 = Index { index, range, buckets },
+    2 = KeyRange { spans, buckets },
+    3 = Index { index, spans, buckets },
     4 = Full,
     110 = Inverted { index, conditions, buckets },
 });
 code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), });
-code_struct!(RangeExprs { equal, in_list, lower, upper, is_not_null });
+code_struct!(Span { prefix, lower, upper, pattern, is_not_null });
+code_enum!(KeyValues { 1 = AnyOf(values), 2 = NotDistinct(value), });
 code_struct!(BoundExpr { value, inclusive });
 code_struct!(Series { start, stop, step, ty });
 code_struct!(Receive { input, types });
@@ -348,10 +354,14 @@ code_struct!(HashJoin {
     right_keys,
     left_width,
     right_width,
-    condition
+    condition;
+    rows = 0.0
 });
-code_struct!(NestedLoop { kind, left, right, left_width, right_width, condition });
-code_struct!(DependentJoin { kind, left, right, arguments, left_width, right_width, condition });
+code_struct!(NestedLoop { kind, left, right, left_width, right_width, condition; rows = 0.0 });
+code_struct!(DependentJoin {
+    kind, left, right, arguments, left_width, right_width, condition;
+    rows = 0.0
+});
 code_struct!(MarkJoin { input, subquery, kind, arguments, guard, column, is_volatile });
 code_enum!(MarkKind { 1 = In { keys, matches }, 2 = Scalar, 3 = Exists, });
 code_struct!(CorrelatedParam { param, value });
@@ -360,7 +370,7 @@ code_enum!(SetKind { 1 = Union, 2 = Intersect, 3 = Except, });
 code_struct!(SortKey { expr, descending, nulls_first });
 code_struct!(TopN { limit, offset });
 
-code_struct!(HashAggregate { input, keys, calls, phase, sets });
+code_struct!(HashAggregate { input, keys, calls, phase, sets; rows = 0.0 });
 code_enum!(AggregatePhase { 1 = Single, 2 = Partial, 3 = Final, });
 code_struct!(AggregateCall { aggregate, args, distinct, filter, order });
 code_struct!(Windows { partition, order, calls });
@@ -386,13 +396,29 @@ code_struct!(FrameOffset { distance, follows, limit });
 code_enum!(Exclusion { 1 = Nothing, 2 = CurrentRow, 3 = Group, 4 = Ties, });
 
 // A statement with row queries sees its own writes, and so is never a fragment.
-code_struct!(Insert { table, source, on_conflict, checks, returning; policies = Vec::new(), layout = table_layout(&table), returning_query = None });
-code_struct!(Update { table, source, assignments, checks, returning; policies = Vec::new(), layout = table_layout(&table), returning_query = None });
+code_struct!(Insert { table, source, on_conflict, checks, policies, returning; layout = table_layout(&table), returning_query = None });
+code_struct!(Update { table, source, assignments, checks, policies, returning; layout = table_layout(&table), returning_query = None });
 code_struct!(Delete { table, source, returning; layout = table_layout(&table), returning_query = None });
 code_enum!(OnConflict { 1 = Error, 2 = Nothing(arbiter), 3 = Update(update), });
 code_struct!(ConflictUpdate { arbiter, assignments, condition; query = None });
 code_enum!(Arbiter { 1 = PrimaryKey, 2 = Index(at), });
-code_enum!(CheckKind { 1 = Constraint, 2 = Policy, 3 = Partition, });
+code_enum!(CheckKind { 1 = Constraint, 3 = Partition, });
+code_struct!(PolicyCheck { row, violation, test });
+code_enum!(CheckedRow { 1 = Inserted, 2 = Updated, 3 = ToUpdate, 4 = ToDelete, 5 = Written, });
+
+impl Code for PolicyTest<Physical> {
+    fn put(&self, e: &mut Encoder<'_>) {
+        let PolicyTest::Condition(condition) = self else {
+            unreachable!("a policy with a query makes its statement hosted");
+        };
+        condition.put(e);
+    }
+
+    fn get(d: &mut Decoder<'_>) -> CodecResult<Self> {
+        Code::get(d).map(PolicyTest::Condition)
+    }
+}
+
 code_struct!(RowCheckStep { kind, generates, name, domain, condition });
 
 code_struct!(ForeignKeyPlan { tables, keys } if has_tables);

@@ -146,6 +146,7 @@ impl EncodedFragment {
         decoder.r.finish()?;
         let mut statement = Prepared {
             hosted: None,
+            oversized: None,
             text: "".into(),
             query_id: 0,
             declared_params: Vec::new(),
@@ -160,7 +161,7 @@ impl EncodedFragment {
             catalog_version: CatalogVersion::default(),
             style: Default::default(),
             search_path: Arc::new([]),
-            planned_bytes: Vec::new(),
+            basis: Default::default(),
             analyze: None,
         };
         tables.iter().for_each(|table| statement.access.read(table.id));

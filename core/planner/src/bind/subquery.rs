@@ -286,6 +286,7 @@ impl Binder<'_> {
                 keys: Vec::new(),
                 calls: vec![call],
                 sets: None,
+                rows: None,
             })),
             exprs: vec![array],
         };
