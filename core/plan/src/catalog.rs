@@ -8,6 +8,7 @@ use basalt_catalog::published_tables::RowChange;
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::SqlType;
+use basalt_types::collation::Ctype;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
@@ -135,6 +136,10 @@ pub trait Catalog {
     fn database_name(&self) -> &str {
         basalt_catalog::databases::DEFAULT_NAME
     }
+    /// Returns the character classification of the database.
+    fn ctype(&self) -> Ctype {
+        Ctype::default()
+    }
     /// Returns the stored or virtual table with this name, or `None` if no such table is available
     /// to statements.
     fn relation(&self, schema: &str, name: &str) -> Option<Relation>;
@@ -161,6 +166,10 @@ pub trait Catalog {
     /// Returns the user-defined function with this OID.
     fn function_by_oid(&self, oid: u32) -> Option<Arc<FunctionDef>> {
         let _ = oid;
+        None
+    }
+    /// Returns the OID that `name` has as input of the OID alias type `ty`, if it is valid.
+    fn object_oid(&self, _ty: SqlType, _name: &str, _search_path: &[String]) -> Option<u32> {
         None
     }
     fn table(&self, id: TableId) -> Option<TableRef>;

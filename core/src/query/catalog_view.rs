@@ -14,6 +14,9 @@ use basalt_plan::cost::PlannerSettings;
 use basalt_plan::definition_reads::{DefinitionKey, NameKind};
 use basalt_plan::selectivity::{KnownValues, TableProfile};
 use basalt_planner::bind::CATALOG_SCHEMA;
+use basalt_sysviews::pg_catalog::functions::RingFunctions;
+use basalt_types::SqlType;
+use basalt_types::collation::Ctype;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
@@ -61,6 +64,14 @@ impl Catalog for CatalogView<'_> {
 
     fn database_name(&self) -> &str {
         self.ring.catalog.database_name()
+    }
+
+    fn ctype(&self) -> Ctype {
+        self.ring.catalog.ctype()
+    }
+
+    fn object_oid(&self, ty: SqlType, name: &str, search_path: &[String]) -> Option<u32> {
+        RingFunctions::for_names(self.ring, search_path).object_oid(ty, name)
     }
 
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {

@@ -766,3 +766,41 @@ fn view_dml_script() {
 fn procedures_script() {
     check_on_one_and_three_sets("procedures.txt", include_str!("scripts/procedures.txt"));
 }
+
+#[test]
+fn character_classes_script() {
+    check_on_one_and_three_sets(
+        "character_classes.txt",
+        include_str!("scripts/character_classes.txt"),
+    );
+}
+
+#[test]
+fn stored_literals_script() {
+    check_on_one_and_three_sets("stored_literals.txt", include_str!("scripts/stored_literals.txt"));
+}
+
+#[test]
+fn result_domains_script() {
+    check_on_one_and_three_sets("result_domains.txt", include_str!("scripts/result_domains.txt"));
+}
+
+#[test]
+fn hstore_order_script() {
+    check_on_one_and_three_sets("hstore_order.txt", include_str!("scripts/hstore_order.txt"));
+}
+
+#[test]
+fn drop_owned_script() {
+    check_on_one_and_three_sets("drop_owned.txt", include_str!("scripts/drop_owned.txt"));
+}
+
+#[test]
+fn drop_expression_script() {
+    check_on_one_and_three_sets("drop_expression.txt", include_str!("scripts/drop_expression.txt"));
+}
+
+#[test]
+fn special_calls_script() {
+    check_on_one_and_three_sets("special_calls.txt", include_str!("scripts/special_calls.txt"));
+}

@@ -14,6 +14,7 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Span;
 
+use super::arguments::Arguments;
 use super::query::strip_parens;
 use super::row_comparison::check_same_width;
 use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
@@ -58,19 +59,11 @@ impl Binder<'_> {
                         true => Expr::literal("{}"),
                         false => self.expr(expr, at)?,
                     };
-                let is_literal = input.ty() == SqlType::Unknown;
-                let value = self.cast(input, data_type);
-                let value = value.map_err(|error| self.with_position(error, expr.span()))?;
-                if is_literal {
-                    self.record_object_literal(expr, value.ty());
-                }
-                Ok(value)
+                self.cast(input, data_type).map_err(|error| self.with_position(error, expr.span()))
             }
             E::TypedString(typed) => {
                 let text = self.value(&typed.value.value, typed.value.span)?;
-                let value = self.cast(text, &typed.data_type)?;
-                self.record_object_literal(expr, value.ty());
-                Ok(value)
+                self.cast(text, &typed.data_type)
             }
             E::Function(call) => self.function(call, at),
             E::Case { operand, conditions, else_result, .. } => {
@@ -699,6 +692,7 @@ impl Binder<'_> {
             && let Ok(name) = object_name(&call.name)
             && set_returning::returns_records(&name.name)
             && self.may_be_built_in(&name)
+            && !self.is_user_call(&name, &Arguments::from_call(&call.args)?, at)?
         {
             return self.srf_field(&name.name, call, &fold(field), at);
         }

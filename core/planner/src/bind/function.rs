@@ -3,7 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
-use basalt_expr::typecheck::check_sort_collation;
+use basalt_expr::typecheck::{check_sort_collation, check_stored_order, sort_expression};
 use basalt_expr::window::is_window_function;
 use basalt_expr::{CastContext, Expr, function, overload};
 use basalt_parser::identifiers::QualifiedName;
@@ -67,6 +67,7 @@ pub(super) fn is_built_in(name: &str) -> bool {
     const SPECIAL_FORMS: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
     SPECIAL_FORMS.contains(&name)
         || function::named(name).next().is_some()
+        || is_json_record_function(name)
         || set_returning::returns_set(name) && function::of_extensions().all(|of| of.name != name)
 }
 
@@ -203,11 +204,6 @@ impl Binder<'_> {
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
-        if let (true, Some(arg)) =
-            (sequence::FUNCTIONS.contains(&&*name.name), arguments.exprs.first())
-        {
-            self.record_object_literal(arg, SqlType::Regclass);
-        }
         for arg in &arguments.exprs {
             let marks = at.marks.len();
             args.push(match name.name == "coalesce" && !args.is_empty() {
@@ -221,12 +217,6 @@ impl Binder<'_> {
             }
         }
         let args = Arguments::strip_void_params(args);
-        if is_json_record_function(&name.name) {
-            if name.name.ends_with("set") {
-                at.flag_call_arguments(first_mark);
-            }
-            return self.json_rows_in_expr(&name.name, args, at);
-        }
         let known = self.sql_functions(name);
         let provided = self.extension_function(&name.name);
         let has_built_in = match provided.and_then(Extension::of_oid) {
@@ -243,6 +233,12 @@ impl Binder<'_> {
         {
             let call = self.sql_call(name, &known, args, arguments.notation())?;
             return self.sql_call_value(call, at);
+        }
+        if is_json_record_function(&name.name) {
+            if name.name.ends_with("set") {
+                at.flag_call_arguments(first_mark);
+            }
+            return self.json_rows_in_expr(&name.name, args, at);
         }
         let mut args = arguments.to_positional(&name.name, args)?;
         let variadic_operator =
@@ -279,6 +275,9 @@ impl Binder<'_> {
         if let ("set_config", [_, _, is_local]) = (name.name.as_str(), args.as_slice()) {
             self.access.sets_locally |= is_local.as_constant() != Some(&Datum::Bool(false));
         }
+        if let (true, Some(arg)) = (sequence::FUNCTIONS.contains(&&*name.name), args.first()) {
+            self.exprs.record_object_literal(arg, SqlType::Regclass);
+        }
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
                 Some(span) => self.with_position(error, span),
@@ -290,7 +289,7 @@ impl Binder<'_> {
             return self.srf_in_expr(&name.name, args, at);
         }
         if let ("pg_typeof", [written], [value]) = (&*name.name, &arguments.exprs[..], &args[..])
-            && let Some(domain) = self.domain_of(written, value, at.scope)
+            && let Some(domain) = self.domain_of(written, value, at)
         {
             let oid = Expr::constant(Datum::Oid(domain), SqlType::Oid);
             return self.exprs.object(oid, SqlType::Regtype);
@@ -435,6 +434,7 @@ impl Binder<'_> {
         let aggregate = resolve_aggregate(&name.name, &types)?;
         if aggregate.min_max_ordering().is_some() {
             check_sort_collation(aggregate.result)?;
+            check_stored_order(aggregate.result)?;
         }
         if aggregate.is_ordered_set() != (call.within_group.len() == 1) {
             let name = &name.name;
@@ -459,6 +459,16 @@ impl Binder<'_> {
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
             ([key], Some(sorted)) => vec![super::select::sort_key(sorted.clone(), key)?],
+            // Removing duplicates sorts the values in their stored form, which is not their order.
+            ([], Some(_))
+                if arguments.distinct
+                    && arguments.order.is_empty()
+                    && name.name.ends_with("_agg")
+                    && types == [SqlType::Hstore] =>
+            {
+                let expr = sort_expression(args[0].clone())?;
+                vec![SortKey { expr, descending: false, nulls_first: false }]
+            }
             _ => self.aggregate_order(arguments, &uncoerced, &args, at)?,
         };
         let distinct = arguments.distinct;

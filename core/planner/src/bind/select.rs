@@ -482,7 +482,7 @@ impl Binder<'_> {
             _ => None,
         };
         let origin = source.and_then(|column| column.origin);
-        let domain = self.domain_of(expr, &bound, at.scope);
+        let domain = self.domain_of(expr, &bound, at);
         let (ty, typmod) = (bound.ty(), bound.typmod());
         outputs.columns.push(ResultColumn { name, ty, typmod, origin, domain });
         outputs.exprs.push(bound);
@@ -807,6 +807,11 @@ fn reject_unsupported_clauses(select: &Select) -> SqlResult<()> {
 /// Returns the name that PostgreSQL gives to an output column without an alias.
 pub(super) fn column_name(expr: &ast::Expr) -> String {
     figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
+}
+
+/// Returns whether `expr` has a column name that a cast around it keeps.
+pub(super) fn has_own_name(expr: &ast::Expr) -> bool {
+    figure_column_name(expr).is_some_and(|(_, is_strong)| is_strong)
 }
 
 /// Derives an output column name from an expression, like PostgreSQL's `FigureColname`. The flag is
