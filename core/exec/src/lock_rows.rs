@@ -5,8 +5,8 @@
 //! locked. The input therefore runs as a top-N sort, which reads only the start of an index, and runs
 //! again with a larger N if too many of its rows were skipped.
 //!
-//! In a hosted statement or a cursor, the rows come from an internal statement that has ended. Another one locks them,
-//! and checks that they have not changed in between.
+//! In a hosted statement or a cursor, the rows come from an internal statement that has ended.
+//! Another one locks them, and checks that they have not changed in between.
 
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};
@@ -170,8 +170,8 @@ impl<'p> LockRowsExec<'p> {
         };
         let mut statuses = Vec::new();
         if self.tables.iter().any(waits_for_key) {
-            // `FOR KEY SHARE` ignores updates of other columns. If it has to wait for a row, however,
-            // PostgreSQL returns the version that it finds afterward.
+            // `FOR KEY SHARE` ignores updates of other columns. If it has to wait for a row,
+            // however, PostgreSQL returns the version that it finds afterward.
             let mut eager = self.tables.to_vec();
             for locked in eager.iter_mut().filter(|locked| waits_for_key(locked)) {
                 locked.locking.wait = WaitPolicy::Skip;
@@ -276,8 +276,8 @@ impl<'p> StoredRow<'p> {
         Ok(Some(StoredRow { table, bucket, key, values }))
     }
 
-    /// Reads the row again, and returns whether the columns that `locked` lists are unchanged, or only
-    /// those of unique keys if `keys_only` is set. Returns `None` if the row was deleted.
+    /// Reads the row again, and returns whether the columns that `locked` lists are unchanged, or
+    /// only those of unique keys if `keys_only` is set. Returns `None` if the row was deleted.
     fn is_current(
         &self,
         locked: &LockedTable,

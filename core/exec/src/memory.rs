@@ -143,7 +143,8 @@ impl Memory {
         self.spill.as_ref()
     }
 
-    /// Returns an empty spool that continues in a temporary file, or `None` if spilling is not enabled.
+    /// Returns an empty spool that continues in a temporary file, or `None` if spilling is not
+    /// enabled.
     pub fn spool(&self) -> Option<Spool> {
         let Spill { space, threshold } = self.spill.as_ref()?;
         Some(SpoolSpace::new(&self.pool, space, *threshold).spool())

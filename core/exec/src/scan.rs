@@ -443,8 +443,8 @@ fn provided_order(plan: &TableScan, columns: &[(usize, KeyOrder)]) -> Option<Pro
     access_path::matching_key_order(&plan.table, &plan.access, &wanted)
 }
 
-/// Returns whether a replica set reads the whole range of `request` in key order, because it does not
-/// visit one bucket after another.
+/// Returns whether a replica set reads the whole range of `request` in key order, because it does
+/// not visit one bucket after another.
 fn is_in_key_order(request: &ScanRequest<'_>) -> bool {
     request.source != ScanSource::AllBuckets || request.table.distribution_columns().is_empty()
 }

@@ -153,8 +153,8 @@ pub trait Reader {
         false
     }
 
-    /// Returns the rows of a virtual table, with all its columns. If `keys` is given, it may omit the
-    /// rows that have none of these values in a [key column](VirtualTable::keys).
+    /// Returns the rows of a virtual table, with all its columns. If `keys` is given, it may omit
+    /// the rows that have none of these values in a [key column](VirtualTable::keys).
     fn virtual_rows(
         &self,
         table: &VirtualTable,

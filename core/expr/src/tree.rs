@@ -504,8 +504,8 @@ impl Expr {
         1 + self.children().into_iter().map(Expr::depth).max().unwrap_or(0)
     }
 
-    /// Returns the OID if this is a literal of a relation, type or function in its stored form, such
-    /// as `'16390'::regclass`.
+    /// Returns the OID if this is a literal of a relation, type or function in its stored form,
+    /// such as `'16390'::regclass`.
     pub fn object_literal(&self) -> Option<u32> {
         let Expr::Call { function, args } = self else { return None };
         let [Expr::Constant { value: Datum::Text(oid), .. }] = &args[..] else { return None };

@@ -54,8 +54,8 @@ impl Physical {
         add_limit(self, Some(Expr::constant(count, SqlType::Int8)), None)
     }
 
-    /// Returns a plan that locks the `tables` of `rows`, which an earlier statement has read, and outputs
-    /// the statuses that `phase` describes.
+    /// Returns a plan that locks the `tables` of `rows`, which an earlier statement has read, and
+    /// outputs the statuses that `phase` describes.
     pub fn recheck(rows: &[Vec<Datum>], tables: &[LockedTable], phase: LockPhase) -> Physical {
         let constant = |value: &Datum| Expr::constant(value.clone(), SqlType::Unknown);
         let rows = rows.iter().map(|row| row.iter().map(constant).collect()).collect();
@@ -63,8 +63,8 @@ impl Physical {
         Physical::LockRows { input, tables: tables.to_vec(), top: None, phase }
     }
 
-    /// Returns whether the plan reads the CTE `param` to its end. `may_stop` tells whether the plan's own
-    /// consumer may stop early.
+    /// Returns whether the plan reads the CTE `param` to its end. `may_stop` tells whether the
+    /// plan's own consumer may stop early.
     fn exhausts(&self, param: usize, may_stop: bool) -> bool {
         if let Physical::CteScan(scan) = self {
             return scan.param == param && !may_stop;
@@ -76,7 +76,8 @@ impl Physical {
 }
 
 impl Prepared {
-    /// Returns whether `plan`, which belongs to this statement, locks rows as they are read from it.
+    /// Returns whether `plan`, which belongs to this statement, locks rows as they are read from
+    /// it.
     pub fn locks_on_demand(&self, plan: &Physical) -> bool {
         let Physical::CteScan(scan) = plan else {
             return matches!(plan, Physical::LockRows { .. })
@@ -92,8 +93,8 @@ impl Prepared {
         cte.is_some_and(|cte| matches!(&cte.plan, Plan::Query(plan) if self.locks_on_demand(plan)))
     }
 
-    /// Returns the parameter numbers of the materialized CTEs that lock rows, and that no scan is certain
-    /// to read to the end.
+    /// Returns the parameter numbers of the materialized CTEs that lock rows, and that no scan is
+    /// certain to read to the end.
     pub fn partly_read_locking_ctes(&self) -> Vec<usize> {
         if !self.access.locks_any_rows() {
             return Vec::new();

@@ -43,13 +43,13 @@ pub struct HostedPlan {
     pub parts: Vec<Part>,
     /// The relations that the statement changes, including through referential actions.
     pub tables: Vec<Arc<ChangedTable>>,
-    /// Whether the statement's own operators call user code or lock rows, which they must do only for
-    /// the rows that are needed.
+    /// Whether the statement's own operators call user code or lock rows, which they must do only
+    /// for the rows that are needed.
     pub is_row_by_row: bool,
     /// The last statement of the transaction whose writes are visible, or `None` for all so far.
     pub command_id: Option<u64>,
-    /// Whether the statement is hosted only because it is [oversized](Prepared::as_oversized). It then
-    /// does not lock the rows that it finds.
+    /// Whether the statement is hosted only because it is [oversized](Prepared::as_oversized). It
+    /// then does not lock the rows that it finds.
     pub is_oversized: bool,
 }
 
@@ -123,8 +123,8 @@ pub enum Step {
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
     /// `has_other_writers` is set if user code may have changed the old rows since they were read.
     Write { table: Arc<ChangedTable>, changes: Vec<RowChange>, has_other_writers: bool },
-    /// Inserts `rows` whose own constraints were checked, except those with a conflict. For each, it
-    /// returns the row that it conflicts with, or a row without columns if it was inserted.
+    /// Inserts `rows` whose own constraints were checked, except those with a conflict. For each,
+    /// it returns the row that it conflicts with, or a row without columns if it was inserted.
     Upsert { table: Arc<ChangedTable>, rows: Vec<Vec<Datum>>, target: ConflictTarget },
     /// Searches for parents or children after all changes so far have been written.
     ForeignKey(Arc<KeyTask>),
@@ -166,8 +166,8 @@ impl TableAccess {
 }
 
 impl Prepared {
-    /// Returns this query as a hosted statement with the given [`HostedPlan::command_id`]. The result
-    /// is never forwarded, so its plan need not correspond to its text.
+    /// Returns this query as a hosted statement with the given [`HostedPlan::command_id`]. The
+    /// result is never forwarded, so its plan need not correspond to its text.
     pub fn into_hosted(mut self, command_id: Option<u64>) -> Prepared {
         if let Some(hosted) = &mut self.hosted {
             Arc::make_mut(hosted).command_id = command_id;
@@ -194,9 +194,9 @@ impl Prepared {
 
     /// Returns the hosted form of a write to a cold table, or `None` if it has none.
     ///
-    /// An ordinary statement buffers all its changes. A hosted one keeps the rows of its source in a
-    /// temporary file and writes them in batches, which its transaction can spill. It is slower, so it
-    /// runs only after the ordinary statement has run out of memory.
+    /// An ordinary statement buffers all its changes. A hosted one keeps the rows of its source in
+    /// a temporary file and writes them in batches, which its transaction can spill. It is slower,
+    /// so it runs only after the ordinary statement has run out of memory.
     pub fn as_oversized(&self) -> Option<Prepared> {
         let hosted = Prepared::clone(self.oversized.as_ref()?);
         let access =
@@ -209,8 +209,8 @@ impl Prepared {
         self.hosted.as_ref().is_some_and(|hosted| hosted.is_oversized)
     }
 
-    /// Returns whether the statement is only correct in a serializable transaction, because it changes
-    /// rows that it has found without locking them.
+    /// Returns whether the statement is only correct in a serializable transaction, because it
+    /// changes rows that it has found without locking them.
     pub fn needs_serializable(&self) -> bool {
         self.is_oversized() && (self.has_modifying_cte() || !matches!(self.plan, Plan::Insert(_)))
     }

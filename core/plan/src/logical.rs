@@ -141,9 +141,9 @@ impl LockedTable {
         self.positions.iter_mut().flatten()
     }
 
-    /// Returns whether the input may omit the columns outside the primary key. If a row is locked after
-    /// it was read, as in a cursor, all columns that the lock protects are compared with its latest
-    /// version.
+    /// Returns whether the input may omit the columns outside the primary key. If a row is locked
+    /// after it was read, as in a cursor, all columns that the lock protects are compared with its
+    /// latest version.
     pub fn needs_only_key(&self) -> bool {
         self.routing.is_none() && self.locking.mode == crate::RowLock::KeyShare
     }

@@ -193,8 +193,8 @@ pub(crate) fn add_limit(input: Physical, limit: Option<Expr>, offset: Option<Exp
     Physical::Limit { input, limit, offset }
 }
 
-/// If `plan` is a top-N sort of an aggregation by its grouping keys, and a scan below can stop early
-/// in that order, tells the aggregation which groups are needed.
+/// If `plan` is a top-N sort of an aggregation by its grouping keys, and a scan below can stop
+/// early in that order, tells the aggregation which groups are needed.
 fn limit_groups(plan: &mut Physical) -> Option<()> {
     let (mut below, keys, top) = match plan {
         Physical::Project { input, .. } => return limit_groups(input),

@@ -9,8 +9,8 @@
 //!                                          └── part 0         part 0:  Scan t, b = 1
 //! ```
 //!
-//! If the remainder may [stop early](Logical::streamed_input), it also keeps the operators that lock
-//! rows, and reads its part in pages.
+//! If the remainder may [stop early](Logical::streamed_input), it also keeps the operators that
+//! lock rows, and reads its part in pages.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -88,7 +88,8 @@ impl Parts {
         remainder
     }
 
-    /// Replaces the parts of `plan` with scans. `may_stop` tells whether its consumer may stop early.
+    /// Replaces the parts of `plan` with scans. `may_stop` tells whether its consumer may stop
+    /// early.
     fn extract(&self, plan: &mut Logical, may_stop: bool) {
         if plan.calls_user_code() || self.outputs_call(plan) || may_stop && plan.locks_on_demand() {
             self.calls.update(|calls| calls + 1);
@@ -181,8 +182,8 @@ fn delegate_locks(remainder: &mut Physical) {
     remainder.inputs_mut().into_iter().for_each(delegate_locks);
 }
 
-/// Returns whether the snapshot determines the rows of `plan`, although not their order, and a limit
-/// can save work.
+/// Returns whether the snapshot determines the rows of `plan`, although not their order, and a
+/// limit can save work.
 fn has_fixed_rows(plan: &mut Logical) -> bool {
     match plan {
         Logical::Scan(_) => true,

@@ -49,7 +49,8 @@ pub fn prepare(
     Ok(prepared)
 }
 
-/// The reasons, other than user code, for which a statement is hosted. They follow from its first plan.
+/// The reasons, other than user code, for which a statement is hosted. They follow from its first
+/// plan.
 #[derive(Default)]
 struct Hosting {
     /// The parameter numbers of the CTEs that must lock only the rows that are read from them.

@@ -72,7 +72,8 @@ pub trait RoutineHost: Host {
     /// Closes one of the session's cursors.
     ///
     /// # Errors
-    /// `34000` if it does not exist, or `0A000` if its query has done work for rows that were not read.
+    /// `34000` if it does not exist, or `0A000` if its query has done work for rows that were not
+    /// read.
     fn close_cursor(&mut self, name: &str) -> SqlResult<()>;
 }
 

@@ -2,8 +2,8 @@
 //!
 //! The query reads its tables when the cursor is declared, and its result is kept until the cursor
 //! is closed. The cursor is therefore insensitive to later changes, and any row can be fetched
-//! again. Rows are locked, and volatile functions run, only when the rows are first fetched. A cursor is
-//! positioned before the first row, on a row, or after the last row:
+//! again. Rows are locked, and volatile functions run, only when the rows are first fetched. A
+//! cursor is positioned before the first row, on a row, or after the last row:
 //!
 //! ```text
 //!              FETCH 2       FETCH ALL       FETCH PRIOR
@@ -86,7 +86,8 @@ pub enum LoopBatch {
 }
 
 impl LoopBatch {
-    /// Returns the number of rows that have been computed once the loop has reached row number `row`.
+    /// Returns the number of rows that have been computed once the loop has reached row number
+    /// `row`.
     pub(crate) fn computed_at(self, row: usize) -> usize {
         match self {
             LoopBatch::Single => row,
@@ -165,7 +166,8 @@ pub struct CursorDefinition {
     pub options: CursorOptions,
     /// Whether the cursor outlasts its transaction, because a loop reads it and will close it.
     pub is_pinned: bool,
-    /// The batches in which the rows are computed if the cursor belongs to a `FOR` loop over a query.
+    /// The batches in which the rows are computed if the cursor belongs to a `FOR` loop over a
+    /// query.
     pub query_loop: Option<LoopBatch>,
 }
 

@@ -115,8 +115,8 @@ impl DeferredLocks {
         self.candidates.rows.len()
     }
 
-    /// Locks and returns between 1 and `wanted` further rows, or none at the end. `command_id` is the
-    /// last statement whose writes the cursor sees.
+    /// Locks and returns between 1 and `wanted` further rows, or none at the end. `command_id` is
+    /// the last statement whose writes the cursor sees.
     ///
     /// # Errors
     /// 55P03 for `NOWAIT`, 40P01, 40001 if the query cannot run again or a table has been altered,
@@ -250,7 +250,8 @@ impl DeferredLocks {
         frontend.collect(&statement, &self.params, &mut rows).await.map(|()| rows)
     }
 
-    /// Adds the rows within `read_limit` that are not among the candidates, all of which are passed.
+    /// Adds the rows within `read_limit` that are not among the candidates, all of which are
+    /// passed.
     async fn add_candidates(
         &mut self,
         frontend: &mut impl Frontend,
@@ -259,8 +260,8 @@ impl DeferredLocks {
         let mut found = self.read(frontend, self.read_limit, command_id).await?;
         self.is_truncated = found.rows.len() as u64 == self.read_limit;
         let passed = std::mem::take(&mut self.candidates.rows);
-        // In a join, several rows can have the same keys, so whole rows are matched first. The rest have
-        // changed in columns that were not locked.
+        // In a join, several rows can have the same keys, so whole rows are matched first. The rest
+        // have changed in columns that were not locked.
         let mut unmatched: Vec<&Row> = passed.iter().collect();
         remove_common(frontend, &mut unmatched, &mut found.rows, |row| encode(row)).await?;
         remove_common(frontend, &mut unmatched, &mut found.rows, |row| self.keys_of(row)).await?;

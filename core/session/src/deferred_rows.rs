@@ -1,5 +1,5 @@
-//! The rows of a cursor or portal whose volatile functions run, and whose [locks](DeferredLocks) are
-//! taken, only when the rows are fetched.
+//! The rows of a cursor or portal whose volatile functions run, and whose [locks](DeferredLocks)
+//! are taken, only when the rows are fetched.
 //!
 //! Other statements run between two fetches, and a transaction's statements cannot overlap. The
 //! query is therefore divided. One statement reads the tables when the cursor is opened, and each
@@ -66,8 +66,8 @@ pub(crate) struct Demand {
 }
 
 impl DeferredRows {
-    /// Runs the part of `query` that cannot wait for a fetch. Returns `None`, and runs nothing, if no
-    /// work can be deferred.
+    /// Runs the part of `query` that cannot wait for a fetch. Returns `None`, and runs nothing, if
+    /// no work can be deferred.
     ///
     /// # Errors
     /// The errors of the query, and 53200 if its rows do not fit in memory.
@@ -212,8 +212,8 @@ fn add_early(value: Expr, early: &mut Vec<Expr>) -> usize {
     })
 }
 
-/// Work that a query has done for all of its rows, although PostgreSQL does it only for those that are
-/// fetched.
+/// Work that a query has done for all of its rows, although PostgreSQL does it only for those that
+/// are fetched.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EagerWork {
     /// The number of rows.
@@ -223,8 +223,8 @@ pub(crate) struct EagerWork {
 }
 
 impl EagerWork {
-    /// Returns the eager work of `query`, which has just computed `rows` rows. `effects_before` is the
-    /// session's count of side effects when it started.
+    /// Returns the eager work of `query`, which has just computed `rows` rows. `effects_before` is
+    /// the session's count of side effects when it started.
     pub fn of(
         frontend: &impl Frontend,
         query: &Prepared,
@@ -237,8 +237,8 @@ impl EagerWork {
         (is_effect || query.locks_on_demand(plan)).then_some(EagerWork { rows, is_effect })
     }
 
-    /// Fails with SQLSTATE 0A000 if a function has had side effects, unless the first `fetched` rows
-    /// need all of its calls.
+    /// Fails with SQLSTATE 0A000 if a function has had side effects, unless the first `fetched`
+    /// rows need all of its calls.
     pub fn check_effects(self, fetched: usize) -> SqlResult<()> {
         // A filter may have called its functions for rows that it has removed.
         if self.is_effect && (self.rows > fetched || fetched == 0) {
@@ -305,8 +305,8 @@ pub(crate) fn with_limit(query: &Arc<Prepared>, count: usize) -> Arc<Prepared> {
     Arc::new(Prepared { plan: Plan::Query(plan), ..Prepared::clone(query) }.into_hosted(None))
 }
 
-/// Returns whether the number of rows fetched from `query` can determine which rows it locks, given that
-/// `count` rows are fetched.
+/// Returns whether the number of rows fetched from `query` can determine which rows it locks, given
+/// that `count` rows are fetched.
 pub(crate) fn locks_per_row(query: &Prepared, count: usize) -> bool {
     streamed_plan(query).is_some_and(|plan| {
         query.locks_on_demand(plan)
@@ -333,7 +333,8 @@ fn has_call_per_row(plan: &mut Physical, is_volatile: IsVolatile<'_>) -> bool {
     }
 }
 
-/// Returns the plan of `query` if it calls user code or locks rows, and PostgreSQL would run it incrementally.
+/// Returns the plan of `query` if it calls user code or locks rows, and PostgreSQL would run it
+/// incrementally.
 fn streamed_plan(query: &Prepared) -> Option<&Physical> {
     let Plan::Query(plan) = &query.plan else { return None };
     ((query.hosted.is_some() || query.access.locks_any_rows())

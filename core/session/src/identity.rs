@@ -46,8 +46,8 @@ impl<E: Engine> Session<E> {
         settings.set_superuser(role.superuser);
     }
 
-    /// Updates the names of the session user and the current user if the catalog has changed, because
-    /// another session may have renamed them.
+    /// Updates the names of the session user and the current user if the catalog has changed,
+    /// because another session may have renamed them.
     pub(super) fn refresh_user_names(&mut self) {
         let version = Some(self.engine.catalog_version(&self.context));
         // A statement can run as the owner of an object for a while.

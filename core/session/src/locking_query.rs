@@ -149,8 +149,8 @@ impl<'p> LockingQuery<'p> {
             || matches!(self.limit, Some(Expr::Constant { value: Datum::Int8(limit), .. }) if is_within(limit))
     }
 
-    /// Evaluates the bounds of `query`, to which this plan belongs. Returns `None` if one is negative,
-    /// which the query itself then reports.
+    /// Evaluates the bounds of `query`, to which this plan belongs. Returns `None` if one is
+    /// negative, which the query itself then reports.
     pub async fn bounds(
         &self,
         frontend: &mut impl Frontend,

@@ -62,8 +62,8 @@ pub(super) struct Session<E> {
     /// Whether the current role has ever changed in this session. Prepared statements are then
     /// replanned, because their privileges may have been checked for another role.
     pub(super) has_changed_role: bool,
-    /// The names by which the settings selected the session user and the current user. The roles may
-    /// have been renamed since.
+    /// The names by which the settings selected the session user and the current user. The roles
+    /// may have been renamed since.
     pub(super) selected_users: (Arc<str>, Arc<str>),
     /// The catalog version from which the context has the names of its users.
     pub(super) user_names_version: Option<CatalogVersion>,

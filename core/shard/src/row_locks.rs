@@ -524,8 +524,9 @@ impl RowLocks {
     ) {
         self.work.add(WorkKind::Lock, 1);
         let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
-        // If the holder has removed the row, a waiter may no longer need the key that the first waiter
-        // now gets. All waiters therefore retry, and queue again in the same order if they still do.
+        // If the holder has removed the row, a waiter may no longer need the key that the first
+        // waiter now gets. All waiters therefore retry, and queue again in the same order if they
+        // still do.
         let may_be_removed = lock.is_written && *mode == RowLock::Update;
         lock.release(Grant { id: transaction, mode: *mode });
         for waiter in std::mem::take(&mut lock.waiting) {

@@ -168,7 +168,8 @@ impl SqlHost<'_> {
         transaction.draft.borrow().as_ref().map_or(0, |draft| draft.step_count())
     }
 
-    /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement uses.
+    /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement
+    /// uses.
     pub(super) fn check_tables_not_in_use(&self, prepared: &Prepared) -> SqlResult<()> {
         let Plan::Ddl(ddl, _) = &prepared.plan else { return Ok(()) };
         let Some(request) = &ddl.request else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! Tests that cursors, loops and limits lock rows and call functions only on demand, on one replica set
-//! and on three.
+//! Tests that cursors, loops and limits lock rows and call functions only on demand, on one replica
+//! set and on three.
 
 use super::isolation::{Cluster, on_both};
 

@@ -95,7 +95,8 @@ fn statement_with_a_function_reads_its_input_in_pages() {
         let query = "select count(*), sum(v) from (select v from big where same(v::text) > '' \
                      limit 30000) s";
         session.expect(query, "20000 | 20001");
-        // The whole table does not fit in this memory, which has no temporary files to fall back on.
+        // The whole table does not fit in this memory, which has no temporary files to fall back
+        // on.
         change_limits(&mut session.world, |limits| limits.statement_memory = 2 << 20);
         session.expect("select from big where same(note) > '' limit 100", "SELECT 100");
         session.expect("select exists (select from big where same(note) > '')", "\nt\n");

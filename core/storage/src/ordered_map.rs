@@ -13,8 +13,8 @@ pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 pub const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
 
 /// Returns the estimated bytes per entry of a `BTreeMap<Key, V>`, including a share of unused node
-/// capacity. A node holds 11 entries, and ascending inserts leave 6 in each node and move one to its
-/// parent.
+/// capacity. A node holds 11 entries, and ascending inserts leave 6 in each node and move one to
+/// its parent.
 pub const fn map_entry_bytes<V>() -> u64 {
     let leaf = 11 * (size_of::<Key>() + size_of::<V>()) + 16;
     let branch = leaf + 12 * size_of::<usize>();

@@ -214,8 +214,8 @@ pub(super) fn system_relations<'a>(
     in_database(&view.ring.catalog).filter(move |(_, table)| view.selects(table.oid, table.name))
 }
 
-/// Returns the user-defined tables, sequences and views whose rows are needed, excluding those being
-/// created or dropped.
+/// Returns the user-defined tables, sequences and views whose rows are needed, excluding those
+/// being created or dropped.
 pub(super) fn user_relations<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = &'a TableDef> {

@@ -763,7 +763,8 @@ impl TableDef {
     }
 
     /// Returns whether each replica lists the primary keys of all its buckets in one ordered
-    /// structure. A global table has one bucket anyway, and no query asks for a range of hidden keys.
+    /// structure. A global table has one bucket anyway, and no query asks for a range of hidden
+    /// keys.
     pub fn has_key_directory(&self) -> bool {
         let is_hidden = |key: &ColumnIndex| self.columns[usize::from(*key)].hidden;
         !self.is_global()

@@ -102,8 +102,8 @@ pub fn with_oids(text: &str, new: impl Fn(u32) -> u32) -> String {
     })
 }
 
-/// Returns `text` with `name(type, oid)` in each literal such as `'16390'::regclass`, unless that is
-/// `None`.
+/// Returns `text` with `name(type, oid)` in each literal such as `'16390'::regclass`, unless that
+/// is `None`.
 pub fn with_literal_names(text: &str, name: impl Fn(SqlType, u32) -> Option<String>) -> String {
     replace_quoted(text, |token, following| {
         let literal = ObjectLiteral::parse(token, following)?;

@@ -104,8 +104,8 @@ impl RaceScript {
             .collect()
     }
 
-    /// Returns whether an increment locks its row through a cursor. At READ COMMITTED, the fetch must
-    /// notice a change since the declaration.
+    /// Returns whether an increment locks its row through a cursor. At READ COMMITTED, the fetch
+    /// must notice a change since the declaration.
     fn uses_cursor(&self) -> bool {
         let RaceAction::Increment { upserted, locked } = self.race.action else { return false };
         self.race.is_read_committed && self.race.ddl.is_none() && (upserted + locked) % 2 == 0

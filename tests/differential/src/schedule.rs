@@ -5,9 +5,9 @@
 //! statements with the same results.
 //!
 //! After a lock wait, PostgreSQL rechecks only the locked row, whereas Basalt restarts the
-//! statement. A difference is therefore accepted if PostgreSQL has Basalt's results when it receives
-//! each such statement at the time of its restart. [`incidental_wait`] lists the waits of PostgreSQL
-//! that Basalt does not imitate.
+//! statement. A difference is therefore accepted if PostgreSQL has Basalt's results when it
+//! receives each such statement at the time of its restart. [`incidental_wait`] lists the waits of
+//! PostgreSQL that Basalt does not imitate.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -267,8 +267,8 @@ fn last_start(history: &[Event], at: usize) -> usize {
     }
 }
 
-/// Returns the reason if PostgreSQL's wait at position `at` of its `history` is a side effect of its row
-/// storage. `found` is the event on Basalt.
+/// Returns the reason if PostgreSQL's wait at position `at` of its `history` is a side effect of
+/// its row storage. `found` is the event on Basalt.
 fn incidental_wait(history: &[Event], at: usize, found: &Event) -> Option<&'static str> {
     let (step, text) = (&found.step, &found.step.text);
     if history[at].completion.is_some() || found.completion.is_none() {

@@ -1,7 +1,7 @@
 //! The early end of an aggregation whose consumer needs only the first groups in a sort order.
 //!
-//! Once N distinct values of the sort columns have arrived, the last of them is a cutoff, and no row
-//! after it can belong to a needed group. A scan in that order stops there:
+//! Once N distinct values of the sort columns have arrived, the last of them is a cutoff, and no
+//! row after it can belong to a needed group. A scan in that order stops there:
 //!
 //! ```text
 //!   GROUP BY a ORDER BY a LIMIT 2       input   1 1 1 2 │ 2 2 │ 3 3 4 …

@@ -7,8 +7,8 @@
 //! | may read them again | kept in memory |
 //!
 //! A page is the part's statement with a limit. All pages read the same snapshot, but they need not
-//! return its rows in the same order. The rows that are already known are therefore removed from each
-//! page by value.
+//! return its rows in the same order. The rows that are already known are therefore removed from
+//! each page by value.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -22,8 +22,9 @@ use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::{ExecContext, Memory, constraint_errors};
 
-/// The maximum size of a hosted statement's batch of changes, in bytes and as a fraction of its memory
-/// limit. Each batch visits all buckets, so a few large batches cost less than many small ones.
+/// The maximum size of a hosted statement's batch of changes, in bytes and as a fraction of its
+/// memory limit. Each batch visits all buckets, so a few large batches cost less than many small
+/// ones.
 const BATCH_BYTES_MAX: usize = 32 << 20;
 const BATCHES_PER_LIMIT: usize = 8;
 

@@ -2,8 +2,8 @@
 //!
 //! The outcome of each row decides which stages come next, so a hosted statement normally needs an
 //! internal statement for every row. If no user code runs between two rows, however, the early
-//! insertion of later rows is not observable. One internal statement per table then finds the outcomes of a
-//! whole batch, and the rows pass through the other stages afterward.
+//! insertion of later rows is not observable. One internal statement per table then finds the
+//! outcomes of a whole batch, and the rows pass through the other stages afterward.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,8 +85,8 @@ impl<'p> TableWriter<'p> {
         Ok(())
     }
 
-    /// Returns the position of the leaf for `row`, if the table is partitioned, and the complete row.
-    /// Returns `None` if the row cannot be inserted early.
+    /// Returns the position of the leaf for `row`, if the table is partitioned, and the complete
+    /// row. Returns `None` if the row cannot be inserted early.
     fn complete_ahead(
         &mut self,
         row: &Row,

@@ -1,8 +1,8 @@
 //! Tracking of the string literals whose meaning depends on the session.
 //!
-//! `'01/02/2020'` is a different date under each `DateStyle`, and `'t'` a different `regclass` under
-//! each search path. SQL text that is stored in the catalog must contain such a literal in its
-//! canonical form, but its type is known only after coercion.
+//! `'01/02/2020'` is a different date under each `DateStyle`, and `'t'` a different `regclass`
+//! under each search path. SQL text that is stored in the catalog must contain such a literal in
+//! its canonical form, but its type is known only after coercion.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Parsing of `CREATE DATABASE`, `DROP DATABASE` and `ALTER DATABASE`, except for the latter's `SET`
 //! and `RESET` of a parameter.
 //!
-//! All databases have the same encoding, sort order and tablespace. An option that asks for those is
-//! accepted, and one that asks for others is refused.
+//! All databases have the same encoding, sort order and tablespace. An option that asks for those
+//! is accepted, and one that asks for others is refused.
 
 use std::collections::BTreeSet;
 

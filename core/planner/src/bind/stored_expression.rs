@@ -53,9 +53,10 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Replaces the name in `node` with an OID if it is a literal such as `'t'::regclass`, so that it
-    /// is independent of renames and of the writer's search path. The name of a temporary relation is
-    /// only qualified, because no dependency may prevent dropping it when its session ends.
+    /// Replaces the name in `node` with an OID if it is a literal such as `'t'::regclass`, so that
+    /// it is independent of renames and of the writer's search path. The name of a temporary
+    /// relation is only qualified, because no dependency may prevent dropping it when its session
+    /// ends.
     fn resolve_object_literal(&self, node: &mut Expr) {
         let Some((ty, name)) = object_input(node) else { return };
         let Some(oid) = self.literal_object(name, ty) else { return };
@@ -68,8 +69,8 @@ impl Binder<'_> {
         .into();
     }
 
-    /// Fails with 0A000 if a `CHECK` constraint of `table` refers to it by name, which a rename would
-    /// not update. The table had no OID yet when its `CREATE TABLE` was bound.
+    /// Fails with 0A000 if a `CHECK` constraint of `table` refers to it by name, which a rename
+    /// would not update. The table had no OID yet when its `CREATE TABLE` was bound.
     pub(super) fn check_not_named_in_checks(&self, table: &TableDef) -> SqlResult<()> {
         for check in &table.constraints.checks {
             let mut is_named = false;

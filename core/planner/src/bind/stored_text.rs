@@ -383,7 +383,8 @@ fn naming_part(expr: &ast::Expr) -> Option<(Span, &'static str)> {
     }
 }
 
-/// Returns the span of the name of the type that `expr` takes its column name from, if there is one.
+/// Returns the span of the name of the type that `expr` takes its column name from, if there is
+/// one.
 fn naming_type(expr: &ast::Expr) -> Option<Span> {
     use ast::Expr as E;
     let mut ty = match expr {

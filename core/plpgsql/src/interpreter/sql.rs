@@ -276,7 +276,8 @@ impl Interpreter<'_> {
         Ok((bound, kind, source))
     }
 
-    /// Starts the `query` of a `FOR` loop. It needs a cursor only if it matters when its rows are computed.
+    /// Starts the `query` of a `FOR` loop. It needs a cursor only if it matters when its rows are
+    /// computed.
     pub(super) fn start_loop(&mut self, query: &Query) -> SqlResult<(Rc<CachedPlan>, LoopRows)> {
         let (bound, kind, source) = self.bind_query(query)?;
         let (plan, prepared) = (query_plan(Some(bound.plan.clone()))?, &bound.plan.prepared);

@@ -76,8 +76,9 @@ impl<'p> FinalStages<'p> {
     }
 }
 
-/// Enforces the foreign keys for the changes of an oversized statement so far, if they take too much
-/// memory and the result cannot depend on its later changes. `writer` belongs to its main command.
+/// Enforces the foreign keys for the changes of an oversized statement so far, if they take too
+/// much memory and the result cannot depend on its later changes. `writer` belongs to its main
+/// command.
 ///
 /// # Errors
 /// As [`FinalStages::advance`].
