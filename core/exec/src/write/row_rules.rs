@@ -2,9 +2,9 @@
 //! columns and its constraints.
 
 use basalt_base::{BucketId, SqlResult};
-use basalt_expr::domain_violation;
+use basalt_expr::{Expr, domain_violation};
 use basalt_plan::{CheckKind, RowCheckStep};
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef};
 
 use crate::key_encoding::{bucket, primary_key};
@@ -123,4 +123,18 @@ impl<'p> RowRules<'p> {
         }
         Ok(())
     }
+}
+
+/// Returns the table row `old` after `assignments`, which are evaluated over `input`.
+pub(super) fn assign(
+    old: &[Datum],
+    assignments: &[(ColumnIndex, Expr)],
+    input: &Row,
+    context: &ExecContext<'_>,
+) -> SqlResult<Row> {
+    let mut new = old.to_vec();
+    for (column, value) in assignments {
+        new[usize::from(*column)] = value.eval(input, &context.eval)?;
+    }
+    Ok(new)
 }

@@ -15,7 +15,7 @@ use basalt_types::trigger::TriggerEvent;
 
 use super::row_builder::RowBuilder;
 use super::row_query::RowQueryExec;
-use super::row_rules::RowRules;
+use super::row_rules::{RowRules, assign};
 use super::table_writer::{Insertion, KeyDependence, TableWriter, WriteMode};
 use super::{StatementWrites, final_stages};
 use crate::operator::{ExecNode, Row, eval_exprs, open};
@@ -500,20 +500,6 @@ fn choose_action<'p>(
         }
     }
     Ok(&MergeAction::Nothing)
-}
-
-/// Returns the table row `old` after `assignments`, which are evaluated over `input`.
-pub(super) fn assign(
-    old: &[Datum],
-    assignments: &[(ColumnIndex, Expr)],
-    input: &Row,
-    context: &ExecContext<'_>,
-) -> SqlResult<Row> {
-    let mut new = old.to_vec();
-    for (column, value) in assignments {
-        new[usize::from(*column)] = value.eval(input, &context.eval)?;
-    }
-    Ok(new)
 }
 
 fn affected_twice(command: &str) -> SqlError {

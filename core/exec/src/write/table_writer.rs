@@ -15,9 +15,9 @@ use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 
 use super::row_query::RowQueryExec;
 use super::row_rules::RowRules;
-use super::upsert_batch::{self, UpsertOutcome};
 use super::write_set::{Change, KeyCheck, ROUTING_ROWS};
 use super::{StatementWrites, exclusions};
+use crate::hosted::PendingWrites;
 use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::{ExecContext, Memory, constraint_errors};
@@ -276,7 +276,7 @@ impl<'p> TableWriter<'p> {
                 if exclusions::is_excluded(table, target.arbiter, row, context)? {
                     return Ok(Insertion::Skipped);
                 }
-                let mut outcomes = upsert_batch::run(table, vec![row.clone()], target, context)?;
+                let mut outcomes = upsert(table, vec![row.clone()], target, context)?;
                 outcomes.pop().and_then(|outcome| outcome.existing)
             } else {
                 writes.sets.of(self.rules).insert_unless_conflict(row, target, context)?
@@ -426,6 +426,35 @@ impl<'p> TableWriter<'p> {
         let group = self.group(table, event_of(change.old, change.new), writes)?;
         writes.events.triggers.record(group, &self.assigned, change, context)
     }
+}
+
+/// The result of trying to insert one row.
+pub struct UpsertOutcome {
+    /// The proposed row, with its generated columns.
+    pub row: Row,
+    /// The row that it conflicts with, or `None` if it was inserted.
+    pub existing: Option<Row>,
+}
+
+/// Tries to insert the complete `rows` into `table`, and returns the outcome of each.
+pub(super) fn upsert(
+    table: &Arc<ChangedTable>,
+    rows: Vec<Row>,
+    target: ConflictTarget,
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<UpsertOutcome>> {
+    let (host, mut found) = (context.host()?, Vec::<Row>::new());
+    host.run(
+        &PendingWrites::upsert(host.statement(), table, rows.clone(), target),
+        &[],
+        &mut found,
+    )?;
+    assert_eq!(found.len(), rows.len(), "each row has an outcome");
+    let outcome = |(row, found): (Row, Row)| UpsertOutcome {
+        row,
+        existing: (!found.is_empty()).then_some(found),
+    };
+    Ok(rows.into_iter().zip(found).map(outcome).collect())
 }
 
 /// Returns the size of the rows at which a hosted statement writes a batch.

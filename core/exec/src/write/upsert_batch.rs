@@ -6,49 +6,18 @@
 //! outcomes of a whole batch, and the rows pass through the other stages afterward.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use basalt_base::SqlResult;
-use basalt_plan::hosted::{ChangedTable, ConflictTarget};
+use basalt_plan::hosted::ConflictTarget;
 use basalt_plan::preserves_keys;
 use basalt_plan::row_security::CheckedRow;
 use basalt_types::trigger::TriggerTiming;
 
 use super::StatementWrites;
 use super::partitions::leaf_target;
-use super::table_writer::TableWriter;
+use super::table_writer::{TableWriter, upsert};
 use crate::ExecContext;
-use crate::hosted::PendingWrites;
 use crate::operator::Row;
-
-/// The result of trying to insert one row.
-pub struct UpsertOutcome {
-    /// The proposed row, with its generated columns.
-    pub row: Row,
-    /// The row that it conflicts with, or `None` if it was inserted.
-    pub existing: Option<Row>,
-}
-
-/// Tries to insert the complete `rows` into `table`, and returns the outcome of each.
-pub fn run(
-    table: &Arc<ChangedTable>,
-    rows: Vec<Row>,
-    target: ConflictTarget,
-    context: &ExecContext<'_>,
-) -> SqlResult<Vec<UpsertOutcome>> {
-    let (host, mut found) = (context.host()?, Vec::<Row>::new());
-    host.run(
-        &PendingWrites::upsert(host.statement(), table, rows.clone(), target),
-        &[],
-        &mut found,
-    )?;
-    assert_eq!(found.len(), rows.len(), "each row has an outcome");
-    let outcome = |(row, found): (Row, Row)| UpsertOutcome {
-        row,
-        existing: (!found.is_empty()).then_some(found),
-    };
-    Ok(rows.into_iter().zip(found).map(outcome).collect())
-}
 
 impl<'p> TableWriter<'p> {
     /// Finds the outcomes of as many leading `rows` as can be inserted before their other stages.
@@ -80,7 +49,7 @@ impl<'p> TableWriter<'p> {
             let target = writer.routed.map_or(Ok(target), |leaf| leaf_target(leaf, target))?;
             let table = writer.hosted.expect("only a hosted table inserts ahead");
             assert!(writer.inserted_ahead.is_empty(), "the previous batch has been used");
-            writer.inserted_ahead = run(table, rows, target, context)?.into();
+            writer.inserted_ahead = upsert(table, rows, target, context)?.into();
         }
         Ok(())
     }

@@ -15,8 +15,7 @@ use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::write::StatementWrites;
 use crate::write::foreign_keys::parents::ForeignKey;
-use crate::write::row_rules::RowRules;
-use crate::write::statement::assign;
+use crate::write::row_rules::{RowRules, assign};
 use crate::write::table_writer::{TableWriter, WriteMode};
 
 /// The command that applies one foreign key's action to the children of some removed keys.
