@@ -58,7 +58,7 @@ pub(crate) struct DeferredLocks {
     is_truncated: bool,
     /// The result of running the query again, once a candidate has changed.
     newer: Option<NewerRows>,
-    /// The number of the transaction's schema changes when the cursor was opened.
+    /// The number of the transaction's schema changes when the definitions were last checked.
     schema_changes: usize,
 }
 
@@ -83,6 +83,7 @@ impl DeferredLocks {
         let access = TableAccess {
             reads: whole.reads.clone(),
             direct_reads: whole.direct_reads.clone(),
+            definitions: whole.definitions.clone(),
             strongest_lock: whole.strongest_lock,
             changes_only_temporary_tables: whole.changes_only_temporary_tables,
             ..TableAccess::default()
@@ -91,6 +92,7 @@ impl DeferredLocks {
         let mut request = source.statement.internal(no_rows, access);
         // A serializable transaction depends only on the columns that the query uses.
         request.access.columns_read = whole.columns_read.clone();
+        request.declared_params.clone_from(&source.statement.declared_params);
         let mut locks = DeferredLocks {
             request,
             source: Some(source),
@@ -127,22 +129,7 @@ impl DeferredLocks {
         wanted: usize,
         command_id: u64,
     ) -> SqlResult<Vec<Row>> {
-        self.lock_next(frontend, wanted, command_id).await.map_err(|error| {
-            if !error.is_table_changed() || schema_changes(frontend) == self.schema_changes {
-                return error;
-            }
-            // A retry of the routine would make the same change again.
-            let message = "a table was altered while a cursor was locking its rows";
-            SqlError::new(SqlState::ObjectInUse, message)
-        })
-    }
-
-    async fn lock_next(
-        &mut self,
-        frontend: &mut impl Frontend,
-        wanted: usize,
-        command_id: u64,
-    ) -> SqlResult<Vec<Row>> {
+        self.check_definitions(frontend).await?;
         let (mut rows, mut versions) = (Vec::new(), 0);
         while rows.is_empty() && self.remaining.limit > 0 {
             let needed =
@@ -177,6 +164,21 @@ impl DeferredLocks {
             self.passed += usize::from(valid == 0 && !is_replaced);
         }
         Ok(rows)
+    }
+
+    /// Fails with SQLSTATE 55006 if the transaction has altered a table of the query. A lock request
+    /// would report a stale plan instead, and each retry of the routine would make the same change.
+    async fn check_definitions(&mut self, frontend: &mut impl Frontend) -> SqlResult<()> {
+        let count = schema_changes(frontend);
+        if std::mem::replace(&mut self.schema_changes, count) == count {
+            return Ok(());
+        }
+        let current = frontend.plan(&self.request.text, &self.request.declared_params).await?;
+        if current.access.definitions == self.request.access.definitions {
+            return Ok(());
+        }
+        let message = "a table was altered while a cursor was locking its rows";
+        Err(SqlError::new(SqlState::ObjectInUse, message))
     }
 
     /// Replaces the next candidate with a newer version, after `versions` earlier replacements.

@@ -139,6 +139,12 @@ impl<'p> LockingQuery<'p> {
             *plan_of(&mut statement, part) = Plan::Query(tables);
         }
         statement.plan = Plan::Query(Physical::Project { input: Box::new(input), exprs });
+        // The calls with side effects are now above the locks, unless a subquery has them.
+        if statement.subqueries.is_empty() {
+            let access = &mut statement.access;
+            (access.uses_sequences, access.has_lasting_effects, access.notifies) =
+                Default::default();
+        }
         CandidateQuery { statement, part }
     }
 
