@@ -9,7 +9,6 @@ use basalt_expr::Expr;
 use basalt_plan::hosted::ConflictTarget;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{ConflictUpdate, Insert, Merge, MergeAction, OnConflict, Plan, Update};
-use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::TriggerEvent;
 
