@@ -12,7 +12,7 @@ use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_plan::layout_of;
 use basalt_shard::ShardReplica;
 use basalt_storage::cold::{ColdWait, ScanPlan};
-use basalt_storage::lsm::Access;
+use basalt_storage::lsm::{Access, Pins};
 use basalt_types::schema::TableRef;
 use basalt_types::{RowLayout, RowRef};
 use xxhash_rust::xxh3::xxh3_64;
@@ -62,15 +62,19 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
             (SampleOrigin::new(store, &table, state.now.mono), state.scale_of(&table)?);
         (Sampler::new(table, origin.keys, store.bucket_count(id) as u64), origin, scale)
     };
-    let mut _pins = None;
+    let mut pins = Pins::default();
     loop {
         wait::next_turn(instance).await;
+        let before = sampler.position.clone();
         let pause = sampler.advance(instance.borrow().shard.as_ref()?)?;
+        // The next row can need a block of every file at once. With a small cache, the loads would
+        // evict each other unless all are kept until the scan has moved on.
+        if sampler.position != before {
+            pins = Pins::default();
+        }
         match pause {
             Pause::SliceSpent => {}
-            Pause::Disk(reads) => {
-                _pins = Some(crate::cold::read::load(instance, reads).await.ok()?)
-            }
+            Pause::Disk(reads) => pins.absorb(crate::cold::read::load(instance, reads).await.ok()?),
             Pause::Done => break,
         }
     }
@@ -120,6 +124,9 @@ impl Sampler {
         for bucket in store.buckets_from(id, first).filter(is_read) {
             let after = if bucket == first { &after[..] } else { &[] };
             let range = (Bound::Excluded(after), Bound::Unbounded);
+            if bucket != first {
+                self.position = (bucket, Vec::new());
+            }
             if let Some(cold) = cold {
                 let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
                 for entry in cold.scan(bucket, range, plan) {

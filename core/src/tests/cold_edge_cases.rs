@@ -239,3 +239,18 @@ fn large_index_range_is_read_by_a_table_scan() {
     assert!(blocks_for("v > 1000", "\n7000\n") < 3_500);
     assert!(blocks_for("v > 7990", "\n10\n") < 30);
 }
+
+/// Checks that sampling ends although the cache cannot hold a block of every file at once.
+#[test]
+fn analyze_finishes_without_a_cache() {
+    let mut session = three_replica_sets();
+    change_limits(&mut session.world, |limits| (limits.cold.flush_at, limits.cold.cache) = (1, 0));
+    session.expect("create table t (id int primary key, v int) using vinyl", "CREATE TABLE");
+    for part in 0..3 {
+        let rows = format!("select g, g from generate_series({part}, 899, 3) g");
+        session.expect(&format!("insert into t {rows}"), "INSERT 0 300");
+        session.world.run(Duration::from_millis(600));
+    }
+    session.expect("analyze t", "ANALYZE");
+    session.expect("select 'n' || count(*) from pg_stats where tablename = 't'", "n2");
+}
