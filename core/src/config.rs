@@ -35,6 +35,10 @@ pub struct Config {
     /// The replication factor of the default tier, unless `tiers` has one. Used only when
     /// bootstrapping a cluster.
     pub replication_factor: u8,
+    /// The values that cluster-wide parameters have from the start, as if set with `ALTER SYSTEM`.
+    /// Used only when bootstrapping a cluster.
+    #[serde(default)]
+    pub parameters: BTreeMap<String, String>,
     /// The instance's failure domain labels. Keys are uppercase.
     pub failure_domain: BTreeMap<String, String>,
     /// The formats of the release that the instance runs. Only tests set other than the default.

@@ -89,6 +89,18 @@ impl Instance {
         plugin::http::has_enabled_plugin(&self.state.borrow())
     }
 
+    /// Returns the one of `neighbors`, the other instances of this process, that should serve the
+    /// client of the shared port that has sent `startup`, or `None` for this instance. `number`
+    /// counts those clients.
+    pub fn assign_session(
+        &self,
+        startup: &basalt_pgwire::Startup,
+        neighbors: &[PeerAddr],
+        number: usize,
+    ) -> Option<PeerAddr> {
+        self.state.borrow().assign_session(startup, neighbors, number)
+    }
+
     /// Returns whether the turn that has just ended has sent replies whose statements are timed, so
     /// that a host should report its end with [`Event::TurnEnded`].
     pub fn measures_turn(&self) -> bool {
@@ -267,7 +279,14 @@ impl Instance {
             return;
         }
         state.membership.catalog_clock.observe(msg.catalog);
-        match msg.body {
+        for rider in msg.riders {
+            Self::on_body(shared, state, from.clone(), rider);
+        }
+        Self::on_body(shared, state, from, msg.body);
+    }
+
+    fn on_body(shared: &InstanceHandle, state: &mut State, from: PeerAddr, body: Body) {
+        match body {
             Body::Raft(messages) => {
                 for (group, message) in messages {
                     state.on_raft_message(shared, &from, group, message);

@@ -271,7 +271,9 @@ impl State {
 
     pub fn send(&mut self, to: PeerAddr, lane: Lane, body: Body) {
         let catalog = if body.is_rpc() { self.known_catalog_version() } else { CatalogVersion(0) };
-        let msg = Msg { cluster: self.cluster_tag(), catalog, body };
+        let takes_riders = lane == Lane::Fast && body.is_rpc();
+        let riders = if takes_riders { self.rpc.riders.take(&to) } else { Vec::new() };
+        let msg = Msg { cluster: self.cluster_tag(), catalog, body, riders };
         self.monitor.collector.record_message(&msg);
         let effect = self.route_message(to, lane, msg);
         self.effects.push(effect);

@@ -42,6 +42,9 @@ impl State {
         if is_due {
             self.timers.fire(now);
             self.rpc.requests.expire(now);
+            while let Some((to, body)) = self.rpc.riders.take_due(now) {
+                self.send(to, Lane::Fast, body);
+            }
             for (caller, id) in self.rpc.inflight.due_keepalives(now) {
                 let keepalive = Response { id, kind: ResponseKind::StillRunning };
                 self.send(caller, Lane::Fast, Body::Response(keepalive));
@@ -272,7 +275,7 @@ impl State {
             return self.now.mono;
         }
         let mut at = self.timers.next_wake().min(self.rpc.requests.next_wake());
-        at = at.min(self.rpc.inflight.next_wake());
+        at = at.min(self.rpc.inflight.next_wake()).min(self.rpc.riders.next_wake());
         let ring = self.ring.as_ref().map(RingReplica::next_wake);
         let shard = self.shard.as_ref().map(ShardReplica::next_wake);
         at = ring.into_iter().chain(shard).fold(at, Mono::min);

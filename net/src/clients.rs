@@ -30,6 +30,7 @@ use crate::flow_control::FlowControl;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, WriteBufferId, yield_once};
 use crate::metrics::add;
 use crate::platform::{Listener, Platform, TlsNegotiation, Writer, with_timeout};
+use crate::shared_port::{Greeting, read_greeting};
 use crate::slab::ConnSlab;
 use crate::write_buffer::WriteBuffer;
 
@@ -101,19 +102,20 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
     }
 
-    /// Registers a client connection from the address `remote` and starts its read task. Returns
-    /// the event that announces it to the instance, or `None` if it is rejected because of the
-    /// connection limit, which does not apply to the admin socket.
+    /// Registers a client connection from the address `remote`, from which `received` has already
+    /// been read, and starts its read task. Appends the events that announce it to the instance,
+    /// unless it is rejected because of the connection limit, which does not apply to the admin
+    /// socket.
     pub fn accept(
         &mut self,
         kind: ConnKind,
-        reader: P::Reader,
-        writer: P::Writer,
+        (reader, writer): (P::Reader, P::Writer),
         remote: String,
-    ) -> Option<Event<M>> {
+        received: Bytes,
+        events: &mut Vec<Event<M>>,
+    ) {
         if kind == ConnKind::Postgres && self.slots.len() >= self.connections_max {
-            self.refuse(reader, writer);
-            return None;
+            return self.refuse(reader, writer, !received.is_empty());
         }
         let flow_control = Rc::new(FlowControl::default());
         let buffer = WriteBuffer::new(Some(writer), flow_control.clone());
@@ -124,7 +126,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             dirty: false,
             close_state: CloseState::Open,
         };
-        let conn = self.slots.insert(client)?;
+        let Some(conn) = self.slots.insert(client) else { return };
         add(&self.inbox.counters.connections_accepted, 1);
         self.platform.spawn(read(
             self.platform.clone(),
@@ -133,12 +135,17 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             reader,
             flow_control,
         ));
-        Some(Event::Accepted { conn, kind, remote: remote.into_boxed_str() })
+        events.push(Event::Accepted { conn, kind, remote: remote.into_boxed_str() });
+        if !received.is_empty() {
+            add(&self.inbox.counters.client_bytes_received, received.len());
+            events.push(Event::Bytes { conn, bytes: received });
+        }
     }
 
-    fn refuse(&self, reader: P::Reader, mut writer: P::Writer) {
+    /// Rejects a client. Unless it `has_greeted`, the error waits for its startup message.
+    fn refuse(&self, reader: P::Reader, mut writer: P::Writer, has_greeted: bool) {
         add(&self.inbox.counters.connections_refused, 1);
-        if Rc::strong_count(&self.refusals) <= REFUSALS_MAX {
+        if !has_greeted && Rc::strong_count(&self.refusals) <= REFUSALS_MAX {
             let permit = self.refusals.clone();
             let (platform, inbox) = (self.platform.clone(), self.inbox.clone());
             self.platform.spawn(async move {
@@ -295,36 +302,57 @@ impl<P: Platform, M: 'static> Clients<P, M> {
     }
 }
 
-/// Accepts client connections of type `kind` on `listener` and passes them to the reactor through
-/// `inbox`, until the runtime stops. At most `handshakes_max` connections can be negotiating
-/// encryption at once, and further ones are dropped.
+/// A port for clients.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientPort {
+    pub kind: ConnKind,
+    /// Whether it is the [shared port](crate::shared_port) of several instances.
+    pub is_shared: bool,
+    /// The maximum number of connections that have yet to negotiate encryption or, on a shared
+    /// port, to send their startup message.
+    pub handshakes_max: usize,
+}
+
+/// Accepts the client connections of `port` on `listener` and passes them to the reactor through
+/// `inbox`, until the runtime stops. Beyond the limit on handshakes, they are dropped if they may
+/// need TLS, and otherwise stay on this instance.
 pub async fn accept<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
     listener: P::Listener,
-    kind: ConnKind,
-    handshakes_max: usize,
+    port: ClientPort,
 ) {
-    let handshakes = Rc::new(());
+    let (ClientPort { kind, is_shared, handshakes_max }, handshakes) = (port, Rc::new(()));
     accept_each(&platform, &listener, |reader, writer, remote| {
-        if kind != ConnKind::Postgres || !platform.has_tls() {
-            return inbox.push(ReactorInput::Accepted { kind, reader, writer, remote });
+        let has_tls = kind == ConnKind::Postgres && platform.has_tls();
+        let is_busy = Rc::strong_count(&handshakes) > handshakes_max;
+        if !has_tls && (!is_shared || is_busy) {
+            let greeting = Greeting::default();
+            return inbox.push(ReactorInput::Accepted { kind, reader, writer, remote, greeting });
         }
-        if Rc::strong_count(&handshakes) > handshakes_max {
+        if is_busy {
             return add(&inbox.counters.connections_refused, 1);
         }
         let (task_platform, inbox, permit) = (platform.clone(), inbox.clone(), handshakes.clone());
         platform.spawn(async move {
             let _permit = permit;
-            let admitted = task_platform.negotiate_tls(TlsNegotiation::SslRequest, reader, writer);
+            let admitted = async {
+                let (mut reader, mut writer) =
+                    task_platform.negotiate_tls(TlsNegotiation::SslRequest, reader, writer).await?;
+                let greeting = match is_shared {
+                    true => read_greeting(&inbox, &mut reader, &mut writer).await?,
+                    false => Greeting::default(),
+                };
+                std::io::Result::Ok((reader, writer, greeting))
+            };
             match with_timeout(&task_platform, NEGOTIATION_TIMEOUT, admitted).await {
-                Some(Ok((reader, writer))) => {
-                    inbox.push(ReactorInput::Accepted { kind, reader, writer, remote });
+                Some(Ok((reader, writer, greeting))) => {
+                    inbox.push(ReactorInput::Accepted { kind, reader, writer, remote, greeting });
                 }
                 Some(Err(error)) => {
                     let is_refused = error.kind() == std::io::ErrorKind::PermissionDenied;
                     add(&inbox.counters.connections_refused, usize::from(is_refused));
-                    tracing::debug!(remote, %error, "TLS negotiation with client failed")
+                    tracing::debug!(remote, %error, "client failed before starting a session")
                 }
                 None => tracing::debug!(remote, "client timed out before starting a session"),
             }

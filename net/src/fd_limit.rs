@@ -37,12 +37,12 @@ impl ConnectionBudget {
     /// Computes the budget of one of this process's `instances`, which is configured for `clients`
     /// connections. Logs a warning if the open file limit allows fewer.
     ///
-    /// With `tls_enabled`, as many descriptors again are set aside for clients that are still
-    /// negotiating encryption.
-    pub fn for_process(instances: usize, clients: usize, tls_enabled: bool) -> ConnectionBudget {
+    /// With `has_handshakes`, as many descriptors again are set aside for clients that are still
+    /// negotiating encryption, or waiting to be assigned to an instance.
+    pub fn for_process(instances: usize, clients: usize, has_handshakes: bool) -> ConnectionBudget {
         let limit = getrlimit(Resource::Nofile).current;
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-        let budget = ConnectionBudget::for_share(limit / instances.max(1), clients, tls_enabled);
+        let budget = ConnectionBudget::for_share(limit / instances.max(1), clients, has_handshakes);
         if budget.clients < clients {
             tracing::warn!(
                 wanted = clients,
@@ -53,10 +53,10 @@ impl ConnectionBudget {
         budget
     }
 
-    fn for_share(share: usize, clients: usize, tls_enabled: bool) -> ConnectionBudget {
+    fn for_share(share: usize, clients: usize, has_handshakes: bool) -> ConnectionBudget {
         let available = share - RESERVED.min(share / 2);
         let peers = (available / 4).min(PEER_CONNECTIONS_MAX);
-        let clients_max = if tls_enabled { (available - peers) / 2 } else { available - peers };
+        let clients_max = if has_handshakes { (available - peers) / 2 } else { available - peers };
         ConnectionBudget { clients: clients.min(clients_max), peers }
     }
 }

@@ -19,6 +19,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use basalt_core::pgwire::Startup;
+use basalt_core::runtime::PeerAddr;
 use basalt_core::runtime::{
     Effect, Effects, Event, Now, RecordTooLarge, Recorded, RecordingWriter, Traced, TurnWork,
 };
@@ -146,6 +148,15 @@ where
 
     fn measures_turn(&self) -> bool {
         self.machine.measures_turn()
+    }
+
+    fn assign_session(
+        &self,
+        startup: &Startup,
+        neighbors: &[PeerAddr],
+        number: usize,
+    ) -> Option<PeerAddr> {
+        self.machine.assign_session(startup, neighbors, number)
     }
 
     fn serves_http(&self) -> bool {

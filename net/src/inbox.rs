@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use crate::flow_control::FlowControl;
 use crate::metrics::Counters;
 use crate::platform::Platform;
+use crate::shared_port::Greeting;
 use crate::wakeup::Doorbell;
 
 /// The maximum number of bytes that a connection's task reads at once.
@@ -39,6 +40,7 @@ pub enum ReactorInput<P: Platform, M> {
         reader: P::Reader,
         writer: P::Writer,
         remote: String,
+        greeting: Greeting,
     },
     Bytes {
         conn: ConnId,

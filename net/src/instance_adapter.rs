@@ -2,8 +2,9 @@
 
 use basalt_core::Instance;
 use basalt_core::base::codec::CodecResult;
+use basalt_core::pgwire::Startup;
 use basalt_core::rpc::message::Msg;
-use basalt_core::runtime::{Effects, Event, Now, TurnWork};
+use basalt_core::runtime::{Effects, Event, Now, PeerAddr, TurnWork};
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -30,6 +31,15 @@ impl Machine for Instance {
 
     fn measures_turn(&self) -> bool {
         Instance::measures_turn(self)
+    }
+
+    fn assign_session(
+        &self,
+        startup: &Startup,
+        neighbors: &[PeerAddr],
+        number: usize,
+    ) -> Option<PeerAddr> {
+        Instance::assign_session(self, startup, neighbors, number)
     }
 
     fn serves_http(&self) -> bool {

@@ -48,6 +48,7 @@ pub mod platform;
 mod plugin_network;
 pub mod reactor;
 pub mod secret;
+pub mod shared_port;
 pub mod slab;
 pub mod stall_detector;
 pub mod state_machine;

@@ -1,22 +1,29 @@
 //! Messaging between the instances of one process, through a bounded ring buffer per ordered pair.
 //!
 //! Messages are passed as values, without encoding. A full buffer drops the message, as a network
-//! might.
+//! might. The buffers also carry the clients of the [shared port](crate::shared_port).
 
 use std::sync::Arc;
 
 use basalt_core::runtime::PeerAddr;
 use rtrb::{Consumer, Producer, RingBuffer};
 
+use crate::shared_port::Handover;
 use crate::wakeup::Doorbell;
 
 /// The capacity of each ring buffer, in messages.
 const MAILBOX_CAPACITY: usize = 4096;
 
+/// An item in a mailbox.
+pub enum Mail<M> {
+    Message(M),
+    Client(Box<Handover>),
+}
+
 struct Neighbor<M> {
     address: PeerAddr,
-    outgoing: Producer<M>,
-    incoming: Consumer<M>,
+    outgoing: Producer<Mail<M>>,
+    incoming: Consumer<Mail<M>>,
     doorbell: Arc<Doorbell>,
     has_exited: bool,
 }
@@ -52,8 +59,8 @@ impl<M> Neighbors<M> {
     fn add(
         &mut self,
         address: &PeerAddr,
-        outgoing: Producer<M>,
-        incoming: Consumer<M>,
+        outgoing: Producer<Mail<M>>,
+        incoming: Consumer<Mail<M>>,
         doorbell: Arc<Doorbell>,
     ) {
         let address = address.clone();
@@ -74,11 +81,25 @@ impl<M> Neighbors<M> {
         let Some(neighbor) = self.all.iter_mut().find(|neighbor| neighbor.address == *to) else {
             return Err(msg);
         };
-        let sent = neighbor.outgoing.push(msg).is_ok();
+        let sent = neighbor.outgoing.push(Mail::Message(msg)).is_ok();
         if sent {
             neighbor.doorbell.ring();
         }
         Ok(sent)
+    }
+
+    /// Passes `client` to the instance `to`. Returns it if that instance cannot take it now.
+    pub fn hand_over(&mut self, to: &PeerAddr, client: Handover) -> Result<(), Handover> {
+        let can_take = |neighbor: &&mut Neighbor<M>| {
+            neighbor.address == *to
+                && !neighbor.outgoing.is_abandoned()
+                && !neighbor.outgoing.is_full()
+        };
+        let Some(neighbor) = self.all.iter_mut().find(can_take) else { return Err(client) };
+        let pushed = neighbor.outgoing.push(Mail::Client(Box::new(client)));
+        assert!(pushed.is_ok(), "a mailbox with one producer has lost its free slot");
+        neighbor.doorbell.ring();
+        Ok(())
     }
 
     /// Returns whether a message is waiting or a neighbor's exit has not been reported yet.
@@ -89,12 +110,12 @@ impl<M> Neighbors<M> {
         })
     }
 
-    /// Calls `take` with the sender's address and each waiting message from the other instances in
+    /// Calls `take` with the sender's address and each waiting item from the other instances in
     /// this process. Calls `on_exit` once for each instance that has exited, after its last
     /// message.
     pub fn receive(
         &mut self,
-        mut take: impl FnMut(&PeerAddr, M),
+        mut take: impl FnMut(&PeerAddr, Mail<M>),
         mut on_exit: impl FnMut(&PeerAddr),
     ) {
         for neighbor in &mut self.all {
@@ -141,7 +162,10 @@ mod tests {
         let mut got = Vec::new();
         let mut ends = Vec::new();
         second.receive(
-            |from, msg| got.push((from.clone(), msg)),
+            |from, mail| {
+                let Mail::Message(msg) = mail else { panic!("no client was handed over") };
+                got.push((from.clone(), msg));
+            },
             |address| ends.push(address.clone()),
         );
         assert_eq!(got, (0..5).map(|k| (addresses[2].clone(), k)).collect::<Vec<_>>());

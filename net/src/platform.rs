@@ -16,6 +16,7 @@ use basalt_core::plugin::abi::network::ClientTls;
 use basalt_core::runtime::{DiskOp, DiskResult, Now};
 use bytes::{Buf, Bytes};
 
+use crate::shared_port::DetachedSocket;
 use crate::wakeup::Doorbell;
 
 /// An address to listen on.
@@ -94,6 +95,21 @@ pub trait Platform: Clone + 'static {
         writer: Self::Writer,
     ) -> io::Result<(Self::Reader, Self::Writer)> {
         Ok((reader, writer))
+    }
+
+    /// Prepares an accepted connection for [`Platform::attach`] on any thread of the process.
+    /// Returns its halves instead if that is impossible.
+    fn detach(
+        &self,
+        reader: Self::Reader,
+        writer: Self::Writer,
+    ) -> Result<DetachedSocket, (Self::Reader, Self::Writer)> {
+        Err((reader, writer))
+    }
+
+    /// Makes this thread poll a connection that [`Platform::detach`] has returned.
+    fn attach(&self, _socket: DetachedSocket) -> io::Result<(Self::Reader, Self::Writer)> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     async fn sleep(&self, duration: Duration);

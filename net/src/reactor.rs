@@ -25,9 +25,9 @@ use basalt_core::runtime::{
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
-use crate::clients::{self, Clients};
+use crate::clients::{self, ClientPort, Clients};
 use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
-use crate::mailbox::Neighbors;
+use crate::mailbox::{Mail, Neighbors};
 use crate::memory::{MemoryShare, ProcessMemory};
 use crate::metrics::add;
 use crate::outbound::OutboundLinks;
@@ -35,6 +35,7 @@ use crate::peer_auth::PeerAuthenticator;
 use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::plugin_network::{self, PluginNetwork};
 use crate::secret::Secrets;
+use crate::shared_port::{Greeting, Handover};
 use crate::state_machine::Machine;
 use crate::wakeup::Doorbell;
 use crate::{http, inbound};
@@ -58,6 +59,8 @@ pub struct Config {
     /// The address that peers use to reach this instance. Defaults to the bound address.
     pub advertise: Option<String>,
     pub pg_listen: Option<String>,
+    /// Whether `pg_listen` is the [shared port](crate::shared_port) of the process's instances.
+    pub shares_pg_port: bool,
     pub http_listen: Option<String>,
     pub http_auth: http::HttpAuth,
     /// The `host:port` of each TCP port for plugins, by `plugin.service`.
@@ -184,11 +187,13 @@ impl<P: Platform> Listeners<P> {
         let (clients_max, peers_max) = (config.connections_max, config.peer_connections_max);
         let (p, i) = (|| platform.clone(), || inbox.clone());
         platform.spawn(inbound::accept(p(), i(), authenticator.clone(), self.peer, peers_max));
+        let port = |kind, is_shared| ClientPort { kind, is_shared, handshakes_max: clients_max };
         if let Some(listener) = self.pg {
-            platform.spawn(clients::accept(p(), i(), listener, ConnKind::Postgres, clients_max));
+            let port = port(ConnKind::Postgres, config.shares_pg_port);
+            platform.spawn(clients::accept(p(), i(), listener, port));
         }
         if let Some(listener) = self.admin {
-            platform.spawn(clients::accept(p(), i(), listener, ConnKind::Admin, clients_max));
+            platform.spawn(clients::accept(p(), i(), listener, port(ConnKind::Admin, false)));
         }
         if let Some(listener) = self.http {
             platform.spawn(http::accept(p(), i(), listener, config.http_auth));
@@ -227,6 +232,8 @@ struct Reactor<P: Platform, M: Machine> {
     clients: Clients<P, M::Msg>,
     links: OutboundLinks<P, M::Msg>,
     neighbors: Neighbors<M::Msg>,
+    /// The number of sessions that have been assigned to an instance of the process.
+    assigned_sessions: usize,
     authenticator: Rc<PeerAuthenticator>,
     inspections: BTreeMap<u64, oneshot::Sender<String>>,
     next_inspection: u64,
@@ -264,6 +271,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             clients: Clients::new(platform.clone(), inbox.clone(), config.connections_max),
             links: OutboundLinks::new(platform.clone(), inbox.clone(), authenticator.clone()),
             neighbors,
+            assigned_sessions: 0,
             authenticator,
             inspections: BTreeMap::new(),
             next_inspection: 1,
@@ -375,15 +383,21 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         }
         self.inputs = inputs;
         let (events, counters) = (&mut self.events, &self.inbox.counters);
-        let mut link_down_events = Vec::new();
+        let (mut link_down_events, mut handovers) = (Vec::new(), Vec::new());
         self.neighbors.receive(
-            |from, msg| {
-                add(&counters.peer_messages_received, 1);
-                events.push(Event::Peer { from: from.clone(), msg });
+            |from, mail| match mail {
+                Mail::Message(msg) => {
+                    add(&counters.peer_messages_received, 1);
+                    events.push(Event::Peer { from: from.clone(), msg });
+                }
+                Mail::Client(client) => handovers.push(client),
             },
             |peer| link_down_events.push(Event::LinkDown { peer: peer.clone() }),
         );
         events.append(&mut link_down_events);
+        for client in handovers {
+            self.take_over(*client);
+        }
         self.disk.take_completions(&mut self.completions);
         self.spin.last_turn_inputs += self.completions.len();
         let done = self.completions.drain(..);
@@ -393,11 +407,55 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         }
     }
 
+    /// Gives a new client to the instance that should serve it, which is this one unless its
+    /// `greeting` has been read on the shared port.
+    fn assign(
+        &mut self,
+        kind: ConnKind,
+        mut halves: (P::Reader, P::Writer),
+        remote: String,
+        greeting: Greeting,
+    ) {
+        let Greeting { received, startup } = greeting;
+        let server = startup.and_then(|startup| {
+            let neighbors: Vec<PeerAddr> = self.neighbors.addresses().cloned().collect();
+            self.assigned_sessions = self.assigned_sessions.wrapping_add(1);
+            self.machine.assign_session(&startup, &neighbors, self.assigned_sessions)
+        });
+        if let Some(server) = server {
+            match self.platform.detach(halves.0, halves.1) {
+                Ok(socket) => {
+                    let client = Handover { socket, remote, received };
+                    if let Err(client) = self.neighbors.hand_over(&server, client) {
+                        self.take_over(client);
+                    }
+                    return;
+                }
+                Err(returned) => halves = returned,
+            }
+        }
+        self.clients.accept(kind, halves, remote, received, &mut self.events);
+    }
+
+    /// Starts to serve a client of the shared port.
+    fn take_over(&mut self, Handover { socket, remote, received }: Handover) {
+        match self.platform.attach(socket) {
+            Ok(halves) => {
+                self.clients.accept(ConnKind::Postgres, halves, remote, received, &mut self.events);
+            }
+            Err(error) => {
+                add(&self.inbox.counters.connections_refused, 1);
+                tracing::warn!(remote, %error, "could not take over a connection; closing it");
+            }
+        }
+    }
+
     /// Updates the connection state for `input` and returns the event for the machine, if any.
     fn input_to_event(&mut self, input: ReactorInput<P, M::Msg>) -> Option<Event<M::Msg>> {
         match input {
-            ReactorInput::Accepted { kind, reader, writer, remote } => {
-                self.clients.accept(kind, reader, writer, remote)
+            ReactorInput::Accepted { kind, reader, writer, remote, greeting } => {
+                self.assign(kind, (reader, writer), remote, greeting);
+                None
             }
             ReactorInput::Bytes { conn, bytes } => {
                 self.spin.note_request(conn);

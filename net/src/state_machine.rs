@@ -1,7 +1,8 @@
 //! The interface between the reactor and the state machine that it drives.
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::runtime::{Effects, Event, Now, TurnWork};
+use basalt_core::pgwire::Startup;
+use basalt_core::runtime::{Effects, Event, Now, PeerAddr, TurnWork};
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -31,6 +32,18 @@ pub trait Machine: 'static {
     /// Returns whether the machine answers HTTP requests for paths that the host does not know.
     fn serves_http(&self) -> bool {
         false
+    }
+
+    /// Returns the one of `neighbors` that should serve the client of the [shared
+    /// port](crate::shared_port) that has sent `startup`, or `None` for this machine. `number`
+    /// counts those clients.
+    fn assign_session(
+        &self,
+        _startup: &Startup,
+        _neighbors: &[PeerAddr],
+        _number: usize,
+    ) -> Option<PeerAddr> {
+        None
     }
 
     /// Returns whether the machine wants `Event::TurnEnded` for the turn that it has just ended.

@@ -39,7 +39,8 @@ pub struct InstanceOptions {
 /// instance if that is not set.
 ///
 /// With several instances, instance `k` (from 0) adds `k` to each port and stores its data in
-/// `DIR/k`. If no peer is given, the other instances join through instance 0.
+/// `DIR/k`. If no peer is given, the other instances join through instance 0. Its PostgreSQL port
+/// is shared by all of them.
 ///
 /// # Errors
 /// Fails if a port would exceed 65535. Also fails if the data directory has the single-instance
@@ -112,6 +113,7 @@ fn instance_options(
         // With port 0, the reactor advertises the address that it binds.
         advertise: (address.port != 0).then(|| address.to_string()),
         pg_listen: Some(pg_listen.to_string()),
+        shares_pg_port: several && k == 0,
         http_listen: Some(http_listen.to_string()),
         http_auth: options.http_auth,
         plugin_listen: plugin_ports(&options.plugin_listen, k)?,
@@ -133,6 +135,7 @@ fn instance_options(
         tier: options.tier.clone(),
         tiers: options.tiers.clone(),
         replication_factor: options.init_replication_factor,
+        parameters: BTreeMap::new(),
         failure_domain: options.failure_domain.clone(),
         formats: supported_formats()?,
         limits,

@@ -154,12 +154,13 @@ impl Basalt {
     /// therefore trigger a crash point.
     pub fn is_protocol_step(msg: &Msg) -> bool {
         use ShardRequest::{
-            Decide, End, Freeze, IngestRows, PinSnapshot, Prepare, TakeOwnership, Validate,
+            Apply, Decide, End, Freeze, IngestRows, PinSnapshot, Prepare, TakeOwnership, Validate,
         };
         match &msg.body {
             Body::Request(Request { kind: RequestKind::Shard { request, .. }, .. }) => matches!(
                 request,
                 Prepare { .. }
+                    | Apply { .. }
                     | Validate { .. }
                     | Decide { .. }
                     | End { .. }
@@ -229,7 +230,8 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
         BufferWrites { .. } | ApplyWrites { .. } | Lock { .. } => ProtocolStep::Write,
         Draft(_) => ProtocolStep::Schema,
-        Prepare { .. } => ProtocolStep::Prepare,
+        Apply { then, .. } if matches!(**then, Validate { .. }) => ProtocolStep::Validate,
+        Apply { .. } | Prepare { .. } => ProtocolStep::Prepare,
         Validate { .. } => ProtocolStep::Validate,
         Decide { .. } => ProtocolStep::Decide,
         End { commit: Some(_), .. } => ProtocolStep::End,
@@ -454,6 +456,8 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         tier: tier.to_owned(),
         tiers: [(tier.to_owned(), definition)].into(),
         replication_factor: identity.replication_factor,
+        // A plan that has homes enables them in its setup.
+        parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [domain].into(),
         formats: FormatRange::trial().filter(|_| identity.is_upgraded).unwrap_or_default(),
         limits: limits(identity),

@@ -128,8 +128,8 @@ features! {
         ColdTables "cold-tables" 35 [] "tables on disk, with tiny buffers, files and cache";
         GlobalTables "global-tables" 20 [Sharded] "tables with a copy in every replica set";
         GlobalIndex "global-index" 65 [Sharded] "a unique index of the fixed tables that spans sets";
-        Homes "homes" 20 [Sharded] "tables that stay together in the home of their database";
-        SpreadHome "spread-home" 50 [Homes] "a home that spreads over all replica sets";
+        Homes "homes" 30 [] "tables that stay together in the home of their database";
+        SpreadHome "spread-home" 50 [Homes Sharded] "a home that spreads over all replica sets";
         Keyless "keyless" 30 [] "a fixed table without a primary key";
         LargeStatements "large-statements" 18 [Mixed] "statements over thousands of rows";
         Triggers "triggers" 60 [Shared] "row, statement and deferred triggers";
@@ -175,9 +175,6 @@ features! {
 pub const KNOWN_BUGS: &[Feature] = &[
     // The logical stream has the net effect of a transaction on each row, in the order of the keys.
     ChangeOrder,
-    // With bucket moves, a block of bulk statements has failed with 40001 without a known writer.
-    Homes,
-    SpreadHome,
 ];
 
 impl Feature {

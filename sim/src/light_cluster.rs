@@ -213,6 +213,7 @@ fn config(node: u16, buckets: u16) -> Config {
         tiers: BTreeMap::new(),
         formats: Default::default(),
         replication_factor: DCS as u8,
+        parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [("DC".to_owned(), format!("dc{}", node % DCS + 1))].into(),
         limits: Limits { wal_segment: 64 << 10, log_before_snapshot: 256 << 10, buckets, ..limits },
         times: Times::production(),

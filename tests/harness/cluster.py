@@ -28,8 +28,8 @@ TRIAL_FORMAT = {"BASALT_TRIAL_FORMAT": "1"}
 _allocated_ports = set()
 
 
-def free_ports(count):
-    """Returns unused ports, never the same one twice.
+def free_ports(count, run_length=1):
+    """Returns unused ports, never the same one twice. Each starts `run_length` consecutive ones.
 
     The ports are below the ephemeral range, so an outgoing connection cannot take the port of a
     node that is temporarily down.
@@ -37,15 +37,20 @@ def free_ports(count):
     found = []
     while len(found) < count:
         port = random.randrange(10_000, 32_000)
-        with socket.socket() as s:
-            try:
-                s.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        if port not in _allocated_ports:
-            _allocated_ports.add(port)
+        ports = range(port, port + run_length)
+        if _allocated_ports.isdisjoint(ports) and all(map(_is_free, ports)):
+            _allocated_ports.update(ports)
             found.append(port)
     return found
+
+
+def _is_free(port):
+    with socket.socket() as s:
+        try:
+            s.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True
 
 
 class Node:
@@ -63,6 +68,14 @@ class Node:
         self.open_files = None  # File descriptor limit; None inherits ours.
         self.flags = []  # Additional command-line arguments.
         self.environment = {}  # Additional environment variables.
+        self.instances = 1
+
+    def use_cores(self, cores):
+        """Makes the only node of a cluster run one instance on each of `cores`."""
+        self.instances = len(cores)
+        self.port, self.pg, self.http = free_ports(3, len(cores))
+        self.peer = f"127.0.0.1:{self.port}"
+        self.flags += ["--cores", ",".join(map(str, cores))]
 
     def start(self):
         args = [
@@ -138,9 +151,8 @@ class Node:
 
     def admin(self, script):
         """Runs SQL as the superuser and returns the results as JSON text."""
-        return run(
-            self.binary, "admin", self.directory / "admin.sock", "-j", input=script, timeout=30
-        )
+        first = self.directory / "0" if self.instances > 1 else self.directory
+        return run(self.binary, "admin", first / "admin.sock", "-j", input=script, timeout=30)
 
     def value(self, query):
         """Runs a query as the superuser and returns its first value as text, or None."""
@@ -156,15 +168,19 @@ class Cluster:
 
     Nodes are assigned to `data_centers` failure domains in turn. By default they form one replica
     set, with one data center per node. Nodes can be configured before the context is entered.
+
+    Most tests with several replica sets are about distribution, so their plain tables are sharded
+    unless `placement` is "home". One replica set keeps the server's default.
     """
 
-    def __init__(self, count=3, factor=None, data_centers=None, binary=None):
+    def __init__(self, count=3, factor=None, data_centers=None, binary=None, placement=None):
         binary = binary or server_binary()
         if not binary.exists():
             raise RuntimeError(f"{binary} does not exist; build basalt-server or set BASALT")
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="basalt-test-"))
         self.nodes = []
         factor = factor or count
+        self.placement = placement or ("sharded" if factor < count else None)
         for k in range(1, count + 1):
             peer = f"127.0.0.1:{self.nodes[0].port}" if self.nodes else None
             domain = f"dc{(k - 1) % (data_centers or count) + 1}"
@@ -186,7 +202,9 @@ class Cluster:
             f"CREATE USER {USER} WITH PASSWORD '{PASSWORD}';\nGRANT CREATE TABLE TO {USER};\n"
             f"GRANT CREATE ON DATABASE basalt TO {USER};\n"
         )
-        self.wait_online(len(self.nodes))
+        if self.placement:
+            self.nodes[0].admin(f"ALTER SYSTEM SET default_placement = {self.placement};\n")
+        self.wait_online(sum(node.instances for node in self.nodes))
 
     def __exit__(self, *_):
         for node in self.nodes:

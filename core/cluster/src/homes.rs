@@ -1,8 +1,9 @@
 //! Homes, which keep the tables of a database on one replica set until they must spread.
 //!
-//! A table that is hashed over all buckets makes nearly every transaction of an ordinary application
-//! a distributed one. With `default_placement = home`, a table that declares no placement is instead
-//! hashed over a short range of the default tier, which depends only on its database:
+//! A table that is hashed over all buckets makes nearly every transaction of an ordinary
+//! application a distributed one. Unless `default_placement = sharded`, a table that declares no
+//! placement is instead hashed over a short range of the default tier, which depends only on its
+//! database:
 //!
 //! ```text
 //!   bucket   1 … 64 │ 65 … 128 │ …                          … 3000

@@ -117,7 +117,7 @@ pub static PARAMETERS: [Parameter; 18] = [
     parameter(
         DEFAULT_PLACEMENT,
         ValueKind::Choice(&["sharded", "home"]),
-        "sharded",
+        "home",
         "Places new tables that declare no distribution on all replica sets, or together in the home of their database.",
     ),
     parameter(

@@ -398,6 +398,9 @@ impl RingState {
             let admin = User { verifier: bootstrap.admin.clone(), ..admin.clone() };
             Arc::make_mut(&mut state.catalog).users.put(admin);
         }
+        for (key, value) in &bootstrap.parameters {
+            state.set_config(key, "", Some(value))?;
+        }
         *self = state;
         Ok(Applied::Done)
     }

@@ -3,6 +3,8 @@
 //! An entry is a [frame](basalt_base::format) with the variant's tag and then its fields in
 //! declaration order. An entry with an unknown format or tag stops the replica.
 
+use std::collections::BTreeMap;
+
 use std::collections::BTreeSet;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
@@ -34,6 +36,8 @@ pub struct Bootstrap {
     /// The superuser's password verifier, if a password was supplied at bootstrap.
     pub admin: Option<Verifier>,
     pub at: Wall,
+    /// The cluster-wide parameters that do not start with their default values.
+    pub parameters: BTreeMap<String, String>,
 }
 
 /// An entry in the ring's log: one change to the topology, catalog, roles or configuration.
@@ -368,5 +372,6 @@ wire_struct!(Bootstrap {
     replicaset,
     instance,
     admin,
-    at
+    at,
+    parameters
 });

@@ -48,6 +48,7 @@ pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
             format_version: FormatVersion::BASE,
         },
         admin: None,
+        parameters: Default::default(),
         at: Wall(1_000_000),
     });
     RingEntry::Bootstrap(bootstrap, None)

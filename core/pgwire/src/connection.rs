@@ -122,6 +122,16 @@ impl Connection {
         self.input.next_tag()
     }
 
+    /// Returns the number of bytes that have been received and not consumed.
+    pub fn buffered_bytes(&self) -> usize {
+        self.input.len()
+    }
+
+    /// Returns the messages among the next `bytes_max` buffered bytes, without consuming them.
+    pub fn peek_frames(&self, bytes_max: usize) -> impl Iterator<Item = Frame> {
+        self.input.peek_frames(bytes_max.min(self.message_limit))
+    }
+
     /// Returns whether a complete message is buffered, so that further reads can be deferred.
     pub fn has_frame(&self) -> bool {
         self.input.has_frame()

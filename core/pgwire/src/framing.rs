@@ -82,6 +82,16 @@ impl FrameBuffer {
         }))
     }
 
+    /// Returns copies of the complete frames among the first `bytes_max` bytes, and keeps them.
+    pub fn peek_frames(&self, bytes_max: usize) -> impl Iterator<Item = Frame> {
+        let (head, mut start) = (&self.head()[..self.len().min(bytes_max)], 0);
+        std::iter::from_fn(move || {
+            let end = start + 1 + usize::try_from(self.length_at(start + 1)?).ok()?;
+            let body = Bytes::copy_from_slice(head.get(start + 5..end)?);
+            Some(Frame { tag: head[std::mem::replace(&mut start, end)], body })
+        })
+    }
+
     /// Returns the tag of the next frame, or `None` if the buffer is empty.
     pub fn next_tag(&self) -> Option<u8> {
         self.head().first().copied()

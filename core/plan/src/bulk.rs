@@ -75,6 +75,68 @@ impl Prepared {
         Some(packed)
     }
 
+    /// Returns whether consecutive executions of this statement have the same effect as one of
+    /// [`Prepared::with_parameter_sets`], provided that none of them fails.
+    pub fn may_be_batched(&self) -> bool {
+        let Plan::Insert(insert) = &self.plan else { return false };
+        let (exprs, input) = match &insert.source {
+            Physical::Project { input, exprs } => (exprs.as_slice(), &**input),
+            source => (&[][..], source),
+        };
+        let Physical::Values { rows } = input else { return false };
+        let has_parameter = |expr: &Expr| {
+            let mut is_found = false;
+            expr.walk(&mut |node| is_found |= matches!(node, Expr::Param { .. }));
+            is_found
+        };
+        // A batch computes all rows of `Values` before it projects any.
+        let is_volatile = |exprs: &[Expr]| exprs.iter().any(Expr::is_volatile);
+        // Its foreign keys are checked at the end, when a later row could be the parent.
+        let mut keys = self.foreign_keys.iter().flat_map(|plan| &plan.keys);
+        let access = &self.access;
+        matches!((&rows[..], &insert.on_conflict), ([_], OnConflict::Error))
+            && !(is_volatile(&rows[0]) && is_volatile(exprs))
+            && !exprs.iter().any(has_parameter)
+            && !keys.any(|key| key.child == key.parent)
+            && !self.params.is_empty()
+            && self.columns.is_none()
+            && self.hosted.is_none()
+            && self.subqueries.is_empty()
+            && self.outer_params == 0
+            && !(access.may_wait || access.has_lasting_effects || access.notifies)
+    }
+
+    /// Converts an `INSERT` that [may be batched](Prepared::may_be_batched) to one that inserts a
+    /// row for each of `count` consecutive sets of its parameters.
+    pub fn with_parameter_sets(&self, count: usize) -> Prepared {
+        assert!(self.may_be_batched(), "the statement is not an INSERT of one row");
+        let mut batch = Prepared {
+            params: self.params.repeat(count),
+            basis: Default::default(),
+            oversized: None,
+            ..self.clone()
+        };
+        batch.access.is_internal = true;
+        let Plan::Insert(insert) = &mut batch.plan else { unreachable!("it is an INSERT") };
+        let values = match &mut insert.source {
+            Physical::Project { input, .. } => &mut **input,
+            source => source,
+        };
+        let Physical::Values { rows } = values else { unreachable!("it inserts VALUES") };
+        for set in 1..count {
+            let mut row = rows[0].clone();
+            for expr in &mut row {
+                expr.rewrite(&mut |node| {
+                    if let Expr::Param { index, .. } = node {
+                        *index += set * self.params.len();
+                    }
+                });
+            }
+            rows.push(row);
+        }
+        batch
+    }
+
     /// Restricts a query that only scans a whole table to the rows in `buckets`. Returns `None` for
     /// any other statement.
     pub fn with_buckets(&self, buckets: &[BucketId]) -> Option<Prepared> {

@@ -171,6 +171,7 @@ impl Prepared {
     pub fn into_hosted(mut self, command_id: Option<u64>) -> Prepared {
         if let Some(hosted) = &mut self.hosted {
             Arc::make_mut(hosted).command_id = command_id;
+            self.query_id = 0;
             return self;
         }
         let scan = CteScan { param: PART_PARAM, name: "part 1".into(), columns: Vec::new() };

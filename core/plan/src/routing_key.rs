@@ -9,9 +9,12 @@
 //!   SELECT … FROM orders WHERE w = $1 AND d = 7       none: a driver hashes only parameters
 //! ```
 //!
+//! The tables in a home have no such key. Their statements name one bucket of the home instead.
+//!
 //! The key is a hint and never affects results. It ignores global tables, and the rows that
 //! constraints read.
 
+use basalt_base::BucketId;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::SqlType;
 use basalt_types::schema::{Distribution, TableDef};
@@ -20,12 +23,14 @@ use crate::physical::{Physical, TableScan};
 use crate::point_query::{PointPlan, SlotSource};
 use crate::{Plan, Prepared};
 
-/// The parameters whose values are the distribution key of all sharded rows of a statement.
+/// The location of all rows of a statement, other than global ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RoutingKey {
-    pub tier: String,
-    /// One parameter per distribution column, in the order of those columns.
-    pub params: Vec<KeyParam>,
+pub enum RoutingKey {
+    /// The bucket of `tier` to which `params` hash. There is one per distribution column, in the
+    /// order of those columns.
+    Hashed { tier: String, params: Vec<KeyParam> },
+    /// The home that starts with this bucket of the default tier.
+    Home(BucketId),
 }
 
 /// A parameter that supplies one column of a distribution key.
@@ -38,8 +43,8 @@ pub struct KeyParam {
 }
 
 impl Prepared {
-    /// Returns the statement's routing key, or `None` if its parameters alone do not confine it to
-    /// one bucket.
+    /// Returns the statement's routing key, or `None` if it is confined neither to a home nor, by
+    /// its parameters alone, to one bucket.
     pub fn routing_key(&self) -> Option<RoutingKey> {
         let mut finder = KeyFinder { params: &self.params, key: None };
         self.subqueries.iter().try_for_each(|subquery| finder.visit_plan(&subquery.plan))?;
@@ -92,15 +97,21 @@ impl KeyFinder<'_> {
     fn add(&mut self, table: &TableDef, param_of: impl Fn(usize) -> Option<usize>) -> Option<()> {
         let Distribution::Sharded { columns, tier } = &table.distribution else { return Some(()) };
         if tier.is_home {
-            // A driver would hash the key over all buckets of the tier.
-            return None;
+            return self.require(RoutingKey::Home(tier.buckets.first()));
         }
         let key_param = |column: usize| {
             let (index, ty) = (param_of(column)?, table.columns[column].ty.hashed_as()?);
             (self.params.get(index)?.hashed_as()? == ty).then_some(KeyParam { index, ty })
         };
         let params = columns.iter().map(|column| key_param(usize::from(*column)));
-        let key = RoutingKey { tier: tier.name.clone(), params: params.collect::<Option<_>>()? };
+        self.require(RoutingKey::Hashed {
+            tier: tier.name.clone(),
+            params: params.collect::<Option<_>>()?,
+        })
+    }
+
+    /// Returns `None` if an earlier access has had another key than `key`.
+    fn require(&mut self, key: RoutingKey) -> Option<()> {
         (*self.key.get_or_insert_with(|| key.clone()) == key).then_some(())
     }
 }

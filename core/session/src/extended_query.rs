@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_exec::CommandTag;
 use basalt_pgwire::backend::{self, Field};
 use basalt_pgwire::frontend::{Oids, Parameters, utf8};
 use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
@@ -18,6 +19,7 @@ use crate::deferred_rows::{
     DeferredRows, Demand, EagerWork, calls_per_row, locks_per_row, with_limit,
 };
 use crate::engine::Tag;
+use crate::insert_batch::BatchState;
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::result_rows::{ResultFormats, may_have_text};
@@ -211,6 +213,12 @@ impl<E: Engine> Session<E> {
             complete(&mut self.client, tag);
             return Ok(());
         }
+        let may_be_in_batch =
+            self.batch != BatchState::None || !is_last && prepared.may_be_batched();
+        if may_be_in_batch && Box::pin(self.insert_in_batch(name, prepared)).await? {
+            complete(&mut self.client, CommandTag::Insert(1).into());
+            return Ok(());
+        }
         let start = self.statement_start();
         let mut retry = RetryPolicy::new(RetryScope::Plan);
         loop {
@@ -373,7 +381,7 @@ impl<E: Engine> Session<E> {
 
 /// Returns the type for a parameter OID declared by the client. User-defined types are treated as
 /// unknown and inferred from the parameter's context.
-fn parameter_type(oid: u32) -> SqlResult<SqlType> {
+pub(super) fn parameter_type(oid: u32) -> SqlResult<SqlType> {
     if oid == 0 || oid >= TableId::FIRST_USER.0 {
         return Ok(SqlType::Unknown);
     }
@@ -384,7 +392,7 @@ fn parameter_type(oid: u32) -> SqlResult<SqlType> {
 
 /// Fails with SQLSTATE 08P01 if the number of parameters or result formats in `Bind` does not match
 /// the statement.
-fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult<()> {
+pub(super) fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult<()> {
     let given = bind.parameters.count();
     if given != parameters {
         return Err(basalt_pgwire::protocol_violation(format!(
@@ -402,7 +410,7 @@ fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult
     Ok(())
 }
 
-fn fill_parameters(
+pub(super) fn fill_parameters(
     params: &mut Vec<Datum>,
     values: Parameters<'_>,
     formats: Formats<'_>,

@@ -28,6 +28,7 @@ use super::execution::{self, Execution};
 use super::settings::{LoginInfo, Settings};
 use crate::context::{SessionContext, session_values};
 use crate::fairness::TurnQuota;
+use crate::insert_batch::BatchState;
 use crate::lifecycle::AuthenticatedClient;
 use crate::login::{Role, SessionDatabase};
 use crate::portal::{Portals, Statements};
@@ -50,6 +51,7 @@ pub(super) struct Session<E> {
     /// The value of the settings' change counter when they were last reported to the client.
     reported_settings_version: u64,
     pub(super) portals: Portals,
+    pub(super) batch: BatchState,
     share: TurnQuota,
     /// The defaults from `ALTER DATABASE … SET` and `ALTER ROLE … SET`, until they are applied.
     role_settings: Vec<(String, String)>,
@@ -122,6 +124,7 @@ impl<E: Engine> Session<E> {
             applied_settings_version: 0,
             reported_settings_version: 0,
             portals: Portals::default(),
+            batch: BatchState::None,
             share: TurnQuota::default(),
             role_settings: database.settings,
             startup_settings: startup.settings,

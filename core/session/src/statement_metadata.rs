@@ -2,7 +2,7 @@
 //! Picodata's protocol extension. `docs/drivers.md` specifies it.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_plan::{KeyParam, Prepared};
+use basalt_plan::{KeyParam, Prepared, RoutingKey};
 use serde_json::json;
 
 use crate::engine::Notice;
@@ -12,13 +12,21 @@ use crate::engine::Notice;
 pub(super) fn notice(sql: &str, prepared: &Prepared) -> Notice {
     let key = prepared.routing_key();
     let pair = |param: &KeyParam| json!([param.index + 1, param.ty.info().oid]);
-    let pairs: Vec<_> = key.iter().flat_map(|key| &key.params).map(pair).collect();
-    let message = json!({
+    let (tier, pairs) = match &key {
+        Some(RoutingKey::Hashed { tier, params }) => {
+            (Some(tier), params.iter().map(pair).collect())
+        }
+        _ => (None, Vec::new()),
+    };
+    let mut message = json!({
         "query": sql,
-        "tier": key.map(|key| key.tier),
+        "tier": tier,
         "dk_meta": pairs,
         "read_only": prepared.is_repeatable_query(),
     });
+    if let Some(RoutingKey::Home(bucket)) = key {
+        message["bucket"] = bucket.0.into();
+    }
     Notice::info(message.to_string())
 }
 

@@ -16,6 +16,7 @@ use basalt_plan::Prepared;
 use crate::audit::PendingRecord;
 use crate::context::SessionContext;
 use crate::follower_reads::TransactionFollowers;
+use crate::horizon::{Horizon, ReadReport};
 use crate::routines::DeferredTriggers;
 use crate::statement_snapshot::{SnapshotExtent, SnapshotSlots, StatementSnapshot};
 
@@ -48,6 +49,10 @@ pub struct Transaction {
     /// was restarted before the client saw any result.
     void_attempts: Cell<(u64, u64)>,
     reads: Cell<ReadConsistency>,
+    /// The positions of the leaders before the instant at which consistent reads were current.
+    horizon: RefCell<Horizon>,
+    /// The report on the reads of the last statement that ran on one replica set.
+    last_report: Cell<Option<ReadReport>>,
     is_read_committed: Cell<bool>,
     /// The snapshot that the next statement reads.
     snapshot: Cell<SnapshotRef>,
@@ -158,6 +163,8 @@ impl Transaction {
             statement_first_attempt: Cell::new(0),
             void_attempts: Cell::default(),
             reads: Cell::default(),
+            horizon: RefCell::default(),
+            last_report: Cell::default(),
             is_read_committed: Cell::new(false),
             snapshot: Cell::new(SnapshotRef::NEWEST),
             wants_global_snapshot: Cell::new(false),
@@ -399,11 +406,18 @@ impl Transaction {
     }
 
     /// Records a successful statement that ran only on `group`. `wrote` is whether it may have
-    /// modified rows.
-    pub fn advance(&self, group: GroupId, wrote: bool) {
+    /// modified rows, and `report` is as for [`Transaction::record_read`].
+    pub fn advance(&self, group: GroupId, wrote: bool, report: Option<ReadReport>) {
+        self.record_read(group, report);
+        self.last_report.set(report);
         self.record_execution(group, wrote);
         self.next_statement();
         self.last_executor.set(Some(group));
+    }
+
+    /// Returns the `report` of the last [`Transaction::advance`].
+    pub fn last_report(&self) -> Option<ReadReport> {
+        self.last_report.get()
     }
 
     /// Returns the replica set that executed the last completed statement, or `None` if the
@@ -415,7 +429,7 @@ impl Transaction {
     /// Records that the current statement executed on replica set `group`, and possibly modified
     /// rows there if `wrote` is set. The statement may also execute on other replica sets.
     pub fn record_execution(&self, group: GroupId, wrote: bool) {
-        self.record_response(group);
+        self.record_participant(group);
         let number = self.completed_statements.get() + 1;
         let mut parts = self.participants.borrow_mut();
         let part = parts.entry(group).or_default();
@@ -431,9 +445,23 @@ impl Transaction {
     /// Records that `group` responded to a statement, even if with an error. The rows that it read
     /// may reflect a different point in time than earlier reads.
     pub fn record_response(&self, group: GroupId) {
-        if self.reads.get() == ReadConsistency::Consistent {
+        self.record_read(group, None);
+    }
+
+    /// Records that `group` has read rows for a statement. They must be validated, unless its
+    /// `report` shows that they are within the [horizon](crate::horizon).
+    pub fn record_read(&self, group: GroupId, report: Option<ReadReport>) {
+        if self.reads.get() == ReadConsistency::Consistent
+            && !report.is_some_and(|report| self.horizon.borrow().covers(group, &report))
+        {
             self.reads.set(ReadConsistency::Unverified);
         }
+        self.record_participant(group);
+    }
+
+    /// Records that `group` responded to a request that reads nothing, and now has state of the
+    /// transaction.
+    pub fn record_participant(&self, group: GroupId) {
         let attempt = self.attempt.get();
         let parts = &mut *self.participants.borrow_mut();
         parts.entry(group).or_default().first_answered.get_or_insert(attempt);
@@ -509,6 +537,19 @@ impl Transaction {
         if self.reads.get() == ReadConsistency::Unverified {
             self.reads.set(ReadConsistency::Consistent);
         }
+    }
+
+    /// Records, before a statement, that the earlier reads are consistent if they all come from one
+    /// snapshot of one replica set.
+    pub fn begin_reads(&self) {
+        if self.participants.borrow().len() < 2 {
+            self.mark_reads_consistent();
+        }
+    }
+
+    /// Sets the horizon, which must predate an instant at which all reads so far were current.
+    pub fn set_horizon(&self, horizon: Horizon) {
+        self.horizon.replace(horizon);
     }
 
     /// Records that the transaction reads from a global snapshot from now on.
@@ -648,7 +689,7 @@ mod tests {
         transaction.restart_statement();
         assert_eq!(first_answered(), None);
         transaction.next_attempt();
-        transaction.advance(group, false);
+        transaction.advance(group, false, None);
         let whole = first_answered();
         assert!(whole.is_some());
         // The client has seen the first statement's result, so only the leader that executed it may
@@ -665,7 +706,7 @@ mod tests {
         let transaction = Transaction::begin(TransactionId { instance, number: 1 }, 0);
         transaction.begin_statement();
         transaction.next_attempt();
-        transaction.advance(group, false);
+        transaction.advance(group, false, None);
         transaction.roll_back_to(0);
         transaction.begin_statement();
         transaction.next_attempt();

@@ -154,6 +154,7 @@ impl<E: Engine> Session<E> {
     /// Aborts the current block after a statement has failed. An implicit block is rolled back, and
     /// an explicit one enters the failed state.
     pub(super) fn abort_block(&mut self) {
+        self.batch = Default::default();
         let Some(block) = &mut self.block else { return };
         self.context.transaction = None;
         match block.state {

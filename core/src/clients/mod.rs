@@ -1,6 +1,7 @@
 //! Client connection handling: admission, rejection, and moving bytes between connections and
 //! sessions.
 
+mod assignment;
 pub mod state;
 
 use std::rc::Rc;

@@ -244,7 +244,7 @@ async fn read_page(
     let waiter = WaitingSession { pid: 0, timeout_ms: None };
     let request = ShardRequest::Read { transaction, waiter, columns, lookups };
     owners.transaction.record_request(group);
-    let ResponseKind::LookupResults(mut pages) = owners.send(group, request).await? else {
+    let ResponseKind::LookupResults(mut pages, _) = owners.send(group, request).await? else {
         return Err(SqlError::internal("unexpected response type"));
     };
     owners.transaction.record_response(group);

@@ -134,7 +134,15 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
             published_writes::check_rewrites(transaction, draft, &ring.catalog)
         })??;
     }
-    coordinator::prepare(instance, transaction, &groups, Some(GroupId::RING), interrupt).await?;
+    coordinator::prepare(
+        instance,
+        transaction,
+        &groups,
+        Some(GroupId::RING),
+        &Default::default(),
+        interrupt,
+    )
+    .await?;
     if transaction.definitions.borrow().is_some() {
         hold_reads(owners, opened_at).await?;
     }
@@ -155,7 +163,7 @@ async fn hold_reads(owners: Owners<'_>, opened_at: LogIndex) -> SqlResult<()> {
     for held in wait::join(transaction.participants().into_iter().map(hold)).await {
         held?;
     }
-    coordinator::prepare(instance, transaction, &[], None, interrupt).await
+    coordinator::prepare(instance, transaction, &[], None, &Default::default(), interrupt).await
 }
 
 /// Asks the ring leader to commit, and returns a ring index at which the commit is applied.

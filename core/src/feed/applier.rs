@@ -89,7 +89,8 @@ impl<'a> Applier<'a> {
         let (transaction, columns) = (self.transaction.progress(group), Default::default());
         let request = ShardRequest::Read { transaction, waiter: WAITER, columns, lookups };
         self.transaction.record_request(group);
-        let ResponseKind::LookupResults(found) = self.owners().send(group, request).await? else {
+        let ResponseKind::LookupResults(found, _) = self.owners().send(group, request).await?
+        else {
             return Err(SqlError::internal("unexpected response type"));
         };
         self.transaction.record_response(group);

@@ -92,6 +92,7 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
         },
         admin: None,
         at: state.now.wall,
+        parameters: state.config.parameters.clone(),
     }
 }
 

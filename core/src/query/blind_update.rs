@@ -20,6 +20,7 @@ use basalt_plan::physical::Access;
 use basalt_plan::{Physical, Plan, Prepared};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::Dependency;
+use basalt_shard::txn::Revealed;
 use basalt_types::RowWrite;
 
 use super::attempt::StatementAttempt;
@@ -48,6 +49,17 @@ fn is_blind(prepared: &Prepared) -> bool {
         && !unique.flat_map(|index| &index.columns).any(|key| is_assigned(key.column))
 }
 
+/// Returns how much the success of `attempt`, which has produced `writes`, reveals about its rows.
+pub fn revealed_by(attempt: &StatementAttempt<'_>, writes: &[RowWrite]) -> Revealed {
+    let [write] = writes else { return Revealed::Values };
+    let is_written = |table, key: &[u8]| table == write.table && key == write.key;
+    if is_blind(attempt.statement.prepared) && attempt.reads.borrow().reads_only_keys(is_written) {
+        Revealed::Existence
+    } else {
+        Revealed::Values
+    }
+}
+
 /// Returns whether the row of `write` exists in the committed state and in every later one.
 fn exists_throughout(shard: &ShardReplica, write: &RowWrite) -> bool {
     let versions = shard.store.versions(write.table, write.bucket, &write.key).rev();
@@ -70,9 +82,7 @@ impl State {
         else {
             return Some(observed);
         };
-        let is_written = |table, key: &[u8]| table == write.table && key == write.key;
-        if !is_blind(attempt.statement.prepared)
-            || !attempt.reads.borrow().reads_only_keys(is_written)
+        if revealed_by(attempt, &outcome.writes) == Revealed::Values
             || !exists_throughout(shard, write)
         {
             return Some(observed);

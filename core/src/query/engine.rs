@@ -264,9 +264,7 @@ impl Engine for InstanceEngine {
     }
 
     fn begin(&self) -> Transaction {
-        let state = &mut *self.instance.borrow_mut();
-        let own_id = state.instance_id();
-        Transaction::begin(state.transactions.begin(own_id), state.now.wall.since_2000())
+        self.instance.borrow_mut().begin_transaction()
     }
 
     fn try_commit(&self, transaction: &Transaction) -> FastPathResult {
@@ -632,6 +630,7 @@ async fn run_and_finish(
     if may_overtake_releases(&instance.borrow(), call.prepared) {
         next_turn(instance).await;
     }
+    call.context.transaction.iter().for_each(|transaction| transaction.begin_reads());
     let ended = steps::run(instance, call, effects, remote_route, rows).await;
     let mut ended = ended.unwrap_or_else(|error| ExecutionResult::Remote(failed(error)));
     if let ExecutionResult::Local((Err(error), _), _)

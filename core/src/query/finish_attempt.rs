@@ -13,6 +13,7 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::attempt::{AttemptOutcome, StatementAttempt};
+use super::blind_update::revealed_by;
 use super::statement::Statement;
 use crate::cold::spill::wait_until_spilled;
 use crate::rpc::message::WaitingSession;
@@ -176,6 +177,11 @@ impl State {
     ) -> SqlResult<ExecOutcome> {
         let Some(progress) = attempt.transaction else { return result };
         let writes = result.as_ref().ok().map(|outcome| &outcome.writes[..]);
+        // The reads of a transaction's only participant are never validated.
+        let report = writes.filter(|_| progress.has_other_participants).and_then(|writes| {
+            let revealed = revealed_by(attempt, writes);
+            self.read_report(progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
+        });
         let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
             let deferred_checks = attempt.take_deferred_checks();
             transactions.record(shard, progress, attempt.reads.take(), writes, deferred_checks)
@@ -198,7 +204,8 @@ impl State {
                 *is_deferred,
             )?;
         }
-        transaction.inspect(|transaction| transaction.advance(group, !outcome.writes.is_empty()));
+        transaction
+            .inspect(|transaction| transaction.advance(group, !outcome.writes.is_empty(), report));
         Ok(outcome)
     }
 
@@ -398,7 +405,7 @@ impl State {
             transactions.record(shard, progress, attempt.reads.take(), Some(&[]), deferred_checks)
         });
         if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
-            transaction.advance(self.own_group(), has_writes);
+            transaction.advance(self.own_group(), has_writes, None);
         }
         AttemptOutcome::Finished((recorded.map(|()| tag), wait))
     }

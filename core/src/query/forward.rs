@@ -8,7 +8,7 @@ use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::{CommandTag, Spool};
 use basalt_expr::SessionValues;
-use basalt_plan::{Plan, Prepared};
+use basalt_plan::Prepared;
 use basalt_session::settings::IN_HOT_STANDBY;
 use basalt_session::{Call, Interrupt, SessionContext, SessionSequences, depends_on_schema};
 use basalt_shard::txn::receipts::WriteId;
@@ -18,6 +18,7 @@ use bytes::Bytes;
 
 use super::forwarded_settings::{ForwardedState, SESSION_USER};
 use super::local;
+use super::planning::needs_host;
 use super::receipt_source::{ReceiptSource, SharedResultWriter};
 use super::side_effects::SideEffects;
 use super::statement::Statement;
@@ -68,9 +69,8 @@ pub fn build_request(
     if call.context.settings.borrow().is_hot_standby() {
         settings.push((IN_HOT_STANDBY.to_owned(), "on".to_owned()));
     }
-    // The plan of a `CALL` does not cover the statements of the procedure.
-    let reads_channels =
-        call.prepared.access.reads_channels || matches!(call.prepared.plan, Plan::Call(_));
+    // A plan does not cover the statements of the routines that it calls.
+    let reads_channels = call.prepared.access.reads_channels || needs_host(call.prepared);
     let channels = if reads_channels { call.context.channels.names() } else { Vec::new() };
     ForwardedState { statement_time: call.context.statement_time, channels }
         .append_to(&mut settings);
@@ -110,7 +110,7 @@ fn hash_result_types(prepared: &Prepared) -> u32 {
 
 /// Returns the plan `planned` of `forwarded`. Fails with [`SqlError::other_release`] if the sender
 /// inferred other result types, or has accepted syntax that this instance does not.
-fn check_same_plan(
+pub fn check_same_plan(
     forwarded: &ForwardedStatement,
     planned: SqlResult<Arc<Prepared>>,
 ) -> SqlResult<Arc<Prepared>> {
@@ -189,7 +189,16 @@ impl PendingResponse {
         let types = rows.types().to_vec();
         let (spool, rows) = (Some(rows.finish()), Shipment::default());
         let (warnings, changes) = (side_effects.take_warnings(), side_effects.session_changes());
-        let response = ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes };
+        let response = ResponseKind::Rows {
+            tag,
+            count,
+            types,
+            rows,
+            warnings,
+            sequences,
+            changes,
+            report: None,
+        };
         PendingResponse { response, wait, commits, spool }
     }
 }
@@ -207,6 +216,10 @@ async fn run_request(
     let context = session_context(instance, forwarded, interrupt).await?;
     let planned = plan_forwarded(instance, forwarded, &context, &types, interrupt).await;
     let prepared = check_same_plan(forwarded, planned)?;
+    if prepared.hosted.is_some() {
+        // The sender would not have forwarded a statement that it knew to run user code.
+        return Err(SqlError::table_changed());
+    }
     let better = instance.borrow_mut().specialize(&context, &prepared, &params);
     let prepared = better.unwrap_or(prepared);
     if forwarded.follower.is_none() && !instance.borrow().can_run_locally(&prepared) {
@@ -241,14 +254,14 @@ async fn run_request(
         Ok(tag) => {
             let commits = forwarded.transaction.is_none() && !prepared.access.writes.is_empty();
             let sequences = sequences.map(|sequences| sequences.borrow().clone());
-            PendingResponse::with_rows(
-                tag,
-                rows.into_inner(),
-                side_effects,
-                wait,
-                commits,
-                sequences,
-            )
+            let rows = rows.into_inner();
+            let mut pending =
+                PendingResponse::with_rows(tag, rows, side_effects, wait, commits, sequences);
+            if let ResponseKind::Rows { report, .. } = &mut pending.response {
+                let of_reads = context.transaction.as_ref().and_then(|own| own.last_report());
+                *report = of_reads.or_else(|| instance.borrow().position_report());
+            }
+            pending
         }
         Err(error) => {
             let response = ResponseKind::Failed(error);
@@ -289,13 +302,7 @@ pub async fn plan_forwarded(
 ) -> SqlResult<Arc<Prepared>> {
     catch_up(instance, interrupt).await?;
     match instance.borrow_mut().prepare(context, &forwarded.sql, types) {
-        // The sender would not have forwarded a statement that it knew to run user code.
-        Ok(prepared)
-            if prepared.access.definitions == forwarded.definitions
-                && prepared.hosted.is_none() =>
-        {
-            Ok(prepared)
-        }
+        Ok(prepared) if prepared.access.definitions == forwarded.definitions => Ok(prepared),
         Err(error) if !depends_on_schema(&error) => Err(error),
         _ => {
             basalt_runtime::sometimes!("statement: sender has a different catalog");
@@ -306,7 +313,8 @@ pub async fn plan_forwarded(
 
 type Parameters = (Vec<SqlType>, Vec<Datum>);
 
-fn decode_parameters(parameters: &[(SqlType, Option<Bytes>)]) -> SqlResult<Parameters> {
+/// Returns the types and values of the `parameters` of a forwarded statement.
+pub fn decode_parameters(parameters: &[(SqlType, Option<Bytes>)]) -> SqlResult<Parameters> {
     let mut types = Vec::with_capacity(parameters.len());
     let mut params = Vec::with_capacity(parameters.len());
     for (ty, value) in parameters {

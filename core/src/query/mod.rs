@@ -24,6 +24,7 @@ mod blind_update;
 mod bucket_function;
 pub mod call_context;
 pub mod catalog_view;
+pub mod delegation;
 mod dispatch;
 pub mod distributed;
 pub mod engine;

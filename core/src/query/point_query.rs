@@ -107,7 +107,7 @@ impl State {
         let written = sent.is_ok().then_some(&[][..]);
         let recorded = self.transactions.record(shard, progress, reads.take(), written, Vec::new());
         match (&sent, &recorded) {
-            (Ok(_), Ok(())) => transaction.advance(group, false),
+            (Ok(_), Ok(())) => transaction.advance(group, false, None),
             (Ok(_), Err(_)) => {}
             (Err(_), _) if !is_done => return None,
             // A failed statement still counts as a read, because its error may depend on rows.

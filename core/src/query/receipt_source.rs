@@ -45,6 +45,7 @@ impl ReceiptSource<'_> {
                     warnings: Vec::new(),
                     sequences: self.sequences.map(|sequences| sequences.borrow().clone()),
                     changes: self.side_effects.session_changes(),
+                    report: None,
                 },
                 None => ResponseKind::Failed(outcome_unknown().with_detail(
                     "The statement committed, but the rows that it returned were lost.",

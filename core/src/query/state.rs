@@ -13,6 +13,7 @@ use basalt_shard::sequences::Sequences;
 use basalt_storage::Store;
 use basalt_types::function_def::FunctionDef;
 
+use super::delegation::Delegation;
 use super::distributed::held_writes::HeldWrites;
 use super::scheduler::SliceScheduler;
 use super::shared_resources::StatementResources;
@@ -42,6 +43,7 @@ pub struct QueryState {
     /// The parsed bodies of routines.
     pub programs: BTreeMap<ProgramKey, (Arc<FunctionDef>, Rc<Program>)>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
+    pub delegation: Delegation,
 }
 
 impl QueryState {
@@ -55,6 +57,7 @@ impl QueryState {
             clock_time: Cell::default(),
             programs: BTreeMap::new(),
             held_writes: BTreeMap::new(),
+            delegation: Delegation::default(),
         }
     }
 }

@@ -173,6 +173,12 @@ impl Dispatcher<'_> {
         }
     }
 
+    fn publish_local_reads(&self) {
+        if let Some(transaction) = &self.call.context.transaction {
+            self.instance.borrow_mut().publish_local_reads(transaction);
+        }
+    }
+
     async fn offer_to_followers(&mut self, rows: &mut dyn RowSink) -> Progress {
         let followers = self.followers.as_mut().expect("the statement may use followers");
         let route = self.route.get().expect("the statement has been routed");
@@ -221,6 +227,7 @@ impl Dispatcher<'_> {
             self.attempts.is_distributed = true;
             self.choose_route()?;
         }
+        self.publish_local_reads();
         let result = boxed(|| coordinator::run(instance, statement, call.interrupt, rows)).await;
         let now = instance.borrow().now.mono;
         if result.as_ref().is_err_and(|error| self.reroutes.allows_within(error, now, self.timeout))
@@ -235,6 +242,7 @@ impl Dispatcher<'_> {
         let Dispatcher { instance, call, statement, .. } = *self;
         let Attempts { commits, deadline, has_lost_response, .. } = self.attempts;
         self.next_attempt();
+        self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
         let request = forward::build_request(group, call, statement.side_effects)?;
         // Even a statement that fails can leave row locks on the leader.
@@ -278,9 +286,10 @@ impl Dispatcher<'_> {
         rows: &mut dyn RowSink,
     ) -> Progress {
         let Dispatcher { instance, call, statement, .. } = *self;
-        let ResponseKind::Rows { types, rows: result, changes, .. } = &mut response else {
+        let ResponseKind::Rows { types, rows: result, changes, report, .. } = &mut response else {
             return Err(SqlError::internal("unexpected response type"));
         };
+        instance.borrow_mut().observe_report(group, *report);
         // Repeat the statement's changes to its session first, because they can affect the format
         // of its rows.
         let applied = std::mem::take(changes)
@@ -359,7 +368,7 @@ fn process_response(
     response: ResponseKind,
     delivered: SqlResult<()>,
 ) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, warnings, sequences, .. } = response else {
+    let ResponseKind::Rows { tag, count, warnings, sequences, report, .. } = response else {
         return Err(SqlError::internal("unexpected response type"));
     };
     if let Some(sequences) = sequences {
@@ -374,7 +383,7 @@ fn process_response(
         return if writes { done.map_err(|_| outcome_unknown()) } else { done };
     };
     if done.is_ok() {
-        transaction.advance(group, writes);
+        transaction.advance(group, writes, report);
         if writes {
             let rows = usize::try_from(count).unwrap_or(usize::MAX);
             transaction.count_written(rows, call.bytes());

@@ -17,6 +17,7 @@ use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
 
 use super::host::SqlHost;
+use super::own_transaction::must_be_serializable;
 use super::{body, routed};
 use crate::errors::{failed, not_retried, outcome_unknown};
 use crate::plugin::{self, remote_call};
@@ -60,8 +61,7 @@ pub fn execute<'a>(
             let sent = if output.is_empty() { Ok(()) } else { rows.row(&output) };
             let sent = sent.map_err(|error| match call.context.transaction {
                 Some(_) => error,
-                None => outcome_unknown()
-                    .with_detail(format!("The call's result cannot be sent: {}.", error.message)),
+                None => result_not_sent(&error),
             });
             let tag =
                 Tag { command: if plan.procedure.oid == 0 { "DO" } else { "CALL" }, rows: None };
@@ -77,17 +77,43 @@ pub fn execute<'a>(
             };
             outcome(run_on_host(instance, call, &mut fire).await)
         }),
-        _ => Box::pin(async move {
-            let mut copy = call.context.routines.copy.take();
-            let mut statement = |host: &mut SqlHost<'_>| {
-                rows.restart();
-                host.run_hosted(call.prepared, call.params, rows, copy.as_mut())
-            };
-            let called = run_on_host(instance, call, &mut statement).await;
-            call.context.routines.copy.replace(copy);
-            outcome(called)
-        }),
+        _ => Box::pin(async move { outcome(run_hosted(instance, call, rows).await) }),
     }
+}
+
+/// Runs a statement that calls functions or fires triggers, here or at the leader of its database.
+async fn run_hosted(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    rows: &mut dyn RowSink,
+) -> SqlResult<Called<Tag>> {
+    let mut copy = call.context.routines.copy.take();
+    if copy.is_none()
+        && routed::destination(&instance.borrow(), call, &[]).is_some()
+        && let Some(done) = Box::pin(routed::send(instance, call, &[])).await?
+    {
+        done.rows.iter().try_for_each(|row| rows.row(row)).map_err(|error| {
+            if call.context.routines.has_committed.get() { result_not_sent(&error) } else { error }
+        })?;
+        let output = done.tag(call.prepared);
+        let notices = done.notices.into_iter().map(routed::as_notice).collect();
+        return Ok(Called { output, notices, barrier: None });
+    }
+    let mut statement = |host: &mut SqlHost<'_>| {
+        rows.restart();
+        let tag = host.run_hosted(call.prepared, call.params, rows, copy.as_mut())?;
+        let returned = tag.rows.filter(|_| call.prepared.columns.is_some());
+        routed::review(host, call, returned.unwrap_or(0));
+        Ok(tag)
+    };
+    let called = run_on_host(instance, call, &mut statement).await;
+    call.context.routines.copy.replace(copy);
+    called
+}
+
+/// Returns the `08007` error for a statement that has committed, but whose rows `error` withholds.
+fn result_not_sent(error: &SqlError) -> SqlError {
+    outcome_unknown().with_detail(format!("The result cannot be sent: {}.", error.message))
 }
 
 /// One attempt at the work of a statement.
@@ -161,11 +187,11 @@ async fn run(
         }
     };
     if is_autocommit
-        && routed::remote_owner(&instance.borrow(), plan, &arguments).is_some()
-        && let Some(done) = Box::pin(routed::send(instance, call, plan, &arguments)).await?
+        && routed::destination(&instance.borrow(), call, &arguments).is_some()
+        && let Some(mut done) = Box::pin(routed::send(instance, call, &arguments)).await?
     {
         let notices = done.notices.into_iter().map(routed::as_notice).collect();
-        return Ok(Called { output: done.outputs, notices, barrier: None });
+        return Ok(Called { output: done.rows.pop().unwrap_or_default(), notices, barrier: None });
     }
     if is_autocommit
         && remote_call::is_needed(&instance.borrow(), &plan.procedure)
@@ -176,7 +202,7 @@ async fn run(
     }
     run_on_host(instance, call, &mut |host| {
         host.frames.current.owns_transaction = is_autocommit;
-        body::run(host, plan, &arguments)
+        body::run(host, plan, &arguments).inspect(|_| routed::review(host, call, 1))
     })
     .await
 }
@@ -222,11 +248,8 @@ fn run_transaction<T>(
     let mut retries = host.retry_policy();
     // A rollback keeps prepared statements, but a repeated `PREPARE` must not find its own.
     let statements = host.context.routines.statements.borrow().clone();
-    // A plugin has settings of its own, and is always serializable.
-    let is_plugin =
-        matches!(&prepared.plan, Plan::Call(plan) if plan.procedure.body == FunctionBody::Plugin);
     loop {
-        if is_plugin || prepared.needs_serializable() {
+        if must_be_serializable(prepared) {
             host.begin(false)
         } else {
             host.begin_for_session();

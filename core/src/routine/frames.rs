@@ -41,6 +41,8 @@ pub struct Frames {
     pub settings_before: Option<SettingOverrides>,
     /// Whether a procedure has committed, so that the statement must not be repeated.
     pub has_committed: bool,
+    /// Whether a routine has done something that is possible only on the instance of its session.
+    pub has_used_session: bool,
     /// The start of the client's statement, in microseconds since 2000-01-01 UTC.
     pub statement_time: i64,
     /// The size of the notices that the host keeps.

@@ -56,7 +56,7 @@ pub struct SqlHost<'a> {
     pub instance: &'a InstanceHandle,
     pub interrupt: &'a Interrupt,
     /// The role, settings and transaction of the next statement. A context that `is_remote` belongs
-    /// to a [routed call](super::routed), which is confined to this replica set.
+    /// to a [routed statement](super::routed), which is confined to this replica set.
     pub context: SessionContext,
     /// The notices of the statements that have run.
     pub notices: Vec<Notice>,
@@ -193,6 +193,7 @@ impl SqlHost<'_> {
     /// Fails a routed call, so that it is run again on its session's instance. Does nothing if the
     /// call already runs there.
     pub(super) fn require_session(&mut self) -> SqlResult<()> {
+        self.frames.has_used_session = true;
         if !self.context.is_remote {
             return Ok(());
         }
@@ -467,6 +468,7 @@ impl SqlHost<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         runner::check(self.caller(), &mut self.context, prepared)?;
+        self.frames.has_used_session |= runner::needs_session_instance(prepared);
         if self.frames.settings_before.is_some() && !matches!(prepared.plan, Plan::Session(_)) {
             self.fix_isolation_level()?;
         }
@@ -590,7 +592,8 @@ impl SqlHost<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         transaction.enter_statement(transaction.is_read_committed());
-        if prepared.access.may_wait {
+        // A routed statement returns to its session before it runs such a function.
+        if prepared.access.may_wait && !self.context.is_remote {
             transaction.routines.update(|state| RoutineState { has_side_effects: true, ..state });
         }
         let count = self.run_statement(prepared, params, rows)?;

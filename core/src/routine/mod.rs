@@ -19,7 +19,7 @@
 //! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
 //! | [`body`] | one execution of a procedure |
 //! | [`call`] | the statements that need a host, as the engine sees them |
-//! | [`routed`] | both ends of a `CALL` that runs at the leader of its rows |
+//! | [`routed`] | both ends of a statement that runs, with its user code, at the leader of its rows |
 //!
 //! Procedural code runs at the coordinator of its transaction. Its statements go through the same
 //! engine as a client's, so they behave alike wherever their rows are.

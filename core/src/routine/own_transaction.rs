@@ -3,11 +3,20 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Host, NullSink};
+use basalt_plan::{Plan, Prepared};
 use basalt_session::runner;
 use basalt_session::temporary_tables::plan_without_triggers;
 use basalt_session::{Engine, LockReleaseScope};
+use basalt_types::function_def::FunctionBody;
 
 use super::host::SqlHost;
+
+/// Returns whether the autocommit statement `prepared` ignores its session's isolation level.
+pub(super) fn must_be_serializable(prepared: &Prepared) -> bool {
+    // A plugin has settings of its own.
+    prepared.needs_serializable()
+        || matches!(&prepared.plan, Plan::Call(plan) if plan.procedure.body == FunctionBody::Plugin)
+}
 
 impl SqlHost<'_> {
     /// Begins a transaction with the modes that the session's settings specify.

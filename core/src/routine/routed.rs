@@ -1,17 +1,25 @@
-//! A `CALL` that runs at the leader of its rows.
+//! An autocommit statement that runs, with all its user code, at the leader of its rows.
 //!
-//! `basalt.route_by` names the row that a procedure works on. An autocommit call is sent to that
-//! row's leader, where all its statements are local, so it takes one round trip and one log entry.
+//! All the statements of its routines and triggers are local there, so it takes one round trip and
+//! one log entry. The leader is known in two cases:
 //!
-//! The call is a [forwarded write](crate::txn::forwarded_write): its result is logged with its rows,
-//! and so survives a lost response. That works only for a commit on one replica set. If the
-//! procedure turns out to need another one, or to change its session, the leader rolls it back and
-//! the client's instance runs it instead. The route therefore never affects the result.
+//! - A procedure's `basalt.route_by` names the row that it works on.
+//! - One replica set has the whole database, and the statement has proved to be
+//!   [worth delegating](crate::query::delegation).
+//!
+//! The statement is a [forwarded write](crate::txn::forwarded_write): its result is logged with its
+//! rows, and so survives a lost response. That works only for a commit on one replica set. If it
+//! turns out to need another one, or to change its session, the leader rolls it back and the
+//! client's instance runs it instead. The route therefore never affects the result.
+
+use std::sync::Arc;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, format, wire_struct};
-use basalt_exec::key_encoding;
-use basalt_plan::{CallPlan, Plan};
-use basalt_session::{Call, Interrupt, Notice, SessionSequences};
+use basalt_exec::{CommandTag, Host, RowSink, key_encoding};
+use basalt_parser::ForwardMode;
+use basalt_plan::{CallPlan, Plan, Prepared};
+use basalt_session::follower_reads::ReadPreference;
+use basalt_session::{Call, Interrupt, Notice, SessionSequences, Tag, Transaction, runner};
 use basalt_shard::txn::receipts::{Receipt, WriteId};
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
@@ -19,8 +27,10 @@ use bytes::Bytes;
 
 use super::body;
 use super::host::{SqlHost, is_fatal};
+use super::own_transaction::must_be_serializable;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::plugin;
+use crate::query::delegation::StatementKey;
 use crate::query::forward;
 use crate::query::side_effects::SideEffects;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
@@ -32,14 +42,64 @@ use crate::wait::{self, unless_interrupted};
 /// The maximum size of a result that is logged, in bytes.
 const LOGGED_BYTES_MAX: usize = 4 << 10;
 
-/// The response to a routed call.
+/// The maximum size of the rows of a routed statement, in bytes. One that has more is sent back.
+const RESULT_BYTES_MAX: usize = 256 << 10;
+/// The maximum number of rows that a statement returns if it is worth delegating.
+const RESULT_ROWS_MAX: u64 = 100;
+
+/// The response to a routed statement.
 pub struct RoutedResult {
-    pub outputs: Vec<Datum>,
+    /// The result rows. A `CALL` has one, with its output parameters.
+    pub rows: Vec<Vec<Datum>>,
+    /// The number of rows in the command tag.
+    count: u64,
     pub notices: Vec<SqlError>,
     sequences: SessionSequences,
+    has_written: bool,
 }
 
-wire_struct!(RoutedResult { outputs, notices, sequences });
+wire_struct!(RoutedResult { rows, count, notices, sequences, has_written });
+
+impl RoutedResult {
+    /// Returns the command tag of this result of the hosted statement `prepared`.
+    pub fn tag(&self, prepared: &Prepared) -> Tag {
+        command_of(prepared).map_or_else(Tag::default, |tag| tag(self.count).into())
+    }
+}
+
+/// Returns the constructor of the command tag of `prepared`, if it is a query or DML.
+fn command_of(prepared: &Prepared) -> Option<fn(u64) -> CommandTag> {
+    match &prepared.plan {
+        Plan::Query(_) => Some(CommandTag::Select),
+        Plan::Insert(_) => Some(CommandTag::Insert),
+        Plan::Update(_) => Some(CommandTag::Update),
+        Plan::Delete(_) => Some(CommandTag::Delete),
+        Plan::Merge(_) => Some(CommandTag::Merge),
+        _ => None,
+    }
+}
+
+/// The rows of a routed statement.
+#[derive(Default)]
+struct BoundedRows {
+    rows: Vec<Vec<Datum>>,
+    bytes: usize,
+}
+
+impl RowSink for BoundedRows {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        self.bytes += size_of::<Vec<Datum>>() + values.iter().map(Datum::data_bytes).sum::<usize>();
+        if self.bytes > RESULT_BYTES_MAX {
+            return Err(SqlError::bucket_not_owned());
+        }
+        self.rows.push(values.to_vec());
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        *self = BoundedRows::default();
+    }
+}
 
 /// Restores the severity of a notice that has been sent to another instance.
 pub fn as_notice(message: SqlError) -> Notice {
@@ -47,9 +107,73 @@ pub fn as_notice(message: SqlError) -> Notice {
     Notice { severity: if is_warning { "WARNING" } else { "NOTICE" }, message }
 }
 
-/// Returns the replica set that a call should be sent to, or `None` if the procedure has no route,
-/// this instance leads that replica set, or its tier does not run the procedure's plugin.
-pub fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Option<GroupId> {
+/// Returns the key under which the verdict on delegating `call` is kept, or `None` if a statement
+/// of its kind or with its settings is never delegated.
+fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
+    let Call { prepared, context, .. } = call;
+    let is_supported = match &prepared.plan {
+        // All `DO` blocks have the same query ID.
+        Plan::Call(plan) => plan.procedure.oid != 0 && plan.procedure.body != FunctionBody::Plugin,
+        _ => command_of(prepared).is_some() && prepared.analyze.is_none(),
+    };
+    let settings = context.settings.borrow();
+    // A plan without a query ID has been derived from that of its text.
+    let is_allowed = is_supported
+        && prepared.query_id != 0
+        && context.transaction.is_none()
+        && !context.is_remote
+        && !runner::needs_session_instance(prepared)
+        && prepared.access.forward.unwrap_or(settings.routing().forward) == ForwardMode::On
+        && settings.read_preference() == ReadPreference::Leader;
+    is_allowed.then_some((context.database, prepared.query_id))
+}
+
+/// Returns the replica set that has the whole database of `call`, unless this instance leads it.
+fn remote_home(state: &State, call: &Call<'_>) -> Option<GroupId> {
+    state.sole_owner(call.context.database).filter(|owner| is_remote(state, *owner))
+}
+
+fn is_remote(state: &State, group: GroupId) -> bool {
+    group != state.own_group() || !state.is_shard_leader()
+}
+
+/// Notes whether `call` is worth delegating. Its work has just succeeded on `host`, in a
+/// transaction that has yet to commit, and has returned `rows` rows.
+pub(super) fn review(host: &SqlHost<'_>, call: &Call<'_>, rows: u64) {
+    let state = &mut *host.instance.borrow_mut();
+    let Some((owner, key)) = remote_home(state, call).zip(delegation_key(call)) else { return };
+    let has_used_owner = |own: &Transaction| own.involved().contains(&owner);
+    if rows <= RESULT_ROWS_MAX
+        && !needs_session(host)
+        && host.context.transaction.as_deref().is_some_and(has_used_owner)
+    {
+        state.query.delegation.record_candidate(key, state.now.mono);
+    }
+}
+
+/// Returns whether the routines of `host` have had effects that only their session can complete.
+fn needs_session(host: &SqlHost<'_>) -> bool {
+    let loses_severity =
+        |notice: &Notice| as_notice(notice.message.clone()).severity != notice.severity;
+    host.frames.has_used_session
+        || host.context.channels.statement_actions.borrow().count() > 0
+        || host.notices.iter().any(loses_severity)
+}
+
+/// Returns the replica set that the autocommit statement `call` should be sent to, or `None` if
+/// this instance should run it. `arguments` are those of a `CALL`.
+pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Option<GroupId> {
+    match &call.prepared.plan {
+        Plan::Call(plan) if plan.route.is_some() => remote_owner(state, plan, arguments),
+        _ => remote_home(state, call).filter(|_| {
+            delegation_key(call).is_some_and(|key| state.query.delegation.is_delegated(key))
+        }),
+    }
+}
+
+/// Returns the owner of the row that a procedure's route names, or `None` if this instance leads
+/// that replica set, or its tier does not run the procedure's plugin.
+fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Option<GroupId> {
     let route = plan.route.as_ref()?;
     if route.arguments.iter().any(|at| arguments[*at].is_null()) {
         return None;
@@ -61,25 +185,24 @@ pub fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Opti
     };
     let bucket = key_encoding::bucket(&route.table, value);
     let owner = state.bucket_map.owner(bucket.ok()?);
-    let is_remote = owner != state.own_group() || !state.is_shard_leader();
-    (is_remote && plugin::procedure::may_run_in(state, &plan.procedure, owner)).then_some(owner)
+    (is_remote(state, owner) && plugin::procedure::may_run_in(state, &plan.procedure, owner))
+        .then_some(owner)
 }
 
-/// Runs an autocommit call at the leader of its route. Returns `None` if nothing has happened and
-/// this instance must run the call.
+/// Runs an autocommit statement at its [`destination`]. Returns `None` if nothing has happened and
+/// this instance must run it.
 ///
 /// # Errors
-/// The procedure's error, `57P03` if there is no leader, or `08007` if the outcome is unknown.
+/// The statement's error, `57P03` if there is no leader, or `08007` if the outcome is unknown.
 pub async fn send(
     instance: &InstanceHandle,
     call: &Call<'_>,
-    plan: &CallPlan,
     arguments: &[Datum],
 ) -> SqlResult<Option<RoutedResult>> {
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
         call.interrupt.check()?;
-        let Some(group) = remote_owner(&instance.borrow(), plan, arguments) else {
+        let Some(group) = destination(&instance.borrow(), call, arguments) else {
             return Ok(None);
         };
         if instance.borrow().now.mono >= deadline {
@@ -97,11 +220,16 @@ pub async fn send(
             Some(RpcOutcome::Response(ResponseKind::Payload(result))) => {
                 let mut result: RoutedResult = decode(result).map_err(|_| outcome_unknown())?;
                 call.context.sequences.replace(std::mem::take(&mut result.sequences));
+                call.context.routines.has_committed.set(result.has_written);
                 return Ok(Some(result));
             }
             Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
-                if error.is_bucket_not_owned() {
+                if error.is_bucket_not_owned() || error.is_other_release() {
                     basalt_runtime::sometimes!("routine: a routed call returns to its sender");
+                    if let Some(key) = delegation_key(call) {
+                        let state = &mut *instance.borrow_mut();
+                        state.query.delegation.record_return(key, state.now.mono);
+                    }
                     return Ok(None);
                 }
                 let cause = call.interrupt.check().err();
@@ -119,7 +247,7 @@ pub async fn send(
     }
 }
 
-/// Runs the call `statement` with the encoded `arguments` for another instance, as the write `id`.
+/// Runs `statement` for another instance, as the write `id`. `arguments` are those of a `CALL`.
 pub async fn serve(
     instance: &InstanceHandle,
     statement: &ForwardedStatement,
@@ -129,22 +257,28 @@ pub async fn serve(
 ) -> ResponseKind {
     let served = async {
         let context = forward::session_context(instance, statement, interrupt).await?;
-        let types: Vec<_> = statement.parameters.iter().map(|(ty, _)| *ty).collect();
-        let prepared =
-            forward::plan_forwarded(instance, statement, &context, &types, interrupt).await?;
+        let (types, params) = forward::decode_parameters(&statement.parameters)?;
+        let planned = forward::plan_forwarded(instance, statement, &context, &types, interrupt);
+        let prepared = forward::check_same_plan(statement, planned.await)?;
+        let better = instance.borrow_mut().specialize(&context, &prepared, &params);
+        let prepared = better.unwrap_or(prepared);
         let arguments: Vec<Datum> = decode(arguments)?;
-        let plan = match &prepared.plan {
-            Plan::Call(plan) if plan.procedure.inputs().count() == arguments.len() => plan,
-            _ => return Err(SqlError::internal("the routed statement is not the expected CALL")),
+        let can_run = match &prepared.plan {
+            Plan::Call(plan) => {
+                plan.procedure.inputs().count() == arguments.len()
+                    && plugin::procedure::is_hosted(&instance.borrow(), &plan.procedure)
+            }
+            _ => prepared.hosted.is_some() && command_of(&prepared).is_some(),
         };
-        if !plugin::procedure::is_hosted(&instance.borrow(), &plan.procedure) {
+        if !can_run {
             return Err(SqlError::bucket_not_owned());
         }
+        let values = if prepared.hosted.is_some() { &params } else { &arguments };
         SqlHost::run(instance, interrupt, context, |host| {
             host.share_statement_time();
             let mut retries = host.retry_policy();
             loop {
-                let error = match attempt(host, plan, &arguments, id) {
+                let error = match attempt(host, &prepared, values, id) {
                     Ok(response) => return Ok(response),
                     Err(error) => host.abort(error),
                 };
@@ -158,7 +292,13 @@ pub async fn serve(
                 if is_deposed && error.state != SqlState::TransactionResolutionUnknown {
                     return Ok(ResponseKind::NotLeader(None));
                 }
-                host.retry(error, &mut retries)?;
+                host.retry(error.clone(), &mut retries)?;
+                if error.is_table_changed()
+                    && prepared.hosted.is_some()
+                    && !host.is_current(&prepared)
+                {
+                    return Err(error);
+                }
             }
         })
         .await
@@ -166,21 +306,29 @@ pub async fn serve(
     served.await.unwrap_or_else(ResponseKind::Failed)
 }
 
-/// Runs a routed call once, and commits it with its receipt.
+/// Runs a routed statement once, and commits it with its receipt. `values` are the arguments of a
+/// `CALL`, and the parameters of any other statement.
 fn attempt(
     host: &mut SqlHost<'_>,
-    plan: &CallPlan,
-    arguments: &[Datum],
+    prepared: &Arc<Prepared>,
+    values: &[Datum],
     id: WriteId,
 ) -> SqlResult<ResponseKind> {
     let settings = host.context.settings.clone();
     let (version, overrides) = (settings.borrow().version(), settings.borrow().overrides());
-    let uses_settings = plan.procedure.body != FunctionBody::Plugin;
-    let is_read_committed = uses_settings && settings.borrow().is_read_committed();
-    host.begin(is_read_committed);
-    host.frames.current.owns_transaction = true;
-    let outputs = body::run(host, plan, arguments)
-        .and_then(|outputs| host.fire_deferred(true).map(|()| outputs));
+    host.begin(!must_be_serializable(prepared) && settings.borrow().is_read_committed());
+    let mut rows = BoundedRows::default();
+    let count = match &prepared.plan {
+        Plan::Call(plan) => {
+            host.frames.current.owns_transaction = true;
+            body::run(host, plan, values).map(|outputs| rows.rows.push(outputs)).map(|()| 0)
+        }
+        _ => {
+            basalt_runtime::sometimes!("routine: a statement is delegated to its leader");
+            host.run_hosted(prepared, values, &mut rows, None).map(|tag| tag.rows.unwrap_or(0))
+        }
+    };
+    let count = count.and_then(|count| host.fire_deferred(true).map(|()| count));
     if settings.borrow().version() != version
         && !settings.borrow().overrides().lasts_like(&overrides)
     {
@@ -190,24 +338,22 @@ fn attempt(
     if settings.borrow().version() != version {
         host.apply_settings();
     }
-    let outputs = outputs?;
-    let notifies = host.context.channels.statement_actions.borrow().count() > 0;
-    let loses_severity =
-        |notice: &Notice| as_notice(notice.message.clone()).severity != notice.severity;
-    if notifies || host.notices.iter().any(loses_severity) {
+    let count = count?;
+    if needs_session(host) {
         return Err(SqlError::bucket_not_owned());
     }
     let notices = host.notices.drain(..).map(|notice| notice.message).collect();
     let sequences = host.context.sequences.borrow().clone();
-    let result = encode(&RoutedResult { outputs, notices, sequences });
     let transaction = host.transaction()?;
-    if !transaction.has_written() {
+    let has_written = transaction.has_written();
+    let result = encode(&RoutedResult { rows: rows.rows, count, notices, sequences, has_written });
+    if !has_written {
         return host.commit_durably().map(|()| ResponseKind::Payload(result));
     }
     let logged = match result.len() <= LOGGED_BYTES_MAX {
         true => ResponseKind::Payload(result.clone()),
         false => ResponseKind::Failed(
-            outcome_unknown().with_detail("The call committed, but its result was lost."),
+            outcome_unknown().with_detail("The statement committed, but its result was lost."),
         ),
     };
     let (instance, group) = (host.instance, host.instance.borrow().own_group());

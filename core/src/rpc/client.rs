@@ -260,7 +260,11 @@ fn start_request(
     }
     let (request, completion) = state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
     let id = request.id;
-    state.send_to(to, Lane::Fast, Body::Request(request));
+    if request.kind.may_ride() {
+        state.rpc.riders.push(address, Body::Request(request), state.now.mono);
+    } else {
+        state.send_to(to, Lane::Fast, Body::Request(request));
+    }
     Some((RequestGuard { instance, to, id }, completion))
 }
 

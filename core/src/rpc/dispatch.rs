@@ -54,6 +54,7 @@ async fn handle_request(
         interrupted.await;
         std::future::pending().await
     };
+    let may_ride = kind.response_may_ride();
     let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     if interrupt.reason() == Some(InterruptReason::Disconnected)
@@ -63,6 +64,10 @@ async fn handle_request(
         instance.borrow_mut().abort_transactions_of(&from);
     }
     instance.borrow_mut().rpc.inflight.end(&from, id);
+    if may_ride && matches!(kind, ResponseKind::Done) {
+        let state = &mut *instance.borrow_mut();
+        return state.rpc.riders.push(from, Body::Response(Response { id, kind }), state.now.mono);
+    }
     // A long result must not delay heartbeats and commits.
     let lane = match &kind {
         ResponseKind::Batch(_)

@@ -6,6 +6,7 @@
 //! tag       u8       the variant of `Body`
 //! body               the variant's fields, in declaration order
 //! catalog   varint   only in a request or response
+//! riders    list     only in a request or response: the tag and body of each
 //! ```
 //! The receiver drops messages from other clusters. This header and the ID that starts a request are
 //! the same in all formats, so that an instance can refuse a request of a newer release.
@@ -29,6 +30,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 const REQUEST: u8 = 4;
+const RESPONSE: u8 = 5;
 
 /// A peer message, tagged with the sender's cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,6 +40,8 @@ pub struct Msg {
     /// other messages.
     pub catalog: CatalogVersion,
     pub body: Body,
+    /// The earlier requests and responses that [travel with](super::riders) a request or response.
+    pub riders: Vec<Body>,
 }
 
 /// The payload of a peer message.
@@ -144,12 +148,45 @@ impl Body {
     pub fn is_rpc(&self) -> bool {
         matches!(self, Body::Request(_) | Body::Response(_))
     }
+
+    /// Writes the tag and the fields of a request or response.
+    fn write_rpc(&self, w: &mut Writer) {
+        match self {
+            Body::Request(request) => {
+                w.u8(REQUEST);
+                w.varint(request.id);
+                w.option(request.boot.map(|boot| boot.0), Writer::u64);
+                request.kind.write(w);
+            }
+            Body::Response(response) => {
+                w.u8(RESPONSE);
+                w.varint(response.id);
+                response.kind.write(w);
+            }
+            _ => unreachable!("the message is neither a request nor a response"),
+        }
+    }
+
+    /// Reads the fields of the request or response that has the given `tag`.
+    fn read_rpc(tag: u8, r: &mut Reader) -> CodecResult<Body> {
+        match tag {
+            REQUEST => Ok(Body::Request(Request {
+                id: r.varint()?,
+                boot: r.option(|r| Ok(BootId(r.u64()?)))?,
+                kind: RequestKind::read(r)?,
+            })),
+            RESPONSE => {
+                Ok(Body::Response(Response { id: r.varint()?, kind: ResponseKind::read(r)? }))
+            }
+            tag => r.unknown_tag(tag),
+        }
+    }
 }
 
 impl Msg {
     /// Creates a message that reports no catalog version. `cluster` is a [tag](Msg::cluster_tag).
     pub fn new(cluster: u64, body: Body) -> Msg {
-        Msg { cluster, catalog: CatalogVersion(0), body }
+        Msg { cluster, catalog: CatalogVersion(0), body, riders: Vec::new() }
     }
 
     /// Returns the tag that identifies `cluster` in messages: the first 8 bytes of its UUID.
@@ -179,17 +216,7 @@ impl Msg {
                 w.u8(3);
                 reply.write(w);
             }
-            Body::Request(request) => {
-                w.u8(REQUEST);
-                w.varint(request.id);
-                w.option(request.boot.map(|boot| boot.0), Writer::u64);
-                request.kind.write(w);
-            }
-            Body::Response(response) => {
-                w.u8(5);
-                w.varint(response.id);
-                response.kind.write(w);
-            }
+            Body::Request(_) | Body::Response(_) => self.body.write_rpc(w),
             Body::SnapshotPull(pull) => {
                 w.u8(6);
                 w.varint(pull.group.0);
@@ -274,6 +301,7 @@ impl Msg {
         }
         if self.body.is_rpc() {
             self.catalog.write(w);
+            w.list(&self.riders, |w, rider| rider.write_rpc(w));
         }
     }
 
@@ -303,12 +331,7 @@ impl Msg {
             }
             2 => Body::Join(Box::new(Join::read(&mut r)?)),
             3 => Body::JoinReply(JoinReply::read(&mut r)?),
-            REQUEST => Body::Request(Request {
-                id: r.varint()?,
-                boot: r.option(|r| Ok(BootId(r.u64()?)))?,
-                kind: RequestKind::read(&mut r)?,
-            }),
-            5 => Body::Response(Response { id: r.varint()?, kind: ResponseKind::read(&mut r)? }),
+            tag @ (REQUEST | RESPONSE) => Body::read_rpc(tag, &mut r)?,
             6 => Body::SnapshotPull(SnapshotPull {
                 group: GroupId(r.varint()?),
                 index: LogIndex(r.varint()?),
@@ -343,9 +366,13 @@ impl Msg {
             18 => Body::ExpelReplicaset { request: r.varint()?, name: r.string()? },
             tag => return r.unknown_tag(tag),
         };
-        let catalog = if body.is_rpc() { Wire::read(&mut r)? } else { CatalogVersion(0) };
+        let mut msg = Msg::new(cluster, body);
+        if msg.body.is_rpc() {
+            msg.catalog = Wire::read(&mut r)?;
+            msg.riders = r.list(|r| Body::read_rpc(r.u8()?, r))?;
+        }
         r.finish()?;
-        Ok(Msg { cluster, catalog, body })
+        Ok(msg)
     }
 }
 
@@ -373,7 +400,7 @@ mod tests {
     use crate::rpc::stream_message::{Shipment, StreamBatch, StreamRef, StreamRequest};
     use crate::txn::fragment_message::FragmentResponse;
     use basalt_base::{BucketId, SqlState, TableId, Term, TransactionId, UserId};
-    use basalt_base::{DatabaseId, TransactionProgress};
+    use basalt_base::{DatabaseId, Timestamp, TransactionProgress};
     use basalt_cluster::activity::Activity;
     use basalt_cluster::activity::{
         ActivityCounters, AdvisoryLockStatus, Backend, BackendState, LoadSample, LockHolder,
@@ -381,6 +408,7 @@ mod tests {
     };
     use basalt_runtime::Lane;
     use basalt_runtime::memory::MemoryUse;
+    use basalt_session::horizon::{LeaderPosition, ReadReport};
     use basalt_shard::row_locks::RowWait;
     use basalt_types::SqlType;
     use proptest::prelude::*;
@@ -404,6 +432,11 @@ mod tests {
             },
             has_global_snapshot: false,
         }
+    }
+
+    fn report() -> ReadReport {
+        let position = LeaderPosition { term: Term(3), layout: 9, committed: Timestamp(70) };
+        ReadReport { position, unchanged_since: Some(Timestamp(60)) }
     }
 
     fn statistics() -> basalt_cluster::statistics::Statistics {
@@ -477,7 +510,8 @@ mod tests {
 
     fn round_trip(body: Body) {
         let catalog = CatalogVersion(if body.is_rpc() { 300 } else { 0 });
-        let msg = Msg { cluster: 7, catalog, body };
+        let riders = if body.is_rpc() { vec![body.clone()] } else { Vec::new() };
+        let msg = Msg { cluster: 7, catalog, body, riders };
         let mut bytes = Vec::new();
         msg.encode(&mut bytes);
         assert_eq!(Msg::decode(Bytes::from(bytes)).unwrap(), msg);
@@ -556,6 +590,7 @@ mod tests {
                 warnings: vec![SqlError::new(SqlState::Warning, "careful")],
                 sequences: None,
                 changes: basalt_session::SessionChanges::default(),
+                report: Some(report()),
             },
         }));
         round_trip(Body::Response(Response {
@@ -625,9 +660,9 @@ mod tests {
             buckets: 5,
             schema: CatalogVersion(3),
         };
-        let kind = ResponseKind::LookupResults(vec![found]);
+        let kind = ResponseKind::LookupResults(vec![found], Some(report()));
         round_trip(Body::Response(Response { id: 6, kind }));
-        let kind = ResponseKind::Prepared { has_read: true, clock: basalt_base::Timestamp(70) };
+        let kind = ResponseKind::Prepared { has_read: true, clock: Timestamp(70) };
         round_trip(Body::Response(Response { id: 6, kind }));
         let response = FragmentResponse { shipments: vec![rows], buckets: 3, ..Default::default() };
         let kind = ResponseKind::Fragment(Box::new(response));

@@ -22,6 +22,7 @@ pub(crate) mod pending_requests;
 pub(crate) mod relay;
 pub(crate) mod relay_state;
 pub mod request;
+pub mod riders;
 pub mod row_codec;
 pub(crate) mod state;
 pub mod stream_message;

@@ -11,6 +11,7 @@ use basalt_catalog::roles::ADMIN;
 use basalt_cluster::activity::Activity;
 use basalt_cluster::draft::CommitRequest;
 use basalt_consensus::raft;
+use basalt_session::horizon::ReadReport;
 use basalt_session::{Notification, SessionChanges, SessionSequences};
 use basalt_shard::row_locks::RowWait;
 use basalt_shard::txn::receipts::WriteId;
@@ -126,8 +127,8 @@ pub enum RequestKind {
     Notify(Vec<Notification>),
     /// Terminates the recipient's listening sessions, because they may have missed a notification.
     NotificationsLost,
-    /// Runs a routed `CALL`, whose evaluated input parameters are encoded in `arguments`. Valid only
-    /// inside a `Write`.
+    /// Runs an autocommit statement with its user code. For a `CALL`, `arguments` has the evaluated
+    /// input parameters. Valid only inside a `Write`.
     Call {
         group: GroupId,
         statement: ForwardedStatement,
@@ -168,6 +169,22 @@ impl RequestKind {
             RequestKind::Statement { statement, .. } => statement.follower.is_some(),
             other => matches!(other, RequestKind::Follower { .. }),
         }
+    }
+
+    /// Returns whether no client waits for the request, so that it can be a [rider](super::riders).
+    pub fn may_ride(&self) -> bool {
+        use ShardRequest::{Delivered, Release};
+        matches!(self, RequestKind::Shard { request: Release { .. } | Delivered { .. }, .. })
+    }
+
+    /// Returns whether no client waits for the response, so that it can be a rider.
+    pub fn response_may_ride(&self) -> bool {
+        self.may_ride()
+            || matches!(
+                self,
+                RequestKind::RollBack { .. }
+                    | RequestKind::Shard { request: ShardRequest::End { .. }, .. }
+            )
     }
 
     pub fn write(&self, w: &mut Writer) {
@@ -488,6 +505,7 @@ pub enum ResponseKind {
         sequences: Option<SessionSequences>,
         /// The notifications and settings that the statement's session must take over.
         changes: SessionChanges,
+        report: Option<ReadReport>,
     },
     /// The index at which a proposed ring entry was applied, or the ring's commit index.
     Applied {
@@ -514,8 +532,8 @@ pub enum ResponseKind {
     SignalOutcome(SignalOutcome),
     /// The encoded result of a routed `CALL` or of a plugin's RPC handler.
     Payload(Bytes),
-    /// One result per lookup, in request order.
-    LookupResults(Vec<LookupResult>),
+    /// One result per lookup, in request order, and the age of the rows if it is known.
+    LookupResults(Vec<LookupResult>, Option<ReadReport>),
     /// The transaction is prepared. If `has_read`, it read rows that it did not write, so its read
     /// set must still be validated. Its stamp must be above `clock`.
     Prepared {
@@ -564,7 +582,16 @@ impl ResponseKind {
 
     pub fn write(&self, w: &mut Writer) {
         match self {
-            ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes } => {
+            ResponseKind::Rows {
+                tag,
+                count,
+                types,
+                rows,
+                warnings,
+                sequences,
+                changes,
+                report,
+            } => {
                 w.u8(1);
                 w.u8(*tag);
                 w.varint(*count);
@@ -573,6 +600,7 @@ impl ResponseKind {
                 warnings.write(w);
                 sequences.write(w);
                 changes.write(w);
+                report.write(w);
             }
             ResponseKind::Applied { index } => {
                 w.u8(2);
@@ -627,9 +655,10 @@ impl ResponseKind {
                 w.u8(9);
                 inner.write(w);
             }
-            ResponseKind::LookupResults(found) => {
+            ResponseKind::LookupResults(found, report) => {
                 w.u8(10);
                 found.write(w);
+                report.write(w);
             }
             ResponseKind::Prepared { has_read, clock } => {
                 w.u8(11);
@@ -702,6 +731,7 @@ impl ResponseKind {
                 warnings: Wire::read(r)?,
                 sequences: Wire::read(r)?,
                 changes: Wire::read(r)?,
+                report: Wire::read(r)?,
             },
             2 => ResponseKind::Applied { index: LogIndex(r.varint()?) },
             60 => ResponseKind::ReadIndex(Wire::read(r)?),
@@ -718,7 +748,7 @@ impl ResponseKind {
             90 => ResponseKind::RecoveryFacts(Wire::read(r)?, Wire::read(r)?),
             50 => ResponseKind::Payload(r.bytes()?),
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
-            10 => ResponseKind::LookupResults(Wire::read(r)?),
+            10 => ResponseKind::LookupResults(Wire::read(r)?, Wire::read(r)?),
             11 => ResponseKind::Prepared { has_read: r.bool()?, clock: Wire::read(r)? },
             210 => ResponseKind::Stamp(Wire::read(r)?),
             211 => ResponseKind::FeedPage(Wire::read(r)?),

@@ -5,12 +5,14 @@ use std::rc::Rc;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_runtime::{Mono, PeerAddr, Resolver};
+use basalt_session::horizon::Horizon;
 
 use super::address_book::AddressBook;
 use super::inflight_requests::InflightRequests;
 use super::message::BootId;
 use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
+use super::riders::Riders;
 use super::streams::Streams;
 
 /// An instance's outstanding requests and its knowledge of peers.
@@ -29,6 +31,9 @@ pub struct RpcState {
     /// The term and commit index that each replica set's leader last reported, for the ids of
     /// forwarded writes.
     pub log_positions: BTreeMap<GroupId, (Term, LogIndex)>,
+    /// The positions that the leaders of other replica sets have last reported.
+    pub horizon: Horizon,
+    pub riders: Riders,
     /// The tasks waiting for a group to have a known leader.
     pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
     /// The peers whose direct link is known to be down.
@@ -81,6 +86,8 @@ impl RpcState {
             leaders: BTreeMap::new(),
             leader_hints: BTreeMap::new(),
             log_positions: BTreeMap::new(),
+            horizon: Horizon::default(),
+            riders: Riders::default(),
             waiting_for_leader: Vec::new(),
             broken_links: BTreeSet::new(),
             reconnect_deadlines: BTreeMap::new(),

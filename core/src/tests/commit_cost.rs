@@ -20,6 +20,7 @@ fn record(body: &Body) -> bool {
         RequestKind::Shard { request, .. } => match request {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",
+            ShardRequest::Apply { .. } => "apply",
             ShardRequest::Decide { .. } => "decide",
             ShardRequest::End { .. } => "end",
             _ => "other",

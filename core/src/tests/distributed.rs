@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use basalt_base::{BucketId, SqlState};
+use basalt_base::BucketId;
 use basalt_cluster::RingEntry;
 use basalt_exec::{KeyRange, ScanSource};
 use basalt_session::Transaction;
@@ -14,7 +14,6 @@ use super::rebalance::{disable_draining, has_prepared, start_migration};
 use super::*;
 use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::txn::global_snapshot::take;
 use crate::txn::leader_state::LockedTables;
 
 const A: ConnId = ConnId(1);
@@ -163,8 +162,8 @@ fn cross_shard_transaction_is_atomic() {
         for sql in [touch.clone(), touch.replace('+', "-")] {
             assert!(world.returns(1 - at, B, &sql, "UPDATE 1"), "{:?}", world.response(1 - at, B));
         }
-        assert!(world.returns(at, A, &debit, "40001"), "{:?}", world.response(at, A));
-        assert!(world.returns(at, A, "commit", "ROLLBACK"), "{:?}", world.response(at, A));
+        // The update reveals nothing new, so only the commit validates the read of the other row.
+        world.expect(at, A, &[(&debit, "UPDATE 1"), ("commit", "40001")]);
         assert!(
             world.returns(at, B, &both, &format!("n200{after}")),
             "{:?}",
@@ -288,29 +287,6 @@ fn foreign_key_lookups_are_batched() {
     );
 }
 
-#[test]
-fn no_replica_set_freezes_while_another_defers_the_global_snapshot() {
-    let mut world = replica_sets(2);
-    let is_frozen = |world: &World| {
-        (0..2).any(|at| {
-            world
-                .state(at, |s| !s.current_leader_state().unwrap().freezes.by_transaction.is_empty())
-        })
-    };
-    assert!(world.returns(0, A, "begin read only", "BEGIN"));
-    let other = world.nodes[1].instance.as_ref().unwrap().state.clone();
-    let now = other.borrow().now.mono;
-    other.borrow_mut().current_leader_state_mut().unwrap().freezes.not_before =
-        now + Duration::from_millis(400);
-    world.query(0, A, "select 'n', count(*) from account");
-    for _ in 0..30 {
-        world.run(Duration::from_millis(10));
-        assert!(!is_frozen(&world));
-    }
-    world.run(Duration::from_millis(200));
-    assert!(world.received(0, A, "n1000"), "{:?}", world.response(0, A));
-}
-
 /// Checks that a read-only transaction's earlier reads are validated at commit if it has read
 /// another replica set at a later snapshot.
 #[test]
@@ -333,7 +309,7 @@ fn read_only_transaction_is_revalidated_after_a_later_read() {
 }
 
 /// Returns a statement that moves 10 from one account to another.
-fn transfer(from: u32, to: u32) -> String {
+pub fn transfer(from: u32, to: u32) -> String {
     format!(
         "update account set balance = balance + case id when {from} then -10 else 10 end
          where id in ({from}, {to})"
@@ -365,41 +341,6 @@ fn no_statement_sees_part_of_a_commit() {
             world.expect(0, B, &[(&transfer(b, a), "UPDATE 2")]);
         }
     }
-}
-
-#[test]
-fn a_read_only_transaction_reads_one_snapshot_and_commits() {
-    let mut world = replica_sets(2);
-    world.connect(0, B);
-    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
-    let balance = |id| format!("select 'n', balance, 'n' from account where id = {id}");
-    let total = ("select 'n', sum(balance) from account", "n100000");
-    for at in 0..2 {
-        for begin in [
-            "begin read only",
-            "begin isolation level repeatable read, read only",
-            "begin; set transaction isolation level serializable, read only, deferrable",
-        ] {
-            world.expect(at, A, &[(begin, "BEGIN"), (&balance(a), "n100n")]);
-            world.expect(0, B, &[(&transfer(a, b), "UPDATE 2")]);
-            world.expect(at, A, &[(&balance(b), "n100n"), total, ("commit", "COMMIT")]);
-            world.expect(0, B, &[(&transfer(b, a), "UPDATE 2")]);
-        }
-    }
-}
-
-#[test]
-fn global_snapshot_does_not_see_a_later_truncate() {
-    let mut world = replica_sets(2);
-    world.connect(0, B);
-    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
-    world.expect(0, B, &[("create table archive (id int primary key)", "CREATE TABLE")]);
-    let begin = ("begin isolation level repeatable read, read only", "BEGIN");
-    world.expect(0, A, &[begin, ("select 'n', count(*), 'n' from archive", "n0n")]);
-    // Only the replica set of `a` is written to, and only that of `b` is read afterward.
-    let insert = format!("insert into archive values ({a})");
-    world.expect(0, B, &[(&insert, "INSERT 0 1"), ("truncate account", "TRUNCATE TABLE")]);
-    world.expect(0, A, &[(&format!("select balance from account where id = {b}"), "40001")]);
 }
 
 /// Checks that a client never sees an error caused by a state that never existed. Such a state can
@@ -729,81 +670,6 @@ fn log_is_compacted_past_a_prepared_transaction() {
     world.check_stores();
 }
 
-/// Checks that a full scan of a sharded table under constant writes completes and sees a consistent
-/// snapshot.
-#[test]
-fn busy_table_is_read_at_a_consistent_snapshot() {
-    let mut world = replica_sets(2);
-    (0..2).for_each(|at| world.connect(at, B));
-    for at in 0..2 {
-        for round in 0..5 {
-            world.query(at, A, "select 'n', count(*), sum(balance) from account");
-            let mut transfers = 0;
-            for step in 0.. {
-                world.run(Duration::from_millis(1));
-                if world.response(at, A).is_some() {
-                    break;
-                }
-                assert!(step < 3_000, "no response after three seconds");
-                if step == 0 || world.response(1 - at, B).is_some() {
-                    transfers += 1;
-                    let (from, to) = (1 + (step * 7 + round) % 1000, 1 + (step * 13 + 5) % 1000);
-                    let transfer = format!(
-                        "update account set balance = balance + case when id = {from} then 1 else -1 end
-                         where id in ({from}, {to}) and {from} <> {to}"
-                    );
-                    world.query(1 - at, B, &transfer);
-                }
-            }
-            assert!(world.received(at, A, "n1000100000"), "{:?}", world.response(at, A));
-            assert!(transfers > 0);
-            world.run(Duration::from_millis(100));
-        }
-    }
-}
-
-/// Begins a transaction on `A` and makes its first statement conflict with concurrent writes until
-/// it pins a global snapshot.
-fn begin_on_pinned_snapshot(world: &mut World) {
-    let remote_id = one_account_per_set(world, 2)[1];
-    assert!(world.returns(0, A, "begin", "BEGIN"));
-    world.query(0, A, "select sum(balance) from account");
-    let write = format!("update account set balance = balance + 1 where id = {remote_id}");
-    world.query(1, B, &write);
-    let deadline = world.now + 3_000 * MS;
-    while world.response(0, A).is_none() {
-        assert!(world.now < deadline, "no response after three seconds");
-        world.run(Duration::from_micros(100));
-        if world.response(1, B).is_some() {
-            world.query(1, B, &write);
-        }
-    }
-    world.run(Duration::from_secs(6));
-    assert!(world.state(0, |s| s.transactions.has_pinned_buckets()));
-}
-
-/// Checks that a long `UPDATE` terminates in a transaction that has pinned a global snapshot.
-/// Retrying it would see the same stale rows forever, while blocking all other writers of the
-/// table.
-#[test]
-fn long_update_on_pinned_snapshot_terminates() {
-    let mut world = replica_sets(2);
-    (0..2).for_each(|at| world.connect(at, B));
-    let create = "create table g (k int, id int, v int, primary key (k, id)) distributed by (k)";
-    let k = accounts_in(&world, 1).next().unwrap();
-    let fill = format!("insert into g select {k}, generate_series(1, 20000), 0");
-    world.expect(0, A, &[(create, "CREATE TABLE"), (&fill, "INSERT 0 20000")]);
-    let update_one = format!("update g set v = v + 1 where k = {k} and id = 7");
-    begin_on_pinned_snapshot(&mut world);
-    world.expect(0, B, &[(&update_one, "UPDATE 1")]);
-    let update_many = format!("update g set v = 9 where k = {k} and id % 1000 = 7");
-    world.expect(0, A, &[(&update_many, "UPDATE 20"), ("commit", "40001")]);
-    begin_on_pinned_snapshot(&mut world);
-    world.expect(0, B, &[(&update_one, "UPDATE 1")]);
-    let lock = format!("select id from g where k = {k} and v = 1 for update");
-    world.expect(0, A, &[(&lock, "40001")]);
-}
-
 /// Checks that a long distributed statement yields to other work, even while it reads local rows,
 /// which never make it wait.
 #[test]
@@ -856,127 +722,6 @@ fn cross_shard_insert_takes_linear_time() {
     };
     let (few, many) = (steps(10_001, 20_000), steps(20_001, 100_000));
     assert!(many < few * 16, "8 times as many rows: {few:?}, then {many:?}");
-}
-
-/// Checks that a global snapshot cannot be used to read a replica set that it did not include, such
-/// as one that received its first buckets just afterward. The result would be inconsistent.
-#[test]
-fn global_snapshot_cannot_read_an_excluded_replica_set() {
-    let mut world = replica_sets(2);
-    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let answers = Rc::new(RefCell::new(Vec::new()));
-    let reader = {
-        let (shared, answers) = (shared.clone(), answers.clone());
-        async move {
-            let (id, deadline) = {
-                let state = &mut *shared.borrow_mut();
-                let instance = state.instance_id();
-                (state.transactions.begin(instance), state.now.mono + Duration::from_secs(5))
-            };
-            let transaction = Transaction::begin(id, 0);
-            let groups = [GroupId(1), GroupId(2)];
-            for is_complete in [false, true] {
-                if is_complete {
-                    let interrupt = Default::default();
-                    take(&shared, &transaction, Default::default(), &interrupt).await.unwrap();
-                } else {
-                    // The coordinator leaves out only a replica set that is down.
-                    transaction.next_attempt();
-                    for request in [
-                        ShardRequest::Freeze { transaction: id, coverage: Default::default() },
-                        ShardRequest::PinSnapshot {
-                            transaction: transaction.progress(groups[0]),
-                            coverage: Default::default(),
-                        },
-                        ShardRequest::Thaw { transaction: id },
-                    ] {
-                        let _ =
-                            crate::rpc::client::call_shard(&shared, groups[0], request, deadline)
-                                .await;
-                    }
-                    transaction.record_response(groups[0]);
-                    transaction.take_global_snapshot();
-                }
-                for group in groups {
-                    let progress = transaction.progress(group);
-                    let request = ShardRequest::Read {
-                        transaction: progress,
-                        waiter: WaitingSession { pid: 0, timeout_ms: None },
-                        columns: Default::default(),
-                        lookups: Vec::new(),
-                    };
-                    let answer =
-                        crate::rpc::client::call_shard(&shared, group, request, deadline).await;
-                    answers.borrow_mut().push(answer);
-                }
-            }
-        }
-    };
-    shared.borrow().spawner.spawn(reader);
-    world.run(Duration::from_secs(2));
-    let answers = answers.take();
-    assert!(
-        matches!(&answers[..], [
-            RpcOutcome::Response(ResponseKind::LookupResults(_)),
-            RpcOutcome::Response(ResponseKind::Failed(error)),
-            // The second snapshot includes both replica sets.
-            RpcOutcome::Response(ResponseKind::LookupResults(_)),
-            RpcOutcome::Response(ResponseKind::LookupResults(_)),
-        ] if error.state == SqlState::SerializationFailure),
-        "{answers:?}"
-    );
-}
-
-/// Checks that a global snapshot sees all earlier commits, even to rows that an abandoned attempt
-/// of the statement had read before they changed.
-#[test]
-fn global_snapshot_is_current_despite_earlier_reads() {
-    let mut world = replica_sets(2);
-    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let (transaction, lookup) = {
-        let state = &mut *shared.borrow_mut();
-        let instance = state.instance_id();
-        let catalog = &state.ring.as_ref().unwrap().state.catalog;
-        let table = catalog.tables.by_name("public", "account").unwrap();
-        let range = KeyRange { start: Vec::new(), end: None };
-        let source = ScanSource::AllBuckets;
-        let kind = LookupKind::Range { source, range, filter: None, after: None, first_rows: None };
-        let lookup = Lookup { table: table.id, version: table.version, kind };
-        (Rc::new(Transaction::begin(state.transactions.begin(instance), 0)), lookup)
-    };
-    let answers = Rc::new(RefCell::new(Vec::new()));
-    for takes_snapshot in [false, true] {
-        let (shared, answers) = (shared.clone(), answers.clone());
-        let (transaction, lookup) = (transaction.clone(), lookup.clone());
-        let state = shared.clone();
-        state.borrow().spawner.spawn(async move {
-            let groups = [GroupId(1), GroupId(2)];
-            let deadline = shared.borrow().now.mono + Duration::from_secs(1);
-            if takes_snapshot {
-                take(&shared, &transaction, Default::default(), &Default::default()).await.unwrap();
-            }
-            for group in groups {
-                let (transaction, lookups) = (transaction.progress(group), vec![lookup.clone()]);
-                let kind = ShardRequest::Read {
-                    transaction,
-                    waiter: WaitingSession { pid: 0, timeout_ms: None },
-                    columns: Default::default(),
-                    lookups,
-                };
-                let answer = crate::rpc::client::call_shard(&shared, group, kind, deadline).await;
-                answers.borrow_mut().push(format!("{answer:?}"));
-            }
-        });
-        world.run(Duration::from_millis(500));
-        let update = "update account set balance = balance + 1";
-        assert!(world.returns(0, A, update, "UPDATE 1000"), "{:?}", world.response(0, A));
-    }
-    let answers = answers.take();
-    assert!(answers.iter().all(|answer| answer.contains("LookupResults")), "{answers:?}");
-    assert!(
-        answers[0] != answers[2] && answers[1] != answers[3],
-        "the snapshot returned stale rows"
-    );
 }
 
 /// Checks that queries give correct results when their filters, aggregates and top-N sorts are
@@ -1117,7 +862,7 @@ fn scan_waits_for_the_deletes_in_empty_pages() {
     assert!(world.state(0, State::last_uncommitted_index).is_some());
     assert!(answer.borrow().is_none(), "{answer:?}");
     world.run(Duration::from_secs(1));
-    assert!(matches!(answer.take(), Some(RpcOutcome::Response(ResponseKind::LookupResults(_)))));
+    assert!(matches!(answer.take(), Some(RpcOutcome::Response(ResponseKind::LookupResults(..)))));
 }
 
 /// Checks that a read of a transaction's rows waits for its presumed abort to commit. The next
@@ -1156,110 +901,6 @@ fn read_waits_for_a_presumed_abort_to_commit() {
     assert_eq!(world.response(0, A), None);
     world.run(Duration::from_secs(1));
     assert!(world.received(0, A, "n100"), "{:?}", world.response(0, A));
-}
-
-/// Checks that a global snapshot that includes a write also includes a prepared transaction that
-/// has read the row before that write.
-#[test]
-fn global_snapshot_is_a_prefix_of_the_serial_order() {
-    let mut world = replica_sets(2);
-    world.connect(1, B);
-    let ids = one_account_per_set(&world, 2);
-    let read = |id: u32| format!("select 'n', balance from account where id = {id}");
-    let write = |id: u32| format!("update account set balance = 7 where id = {id}");
-    world.expect(
-        1,
-        A,
-        &[("begin", "BEGIN"), (&read(ids[1]), "n100"), (&write(ids[0]), "UPDATE 1")],
-    );
-    world.query(1, A, "commit");
-    // The prepare request is on its way, so only the decision is delayed.
-    world.run(Duration::from_micros(500));
-    world.nodes[1].delay_requests_to = Some(0);
-    world.run(Duration::from_millis(20));
-    world.nodes[1].delay_requests_to = None;
-    assert!(world.state(0, |s| s.shard.as_ref().unwrap().ledger.has_prepared()));
-    world.query(1, B, &write(ids[1]));
-    world.run(Duration::from_millis(20));
-    assert!(world.received(1, B, "UPDATE 1"));
-    world.query(0, A, "begin read only; select 'n', count(*) from account where balance = 7");
-    world.run(Duration::from_millis(200));
-    world.deliver_delayed();
-    world.run(Duration::from_secs(2));
-    let expected = if world.received(1, A, "COMMIT") { "n2" } else { "n1" };
-    assert!(world.received(0, A, expected), "{:?}", world.response(0, A));
-}
-
-/// Checks that a delayed request of an abandoned attempt neither unpins nor replaces the global
-/// snapshot of a later attempt.
-#[test]
-fn late_pin_request_leaves_a_global_snapshot_intact() {
-    let world = replica_sets(1);
-    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let state = &mut *shared.borrow_mut();
-    let (instance, group) = (state.instance_id(), state.own_group());
-    for is_participant in [true, false] {
-        let transaction = Transaction::begin(state.transactions.begin(instance), 0);
-        if is_participant {
-            state.begin_statement(transaction.progress(group), std::iter::empty()).unwrap();
-            transaction.record_response(group);
-        }
-        transaction.next_attempt();
-        let late = transaction.progress(group);
-        transaction.next_attempt();
-        state.pin_global_snapshot(transaction.progress(group)).unwrap();
-        assert!(state.pin_global_snapshot(late).is_err());
-        assert!(state.transactions.has_pinned_snapshot(transaction.id()));
-        state.transactions.close(transaction.id());
-        state.transactions.ended(transaction.id());
-    }
-}
-
-/// Checks that a freeze does not delay a large prepare on a participant other than the primary,
-/// because the same snapshot may be waiting for that primary's decision.
-#[test]
-fn freeze_does_not_delay_a_large_prepare_outside_the_primary() {
-    let mut world = replica_sets(2);
-    let insert = "insert into account select g, 'new', 0 from generate_series(1001, 4000) g";
-    world.expect(0, A, &[("begin", "BEGIN"), (insert, "INSERT 0 3000")]);
-    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let (frozen, instance) = (shared.clone(), world.state(0, State::instance_id));
-    let reader = shared.borrow_mut().transactions.next_id(instance);
-    shared.borrow().spawner.spawn(async move {
-        crate::txn::global_snapshot::freeze(&frozen, reader, Default::default()).await;
-    });
-    world.query(0, A, "commit");
-    world.run(Duration::from_millis(300));
-    assert!(world.state(0, State::has_freeze));
-    assert!(world.received(0, A, "COMMIT"), "{:?}", world.response(0, A));
-}
-
-#[test]
-fn late_freeze_of_an_earlier_attempt_does_not_hide_a_lapse() {
-    use crate::txn::global_snapshot::{freeze, take_with};
-    let mut world = replica_sets(1);
-    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let own = world.state(0, State::instance_id);
-    let transaction = Transaction::begin(shared.borrow_mut().transactions.begin(own), 0);
-    let outcome = Rc::new(RefCell::new(None));
-    let (spawner, taken) = (shared.borrow().spawner.clone(), outcome.clone());
-    spawner.spawn(async move {
-        let interrupt = &Default::default();
-        let read_id = async {
-            let state = shared.borrow();
-            Ok(*state.current_leader_state().unwrap().freezes.by_transaction.keys().next().unwrap())
-        };
-        let first = take_with(&shared, &transaction, Default::default(), interrupt, read_id).await;
-        let lapse = async {
-            crate::wait::pause_for(&shared, Duration::from_millis(600)).await;
-            freeze(&shared, first.unwrap(), Default::default()).await;
-            Ok(())
-        };
-        let second = take_with(&shared, &transaction, Default::default(), interrupt, lapse).await;
-        taken.replace(Some(second.map_err(|error| error.state)));
-    });
-    world.run(Duration::from_secs(2));
-    assert_eq!(outcome.take(), Some(Err(SqlState::SerializationFailure)));
 }
 
 /// A bucket moves from the second replica set to the third, to the first, and back to the second.

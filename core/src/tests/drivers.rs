@@ -107,6 +107,21 @@ const SCHEMA: &str = "
     create table currency (code text primary key) distributed globally";
 
 #[test]
+fn metadata_names_a_bucket_of_the_home() {
+    let (ref mut world, mut session) = one_instance("-c pico_query_metadata=true");
+    session.run(world, "alter system set default_placement = home");
+    session.run(world, SCHEMA);
+    for (sql, is_at_home) in [
+        ("select * from item, daily, currency", true),
+        ("insert into item values (1)", true),
+        ("select * from item, note where w = $1 and code = $2", false),
+    ] {
+        let notice = session.prepare(world, "", sql);
+        assert_eq!(notice.contains(r#""bucket":1"#), is_at_home, "{notice}");
+    }
+}
+
+#[test]
 fn metadata_names_the_parameters_of_the_distribution_key() {
     let (ref mut world, mut session) =
         one_instance("-c client_min_messages=error,pico_query_metadata=true");

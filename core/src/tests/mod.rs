@@ -24,6 +24,7 @@ mod constraints;
 mod copy_header;
 mod databases;
 mod definition_reads;
+mod delegation;
 mod distributed;
 mod distributed_ddl;
 mod distributed_locks;
@@ -32,11 +33,14 @@ mod exported_snapshots;
 mod failover;
 mod follower_reads;
 mod forwarding;
+mod global_snapshots;
 mod global_tables;
 mod golden;
 mod homes;
+mod horizon;
 mod hot_rows;
 mod idle_turns;
+mod insert_batches;
 mod isolation;
 mod isolation_under_load;
 mod job_queue;
@@ -81,6 +85,7 @@ mod statistics;
 mod suspension;
 mod temporary_tables;
 mod tiers;
+mod transaction_budgets;
 mod transactional_ddl;
 mod transactions;
 mod trigger_effects;
@@ -250,6 +255,8 @@ impl World {
             tiers: Default::default(),
             formats: Default::default(),
             replication_factor: 1,
+            // Most tests are about distribution, so their plain tables must not stay together.
+            parameters: [("default_placement".into(), "sharded".into())].into(),
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
             limits: Limits { wal_segment: 1 << 16, cold: ColdLimits::tiny(), ..Limits::default() },
             times: Times::default(),

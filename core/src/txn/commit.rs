@@ -28,6 +28,7 @@ use basalt_shard::txn::receipts::Receipt;
 
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::lock_deferred_parents;
+use super::unsent_writes::UnsentWrites;
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk, forwarded_write};
 use crate::errors::{failed, no_leader, outcome_unknown};
@@ -58,6 +59,15 @@ fn has_only_read(transaction: &Transaction) -> bool {
     !transaction.has_written() && !transaction.has_locked()
 }
 
+/// Ends a transaction that has no participant whose confirmation its commit needs.
+fn commit_reads(instance: &InstanceHandle, transaction: &Transaction) {
+    if !has_only_read(transaction) {
+        return roll_back(instance, transaction);
+    }
+    forget(instance, transaction);
+    coordinator::release(instance, transaction);
+}
+
 /// Commits a transaction synchronously if possible, and otherwise returns
 /// `FastPathResult::MustWait` without side effects.
 pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastPathResult {
@@ -69,7 +79,7 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
         return FastPathResult::MustWait;
     }
     let Some(group) = committing_group(transaction) else {
-        roll_back(instance, transaction);
+        commit_reads(instance, transaction);
         return FastPathResult::Done(Outcome { result: committed(), barrier: None });
     };
     let state = &mut *instance.borrow_mut();
@@ -124,7 +134,7 @@ async fn route_commit(
         _ if transaction.participants().len() > 1 && !has_only_read(transaction) => None,
         Some(group) => commit_in_one_phase(instance, transaction, group, interrupt).await,
         None => {
-            roll_back(instance, transaction);
+            commit_reads(instance, transaction);
             Some(Outcome { result: committed(), barrier: None })
         }
     };
@@ -132,7 +142,9 @@ async fn route_commit(
         return outcome;
     }
     let check = |state: &State| state.validate_definitions(transaction).map(drop);
-    let done = coordinator::commit(instance, transaction, &check, interrupt).await;
+    let done =
+        coordinator::commit(instance, transaction, &UnsentWrites::default(), &check, interrupt)
+            .await;
     Outcome { result: done.and_then(|()| committed()), barrier: None }
 }
 

@@ -27,8 +27,8 @@
 //! seen the commit on another replica set.
 //!
 //! Each replica set has its own snapshots and timestamps. Unless a transaction reads a global
-//! snapshot, [`validate_reads`] therefore checks its reads after every statement, once they span
-//! replica sets.
+//! snapshot, [`validate_reads`] therefore checks its reads once they span replica sets, after every
+//! statement that has read a row beyond its [horizon](basalt_session::horizon).
 //!
 //! A transaction at READ COMMITTED has no reads to validate. The same step confirms that it still
 //! holds its locks on the rows that it has not written.
@@ -56,6 +56,7 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
+use super::unsent_writes::UnsentWrites;
 use crate::errors::outcome_unknown;
 use crate::follower::client::call_participant;
 use crate::membership::readiness::wait_for_known_catalog;
@@ -71,7 +72,8 @@ pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A check that the [definitions](super::definitions) that a transaction has used are unchanged.
 pub type DefinitionCheck<'a> = &'a dyn Fn(&State) -> SqlResult<()>;
 
-/// Commits a transaction in two phases. `check` runs after its reads have been validated.
+/// Commits a transaction in two phases, the first of which also delivers its `unsent` writes.
+/// `check` runs after its reads have been validated.
 ///
 /// # Errors
 /// `08007` if the outcome is unknown. After any other error, typically `40001`, the transaction is
@@ -79,6 +81,7 @@ pub type DefinitionCheck<'a> = &'a dyn Fn(&State) -> SqlResult<()>;
 pub async fn commit(
     instance: &InstanceHandle,
     transaction: &Transaction,
+    unsent: &UnsentWrites,
     check: DefinitionCheck<'_>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
@@ -86,7 +89,7 @@ pub async fn commit(
         broadcast_outcome(instance, transaction, None);
         return Err(read_conflict());
     }
-    let result = prepare_and_decide(instance, transaction, check, interrupt).await;
+    let result = prepare_and_decide(instance, transaction, unsent, check, interrupt).await;
     if basalt_runtime::canary!(InventUnknownOutcome) && transaction.id().number.is_multiple_of(20) {
         return Err(outcome_unknown());
     }
@@ -97,6 +100,7 @@ pub async fn commit(
 async fn prepare_and_decide(
     instance: &InstanceHandle,
     transaction: &Transaction,
+    unsent: &UnsentWrites,
     check: DefinitionCheck<'_>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
@@ -118,8 +122,9 @@ async fn prepare_and_decide(
     };
     let ready = async {
         if has_to_prepare {
-            prepare(instance, transaction, &writers, primary, interrupt).await?;
+            prepare(instance, transaction, &writers, primary, unsent, interrupt).await?;
         }
+        assert!(unsent.is_empty(), "a participant has not received its writes or locks");
         // The responses have reported the schema changes that precede this transaction.
         wait_for_known_catalog(instance, interrupt).await?;
         check(&instance.borrow())
@@ -127,7 +132,10 @@ async fn prepare_and_decide(
     let ready = ready.await;
     let (Ok(()), Some(primary)) = (&ready, primary) else {
         // Notify read-only participants too, so that they release the transaction's state.
-        broadcast_outcome(instance, transaction, None);
+        match ready.is_ok() && !transaction.has_locked() {
+            true => release(instance, transaction),
+            false => broadcast_outcome(instance, transaction, None),
+        }
         return ready;
     };
     let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != primary).collect();
@@ -158,6 +166,7 @@ pub async fn prepare(
     transaction: &Transaction,
     writers: &[GroupId],
     primary: Option<GroupId>,
+    unsent: &UnsentWrites,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().leader_wait_deadline();
@@ -165,7 +174,8 @@ pub async fn prepare(
     readers.retain(|(group, _)| !writers.contains(group));
     let ready = async {
         if let Some(primary) = primary {
-            let unsettled = prepare_writers(instance, transaction, writers, primary).await?;
+            let unsettled =
+                prepare_writers(instance, transaction, writers, primary, unsent).await?;
             readers.extend(unsettled.into_iter().map(|group| (group, true)));
         }
         // A large transaction gets the full timeout for each phase.
@@ -173,7 +183,7 @@ pub async fn prepare(
         let deadline = if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
         // Validate only after all prepares, because the reads must still hold while all writes are
         // locked.
-        let valid = validate(instance, transaction, &readers, deadline).await;
+        let valid = validate(instance, transaction, &readers, unsent, deadline).await;
         valid.map_err(|error| {
             if error.is_statement_outdated() {
                 with_conflict_of(read_conflict(), error)
@@ -194,11 +204,12 @@ async fn prepare_writers(
     transaction: &Transaction,
     writers: &[GroupId],
     primary: GroupId,
+    unsent: &UnsentWrites,
 ) -> SqlResult<Vec<GroupId>> {
     // Returns the replica set if it has read or locked rows that it did not write.
     let prepare = async |group: GroupId, deadline: Mono| {
         let request = ShardRequest::Prepare { transaction: transaction.progress(group), primary };
-        match call_shard(instance, group, request, deadline).await {
+        match call_shard(instance, group, unsent.attach_to(group, request), deadline).await {
             RpcOutcome::Response(ResponseKind::Prepared { has_read, clock }) => {
                 transaction.observe_clock(clock);
                 Ok(has_read.then_some(group))
@@ -256,7 +267,7 @@ async fn send_keepalives(
 /// This must succeed before a result is sent, because a client may use the result without ever
 /// committing. Every read precedes every validation request, so reads that are all still current
 /// were current together when the requests were sent. No message is sent if the transaction uses
-/// one replica set, reads a global snapshot, or has read nothing since the last check.
+/// one replica set, reads a global snapshot, or has read nothing new since the last check.
 ///
 /// `current` is the replica set, if any, that has just executed the whole statement and found all
 /// its reads current at that instant. The others' reads predate it, so only they need a request.
@@ -309,10 +320,19 @@ async fn validate_on(
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().leader_wait_deadline();
-    match unless_interrupted(interrupt, validate(instance, transaction, parts, deadline)).await {
-        Some(valid) => valid.map(|()| transaction.mark_reads_consistent()),
-        None => interrupt.check(),
-    }
+    // If a participant is left out, the reads are consistent as of its last statement, which
+    // precedes this horizon.
+    let is_complete = parts.len() == transaction.participants().len();
+    let horizon = is_complete.then(|| instance.borrow().horizon());
+    let unsent = UnsentWrites::default();
+    let validated = validate(instance, transaction, parts, &unsent, deadline);
+    let Some(valid) = unless_interrupted(interrupt, validated).await else {
+        return interrupt.check();
+    };
+    valid?;
+    transaction.mark_reads_consistent();
+    horizon.into_iter().for_each(|horizon| transaction.set_horizon(horizon));
+    Ok(())
 }
 
 /// Validates a transaction's reads on each of `readers`, concurrently.
@@ -320,21 +340,17 @@ async fn validate_on(
 /// # Errors
 /// `SqlError::statement_outdated` if restarting the transaction's last statement is enough, and
 /// otherwise `40001`.
-pub async fn validate(
+async fn validate(
     instance: &InstanceHandle,
     transaction: &Transaction,
     readers: &[(GroupId, bool)],
+    unsent: &UnsentWrites,
     deadline: Mono,
 ) -> SqlResult<()> {
-    // A local statement does not wait for the writes that it has read to commit. Validation orders
-    // them before later writes on the other replica sets, so followers must no longer omit them.
-    let has_local_part = transaction.has_participant(instance.borrow().own_group());
-    if has_local_part && let Some(shard) = &mut instance.borrow_mut().shard {
-        shard.extend_read_index();
-    }
+    instance.borrow_mut().publish_local_reads(transaction);
     let validate = |(group, _): &(GroupId, bool)| {
         let request = ShardRequest::Validate { transaction: transaction.progress(*group) };
-        call_participant(instance, transaction, *group, request, deadline)
+        call_participant(instance, transaction, *group, unsent.attach_to(*group, request), deadline)
     };
     for outcome in wait::join(readers.iter().map(validate)).await {
         match outcome {
@@ -373,9 +389,22 @@ pub fn broadcast_outcome(
         let ended = wait::join(others.map(end)).await;
         let primary = committed_by.filter(|primary| *primary != GroupId::RING);
         if let Some(primary) = primary.filter(|_| ended.iter().all(is_done)) {
-            end(primary).await;
+            call_shard(&instance, primary, ShardRequest::Delivered { transaction }, deadline).await;
         }
     });
+}
+
+/// Has the other leaders discard the state of a committed transaction that has neither written nor
+/// locked anything. It blocks no writer, so the requests need not be sent at once.
+pub fn release(instance: &InstanceHandle, transaction: &Transaction) {
+    let state = instance.borrow();
+    let (deadline, id) = (state.now.mono + IN_DOUBT_TIMEOUT, transaction.id());
+    for group in transaction.involved().into_iter().filter(|group| !state.serves_group(*group)) {
+        let instance = instance.clone();
+        state.spawn_release(async move {
+            call_shard(&instance, group, ShardRequest::Release { transaction: id }, deadline).await;
+        });
+    }
 }
 
 /// Aborts a transaction on all of its participants, without waiting.

@@ -4,6 +4,7 @@ use basalt_base::{BucketId, SqlError, TableId, wire_struct};
 use basalt_exec::motion::Receivers;
 use basalt_plan::explain::{NodeStats, Traffic};
 use basalt_plan::fragment::EncodedFragment;
+use basalt_session::horizon::ReadReport;
 use bytes::Bytes;
 
 use crate::rpc::stream_message::Shipment;
@@ -48,6 +49,7 @@ pub struct FragmentResponse {
     /// The writes that the leader holds until the coordinator has them applied.
     pub writes: Traffic,
     pub nodes: Vec<NodeStats>,
+    pub report: Option<ReadReport>,
 }
 
 wire_struct!(FragmentRequest { fragment, receivers, position, inputs, settings, is_instrumented });
@@ -60,7 +62,8 @@ wire_struct!(FragmentResponse {
     sent,
     count,
     writes,
-    nodes
+    nodes,
+    report
 });
 
 /// The table, bucket and key of a row.

@@ -55,6 +55,9 @@ pub enum ShardRequest {
         is_last: bool,
         writes: Vec<RowWrite>,
     },
+    /// Locks and buffers a whole statement's `share`, and continues with `then`, which is a
+    /// `Prepare` or a `Validate`. Fails with `40001` instead of waiting for a lock.
+    Apply { share: StatementShare, then: Box<ShardRequest> },
     /// Locks the given rows, identified by table, bucket and key, waiting if necessary. With no
     /// rows, only releases the locks of rolled-back statements.
     Lock {
@@ -103,6 +106,10 @@ pub enum ShardRequest {
     /// Commits the transaction with the stamp `commit` (phase two). `None` aborts it, or discards its
     /// state if it is not prepared.
     End { transaction: TransactionId, commit: Option<Timestamp> },
+    /// Discards the state of a transaction that has neither written nor locked anything.
+    Release { transaction: TransactionId },
+    /// To the primary participant: reports that all others have durably applied its decision.
+    Delivered { transaction: TransactionId },
     /// To the primary participant: returns the transaction's stamp if it committed, aborting it if it is
     /// undecided (presumed abort).
     ResolveOutcome { transaction: TransactionId },
@@ -145,6 +152,18 @@ pub enum ShardRequest {
         retention: Option<FeedRetention>,
     },
 }
+
+/// The locks and writes of one statement on one replica set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StatementShare {
+    /// The progress of the transaction during the statement.
+    pub transaction: TransactionProgress,
+    /// The parent rows of foreign keys, which are locked `FOR KEY SHARE`.
+    pub parents: Vec<(TableId, (BucketId, Bytes))>,
+    pub writes: Vec<RowWrite>,
+}
+
+wire_struct!(StatementShare { transaction, parents, writes });
 
 /// The part of the cluster that a global snapshot includes. The default is all of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -373,6 +392,9 @@ impl Wire for ShardRequest {
             ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
                 put!(w, 50, transaction, ring_index)
             }
+            ShardRequest::Apply { share, then } => put!(w, 24, share, then),
+            ShardRequest::Release { transaction } => put!(w, 25, transaction),
+            ShardRequest::Delivered { transaction } => put!(w, 26, transaction),
             ShardRequest::DropGlobalTables => put!(w, 51),
             ShardRequest::ListWaits => put!(w, 18),
             ShardRequest::AbortWaiter { transaction, wait } => put!(w, 19, transaction, wait),
@@ -496,6 +518,16 @@ impl Wire for ShardRequest {
                 transaction: Wire::read(r)?,
                 ring_index: Wire::read(r)?,
             },
+            24 => {
+                let share = Wire::read(r)?;
+                // Check the inner tag first, so that a malformed message cannot nest without bound.
+                match r.clone().u8()? {
+                    3 | 4 => ShardRequest::Apply { share, then: Wire::read(r)? },
+                    tag => return r.unknown_tag(tag),
+                }
+            }
+            25 => ShardRequest::Release { transaction: Wire::read(r)? },
+            26 => ShardRequest::Delivered { transaction: Wire::read(r)? },
             51 => ShardRequest::DropGlobalTables,
             18 => ShardRequest::ListWaits,
             19 => ShardRequest::AbortWaiter { transaction: Wire::read(r)?, wait: Wire::read(r)? },
@@ -548,6 +580,12 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
             lookups: lookups.clone(),
         },
         ShardRequest::ReadUnchecked { transaction, waiter, mode: RowLock::NoKeyUpdate, lookups },
+        ShardRequest::Apply {
+            share: StatementShare { transaction, parents: rows.clone(), writes: writes.clone() },
+            then: Box::new(ShardRequest::Prepare { transaction, primary: other }),
+        },
+        ShardRequest::Release { transaction: id },
+        ShardRequest::Delivered { transaction: id },
         ShardRequest::BufferWrites { transaction, waiter, part: 2, is_last: true, writes },
         ShardRequest::Lock { transaction, waiter, mode: RowLock::KeyShare, rows: rows.clone() },
         ShardRequest::Unlock { transaction, number: 2, mode: RowLock::Share, rows: rows.clone() },

@@ -28,6 +28,8 @@ pub mod lock_wait;
 pub mod message;
 pub mod open_transactions;
 pub mod participant;
+mod read_age;
 pub mod remote_read;
 pub mod table_admission;
+pub mod unsent_writes;
 pub mod write_admission;

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use super::global_snapshot;
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
+use super::message::StatementShare;
 use super::remote_read::{ReadMode, read};
 use super::write_admission::{self, WriteDelay};
 use crate::cold::spill::wait_until_spilled;
@@ -47,6 +48,13 @@ pub async fn handle_request(
     request: ShardRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    let request = match request {
+        ShardRequest::Apply { share, then } => match instance.borrow_mut().apply_share(&share) {
+            Ok(()) => *then,
+            Err(error) => return ResponseKind::Failed(error),
+        },
+        request => request,
+    };
     if let ShardRequest::Lock { transaction, rows, .. } = &request
         && rows.is_empty()
     {
@@ -157,9 +165,10 @@ pub async fn handle_request(
             let clock = ResponseKind::Stamp(instance.borrow().current_stamp());
             return respond_when_committed(instance, index, clock).await;
         }
-        ShardRequest::Draft(_) | ShardRequest::Feed(_) | ShardRequest::ApplyWrites { .. } => {
-            Err(SqlError::internal("misrouted request"))
-        }
+        ShardRequest::Draft(_)
+        | ShardRequest::Feed(_)
+        | ShardRequest::ApplyWrites { .. }
+        | ShardRequest::Apply { .. } => Err(SqlError::internal("misrouted request")),
         ShardRequest::Decide { transaction, others, clock } => {
             if !instance.borrow().is_shard_leader() {
                 return ResponseKind::NotLeader(None);
@@ -206,6 +215,14 @@ pub async fn handle_request(
         }
         ShardRequest::End { transaction, commit } => {
             instance.borrow_mut().apply_outcome(transaction, commit)
+        }
+        ShardRequest::Release { transaction } => {
+            instance.borrow_mut().transactions.close(transaction);
+            Ok(None)
+        }
+        ShardRequest::Delivered { transaction } => {
+            instance.borrow_mut().record_delivery(transaction);
+            Ok(None)
         }
         ShardRequest::ResolveOutcome { transaction } => {
             return resolve_outcome(instance, transaction).await;
@@ -417,6 +434,41 @@ impl State {
         let own = self.transactions.writes_of(id).and_then(|own| own.table(write.table));
         let table = own.or_else(|| self.shard.as_ref()?.store.table(write.table));
         table.is_some_and(|table| row::schema_version(row) == Some(table.version.0 as u16))
+    }
+
+    /// Takes the locks of `share` and buffers its writes.
+    ///
+    /// # Errors
+    /// `40001` if that would have to wait.
+    fn apply_share(&mut self, share: &StatementShare) -> SqlResult<()> {
+        let StatementShare { transaction: progress, parents, writes } = share;
+        if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(progress.id).is_some())
+        {
+            // An earlier leader has already prepared the writes.
+            return Ok(());
+        }
+        let mut conflict = None;
+        if !parents.is_empty() {
+            conflict = self.try_lock(*progress, &lock_requests(parents, RowLock::KeyShare))?;
+        }
+        if conflict.is_none() && !writes.is_empty() {
+            conflict = self.try_buffer_writes(*progress, 0, true, writes)?;
+        }
+        if conflict.is_some() {
+            basalt_runtime::sometimes!("transaction: writes sent with the commit are refused");
+            return Err(read_conflict());
+        }
+        Ok(())
+    }
+
+    /// Records that all other participants have applied this primary's decision on `id`.
+    fn record_delivery(&mut self, id: TransactionId) {
+        let now = self.now.mono;
+        if self.has_committed(id)
+            && let Some(leader) = self.current_leader_state_mut()
+        {
+            leader.two_phase.decisions.delivered(now, id);
+        }
     }
 
     /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
@@ -713,8 +765,7 @@ impl State {
     }
 
     /// Commits the transaction `id` with the stamp `commit`, or aborts it for `None` (phase two).
-    /// Returns the log index to wait for. On the primary, a commit instead records that all
-    /// participants have applied the decision.
+    /// Returns the log index to wait for.
     pub fn apply_outcome(
         &mut self,
         id: TransactionId,
@@ -726,13 +777,6 @@ impl State {
                 id,
                 commit.map_or(PreparedOutcome::Abort, PreparedOutcome::Commit),
             ),
-            Some(TwoPhaseRecord::Committed { .. }) if commit.is_some() => {
-                let now = self.now.mono;
-                if let Some(leader) = self.current_leader_state_mut() {
-                    leader.two_phase.decisions.delivered(now, id);
-                }
-                Ok(None)
-            }
             _ => {
                 self.transactions.close(id);
                 Ok(self.last_uncommitted_index())

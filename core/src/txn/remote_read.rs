@@ -11,11 +11,12 @@ use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::STEPS_MAX;
 use basalt_plan::{ColumnsRead, RowLock, layout_of};
 use basalt_session::Interrupt;
+use basalt_session::horizon::ReadReport;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
 use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::transaction_lost;
-use basalt_shard::txn::ReadSet;
+use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Pins;
@@ -90,7 +91,7 @@ pub async fn read(
                 Ok(loaded) => pins.absorb(loaded),
                 Err(error) => return ResponseKind::Failed(error),
             },
-            Ok(LookupOutcome::Found(found, index)) => {
+            Ok(LookupOutcome::Found { found, report, index }) => {
                 // A page may be empty only because of writes that have yet to commit.
                 if let ([lookup], [page_result]) = (&mut lookups[..], &found[..])
                     && index.is_none()
@@ -100,8 +101,9 @@ pub async fn read(
                     (pages, pins) = (pages + 1, Pins::default());
                     continue;
                 }
-                return respond_when_committed(instance, index, ResponseKind::LookupResults(found))
-                    .await;
+                // The report covers only the last page.
+                let response = ResponseKind::LookupResults(found, report.filter(|_| pages == 0));
+                return respond_when_committed(instance, index, response).await;
             }
             Ok(LookupOutcome::InDoubt(id)) => {
                 let waited = wait_for_writer(instance, progress.id, id, deadline, interrupt);
@@ -120,7 +122,8 @@ fn row_bytes(found: &LookupResult) -> usize {
 
 /// The outcome of one attempt to execute lookups.
 enum LookupOutcome {
-    Found(Vec<LookupResult>, Option<LogIndex>),
+    /// The results, which may be sent once the log is committed up to `index`.
+    Found { found: Vec<LookupResult>, report: Option<ReadReport>, index: Option<LogIndex> },
     /// The lookups read rows that this prepared transaction may change.
     InDoubt(TransactionId),
     /// The lookups must be repeated after these disk reads.
@@ -194,9 +197,13 @@ impl State {
                 return Ok(LookupOutcome::InDoubt(id));
             }
         }
+        let report = match mode {
+            ReadMode::Checked(_) => self.read_report(progress, &reads, at, Revealed::Values),
+            ReadMode::Unchecked(_) => None,
+        };
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.record_reads(shard, progress, reads)?;
-        Ok(LookupOutcome::Found(found, self.uncommitted_index(observed)))
+        Ok(LookupOutcome::Found { found, report, index: self.uncommitted_index(observed) })
     }
 }
 

@@ -943,6 +943,11 @@ impl Store {
         self.tables.get(&table).map_or(Timestamp(0), Table::newest_write)
     }
 
+    /// Returns the timestamps of the newest insert into and delete from a table in memory.
+    pub fn newest_key_changes(&self, table: TableId) -> crate::table::KeyChanges {
+        self.tables.get(&table).map(Table::newest_key_changes).unwrap_or_default()
+    }
+
     /// Returns the index of the last applied entry.
     pub fn applied(&self) -> LogIndex {
         self.applied

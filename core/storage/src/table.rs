@@ -115,6 +115,9 @@ pub struct Table {
     /// The bytes of the primary trees, excluding indexes.
     row_bytes: u64,
     newest_write: Timestamp,
+    newest_key_changes: KeyChanges,
+    /// Whether a key has ever had a tombstone.
+    has_tombstones: bool,
     /// The number of versions that have been inserted, other than by loading a snapshot.
     pub write_count: u64,
     digests: RefCell<DigestCache>,
@@ -123,6 +126,14 @@ pub struct Table {
     pub(crate) cold: Option<Box<ColdTable>>,
     /// The older writes of an open transaction, whose newer ones the fields above buffer.
     pub(crate) spilled: Option<Box<SpilledWrites>>,
+}
+
+/// Upper bounds on the timestamps at which the set of rows of a table in memory has last changed.
+/// They cover only the writes that this process has applied from the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyChanges {
+    pub insert: Timestamp,
+    pub delete: Timestamp,
 }
 
 /// The cached per-bucket digests of a table. It stays empty until a digest is first requested.
@@ -169,6 +180,8 @@ impl Table {
             buckets: SparseBuckets::default(),
             row_bytes: 0,
             newest_write: Timestamp(0),
+            newest_key_changes: KeyChanges::default(),
+            has_tombstones: false,
             write_count: 0,
             digests: RefCell::default(),
             storage_id,
@@ -233,6 +246,26 @@ impl Table {
     /// Returns the highest commit timestamp ever written to this table.
     pub fn newest_write(&self) -> Timestamp {
         self.newest_write
+    }
+
+    pub fn newest_key_changes(&self) -> KeyChanges {
+        self.newest_key_changes
+    }
+
+    /// Records that `version` has been stored. `may_insert` is false if its key had a row before.
+    fn record_write(&mut self, version: VersionRef<'_>, may_insert: bool) {
+        self.write_count += 1;
+        self.has_tombstones |= version.row.is_none();
+        if version.is_intent() {
+            return;
+        }
+        self.newest_write = self.newest_write.max(version.ts);
+        let KeyChanges { insert, delete } = &mut self.newest_key_changes;
+        match version.row {
+            None => *delete = version.ts.max(*delete),
+            Some(_) if may_insert => *insert = version.ts.max(*insert),
+            Some(_) => {}
+        }
     }
 
     /// Returns the bytes of the rows and indexes.
@@ -481,10 +514,6 @@ impl Table {
     /// Inserts and indexes a version. Returns whether the key will need garbage collection, because
     /// the version supersedes another or is a tombstone.
     pub fn put(&mut self, bucket: BucketId, key: &[u8], version: VersionRef<'_>) -> bool {
-        if !version.is_intent() {
-            self.newest_write = self.newest_write.max(version.ts);
-        }
-        self.write_count += 1;
         self.digests.get_mut().mark_changed(bucket);
         self.index_version(bucket, key, version);
         let tree = self.buckets.get_or_insert(bucket);
@@ -498,6 +527,12 @@ impl Table {
         if let Some(replaced) = &replaced {
             self.unindex_version(bucket, key.into(), replaced.get());
         }
+        let follows_row = || {
+            let previous = self.chain(bucket, key).and_then(|chain| chain.versions().nth_back(1));
+            replaced.is_none() && previous.is_some_and(|previous| previous.row.is_some())
+        };
+        let may_insert = is_new || self.has_tombstones && version.row.is_some() && !follows_row();
+        self.record_write(version, may_insert);
         let has_older = || self.chain(bucket, key).is_some_and(|chain| !chain.is_single());
         version.row.is_none() || !is_new && (replaced.is_none() || has_older())
     }
@@ -515,10 +550,7 @@ impl Table {
             if !existed {
                 self.list_key(bucket, key);
             }
-            if !version.is_intent() {
-                self.newest_write = self.newest_write.max(version.ts);
-            }
-            self.write_count += 1;
+            self.record_write(version, !existed || self.has_tombstones);
             self.index_version(bucket, key, version);
             existed || version.row.is_none()
         };
@@ -564,6 +596,7 @@ impl Table {
     pub fn load(&mut self, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let newest = rows.iter().map(|(_, version)| version.ts).max();
         self.newest_write = self.newest_write.max(newest.unwrap_or(Timestamp(0)));
+        self.has_tombstones |= rows.iter().any(|(_, version)| version.row.is_none());
         self.digests.get_mut().mark_changed(bucket);
         self.indexes.iter_mut().for_each(|index| index.load(&self.layout, bucket, rows));
         if let Some(directory) = &mut self.directory {
@@ -622,6 +655,8 @@ impl Table {
     /// (provisional rows) committed. Does not resolve the intents.
     pub fn intents_committed(&mut self, commit: AsOf) {
         self.newest_write = self.newest_write.max(commit.ts);
+        self.newest_key_changes =
+            KeyChanges { insert: self.newest_write, delete: self.newest_write };
     }
 
     /// Converts the intent at `key` to a version committed at `commit`. Returns whether the key

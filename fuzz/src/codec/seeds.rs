@@ -94,7 +94,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
     let response = |kind| Body::Response(Response { id: 7, kind });
     let transaction = TransactionId { instance: id, number: 1 << 60 };
     let open_transaction = Transaction::begin(transaction, -1);
-    open_transaction.advance(GroupId(1), true);
+    open_transaction.advance(GroupId(1), true, None);
     let progress = open_transaction.progress(GroupId(1));
     let statement = ForwardedStatement {
         random_seed: Some([7; 32]),
@@ -145,6 +145,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         (
             "rows",
             response(ResponseKind::Rows {
+                report: None,
                 changes: Default::default(),
                 tag: 1,
                 count: 1,
@@ -310,6 +311,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
 
 fn bootstrap() -> Bootstrap {
     Bootstrap {
+        parameters: [("k".to_owned(), "v".to_owned())].into(),
         cluster_uuid: Default::default(),
         cluster_name: "demo".into(),
         version: Default::default(),

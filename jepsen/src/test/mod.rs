@@ -36,7 +36,7 @@ use clients::Run;
 use cluster::{Cluster, ClusterConfig};
 use node::Executables;
 use report::Report;
-use session::{Isolation, ReadPreference, SqlOptions};
+use session::{Isolation, Placement, ReadPreference, SqlOptions};
 
 /// Command-line options of `basalt-jepsen test`.
 #[derive(Args)]
@@ -57,6 +57,9 @@ pub struct Arguments {
     /// global and sharded tables together.
     #[arg(long)]
     global_tables: bool,
+    /// Placement of the workload's table.
+    #[arg(long, value_enum, default_value_t = Placement::Sharded)]
+    placement: Placement,
     /// Number of server processes, from 1 to 30, distributed across three simulated data centers.
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = value_parser!(u8).range(1..=30))]
     nodes: u8,
@@ -110,8 +113,8 @@ pub struct Arguments {
 
 impl Arguments {
     fn sql_options(&self) -> SqlOptions {
-        let Arguments { isolation, read_preference, global_tables, .. } = *self;
-        SqlOptions { isolation, read_preference, global_tables }
+        let Arguments { isolation, read_preference, global_tables, placement, .. } = *self;
+        SqlOptions { isolation, read_preference, global_tables, placement }
     }
 }
 

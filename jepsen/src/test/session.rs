@@ -38,6 +38,17 @@ pub enum ReadPreference {
     Any,
 }
 
+/// The placement of the workload's table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum Placement {
+    /// Hashed over all buckets.
+    Sharded,
+    /// In the home of its database, which stays on one replica set.
+    Home,
+    /// In a home that is told to spread over all replica sets when the workload starts.
+    Spreading,
+}
+
 impl ReadPreference {
     pub fn name(self) -> &'static str {
         match self {
@@ -51,6 +62,7 @@ impl ReadPreference {
 /// The options that determine the workload's tables, settings and statements.
 #[derive(Clone, Copy, Debug)]
 pub struct SqlOptions {
+    pub placement: Placement,
     pub isolation: Isolation,
     pub read_preference: ReadPreference,
     /// Whether each table has a global twin, which stores every third key.
@@ -330,6 +342,9 @@ pub async fn create_tables(
     }
     let preference = options.read_preference.name();
     superuser.execute(&format!("ALTER USER {USER} SET read_preference = '{preference}'")).await?;
+    if options.placement == Placement::Sharded {
+        superuser.execute("ALTER SYSTEM SET default_placement = sharded").await?;
+    }
     let (name, columns) = match workload {
         Workload::Register => ("register", "id BIGINT PRIMARY KEY, value BIGINT"),
         Workload::ListAppend => ("list", "id BIGINT PRIMARY KEY, elements TEXT NOT NULL"),
@@ -345,5 +360,9 @@ pub async fn create_tables(
         tables += &format!("{insert} VALUES ({id}, {INITIAL_BALANCE});");
     }
     let client = Session::open(cluster.nodes[0].pg).await?;
-    client.execute(&tables).await.map_err(|error| format!("cannot create the tables: {error}"))
+    client.execute(&tables).await.map_err(|error| format!("cannot create the tables: {error}"))?;
+    if options.placement == Placement::Spreading {
+        superuser.execute("ALTER DATABASE basalt SET basalt.replicasets = 'all'").await?;
+    }
+    Ok(())
 }

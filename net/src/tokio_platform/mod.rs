@@ -17,6 +17,7 @@ use basalt_core::runtime::{Mono, Now, Wall};
 use crate::affinity::CpuAffinity;
 use crate::disk::DiskThreads;
 use crate::platform::{Endpoint, Platform, TlsNegotiation, TlsRequired};
+use crate::shared_port::DetachedSocket;
 use crate::wakeup::Doorbell;
 pub use socket::{ReadHalf, SocketListener, WriteHalf};
 pub use tls::{PeerTls, Tls, TlsError};
@@ -137,6 +138,19 @@ impl Platform for TokioPlatform {
             }
             (_, reader, writer) => Ok((reader, writer)),
         }
+    }
+
+    fn detach(
+        &self,
+        reader: ReadHalf,
+        writer: WriteHalf,
+    ) -> Result<DetachedSocket, (ReadHalf, WriteHalf)> {
+        socket::detach(reader, writer).map(|stream| Box::new(stream) as DetachedSocket)
+    }
+
+    fn attach(&self, socket: DetachedSocket) -> io::Result<(ReadHalf, WriteHalf)> {
+        let stream = socket.downcast().map_err(|_| io::Error::other("unknown kind of socket"))?;
+        socket::attach(*stream)
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -1,6 +1,7 @@
 //! Common socket types for plain TCP, TLS and Unix sockets.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -9,7 +10,9 @@ use std::time::Duration;
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::tcp::ReuniteError;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream, lookup_host};
+use tokio_rustls::TlsStream;
 
 use super::tls::{EncryptedWriter, MaybeTlsStream, SharedTlsStream, Tls};
 use crate::platform::{Listener, Reader, Writer};
@@ -52,6 +55,42 @@ pub fn halves(connection: MaybeTlsStream) -> (ReadHalf, WriteHalf) {
             (ReadHalf::Encrypted(stream), WriteHalf::Encrypted(writer))
         }
     }
+}
+
+/// A TCP connection that can move to another thread.
+pub enum OwnedStream {
+    Plain(TcpStream),
+    Encrypted(Box<TlsStream<TcpStream>>),
+}
+
+/// Joins the halves of a TCP connection, or returns them if they are of another kind.
+pub fn detach(reader: ReadHalf, writer: WriteHalf) -> Result<OwnedStream, (ReadHalf, WriteHalf)> {
+    match (reader, writer) {
+        (ReadHalf::Tcp(reader), WriteHalf::Tcp(writer)) => match reader.reunite(writer) {
+            Ok(stream) => Ok(OwnedStream::Plain(stream)),
+            Err(ReuniteError(reader, writer)) => {
+                Err((ReadHalf::Tcp(reader), WriteHalf::Tcp(writer)))
+            }
+        },
+        (ReadHalf::Encrypted(reader), WriteHalf::Encrypted(writer)) => {
+            Ok(OwnedStream::Encrypted(Box::new(writer.reunite(reader))))
+        }
+        halves => Err(halves),
+    }
+}
+
+/// Moves `stream` from the runtime that has accepted it to the current one, and splits it.
+pub fn attach(mut stream: OwnedStream) -> io::Result<(ReadHalf, WriteHalf)> {
+    // A TLS stream cannot be rebuilt around another socket, so a duplicate replaces its own.
+    let socket = match &mut stream {
+        OwnedStream::Plain(socket) => socket,
+        OwnedStream::Encrypted(stream) => stream.get_mut().0,
+    };
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    Ok(halves(match stream {
+        OwnedStream::Plain(socket) => MaybeTlsStream::Plain(socket),
+        OwnedStream::Encrypted(stream) => MaybeTlsStream::Encrypted(SharedTlsStream::new(*stream)),
+    }))
 }
 
 impl Reader for ReadHalf {

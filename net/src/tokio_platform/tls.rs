@@ -267,14 +267,21 @@ impl SharedTlsStream {
 /// and passed to the socket, so callers never need to flush.
 #[derive(Debug)]
 pub struct EncryptedWriter {
-    stream: SharedTlsStream,
+    /// The stream, until [`EncryptedWriter::reunite`] takes it.
+    stream: Option<SharedTlsStream>,
     /// The plaintext bytes that rustls has accepted but not yet flushed.
     unflushed_bytes: usize,
 }
 
 impl EncryptedWriter {
     pub fn new(stream: SharedTlsStream) -> EncryptedWriter {
-        EncryptedWriter { stream, unflushed_bytes: 0 }
+        EncryptedWriter { stream: Some(stream), unflushed_bytes: 0 }
+    }
+
+    /// Returns the stream of which this writer and `reader` are the halves, without ending it.
+    pub fn reunite(mut self, reader: SharedTlsStream) -> TlsStream<TcpStream> {
+        drop(self.stream.take());
+        Rc::into_inner(reader.0).expect("a stream has only two halves").into_inner()
     }
 
     /// Writes and flushes a prefix of `chunks`. After [`Poll::Pending`], the next call must start
@@ -284,7 +291,7 @@ impl EncryptedWriter {
         context: &mut Context<'_>,
         chunks: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let stream = &mut *self.stream.0.borrow_mut();
+        let stream = &mut *self.stream.as_ref().ok_or(io::ErrorKind::NotConnected)?.0.borrow_mut();
         if self.unflushed_bytes == 0 {
             self.unflushed_bytes =
                 ready!(Pin::new(&mut *stream).poll_write_vectored(context, chunks))?;
@@ -294,7 +301,8 @@ impl EncryptedWriter {
     }
 
     pub fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.stream.0.borrow_mut()).poll_shutdown(context)
+        let Some(stream) = &self.stream else { return Poll::Ready(Ok(())) };
+        Pin::new(&mut *stream.0.borrow_mut()).poll_shutdown(context)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use basalt_bucket::KeyHasher;
 use serde::Deserialize;
 
-use crate::key::Key;
+use crate::key::{Key, Location};
 
 /// A notice that is addressed to the driver instead of the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,7 @@ struct NoticeFields {
     query: Option<String>,
     tier: Option<String>,
     dk_meta: Option<Vec<(usize, u32)>>,
+    bucket: Option<u16>,
     read_only: Option<bool>,
     route: Option<String>,
     topology_version: Option<u64>,
@@ -48,6 +49,7 @@ impl ServerNotice {
         let metadata = StatementMetadata {
             tier: fields.tier.map(Arc::from),
             key_params: indexes.collect::<Option<_>>()?,
+            bucket: fields.bucket,
             is_read_only: fields.read_only.unwrap_or(false),
         };
         Some(ServerNotice::Metadata { query: fields.query?, metadata })
@@ -60,6 +62,8 @@ pub struct StatementMetadata {
     tier: Option<Arc<str>>,
     /// The indexes of the parameters that form the distribution key, where `$1` is 0.
     key_params: Vec<usize>,
+    /// A bucket of the home that has all tables of the statement.
+    bucket: Option<u16>,
     is_read_only: bool,
 }
 
@@ -79,10 +83,12 @@ impl StatementMetadata {
         mut write_param: impl FnMut(usize, &mut KeyHasher) -> Option<()>,
     ) -> Option<Key> {
         if self.key_params.is_empty() {
-            return None;
+            return self
+                .bucket
+                .map(|bucket| Key { tier: None, location: Location::Bucket(bucket) });
         }
         let mut hasher = KeyHasher::new();
         self.key_params.iter().try_for_each(|index| write_param(*index, &mut hasher))?;
-        Some(Key { tier: self.tier.clone(), hasher })
+        Some(Key { tier: self.tier.clone(), location: Location::Hashed(hasher) })
     }
 }

@@ -165,8 +165,13 @@ fn notices_are_parsed() {
         hasher.write(if index == 2 { KeyValue::Text("lol") } else { KeyValue::Integer(42) });
         Some(())
     });
-    assert_eq!(key.unwrap().hasher.bucket_id(3000), 739);
+    assert_eq!(key.unwrap().bucket_id(3000), 739);
     assert!(metadata.key(|_, _| None).is_none());
+    let at_home = r#"{"query":"q","tier":null,"dk_meta":[],"read_only":true,"bucket":129}"#;
+    let Some(ServerNotice::Metadata { metadata, .. }) = ServerNotice::parse(at_home) else {
+        panic!("not metadata");
+    };
+    assert_eq!(metadata.key(|_, _| None).unwrap().bucket_id(3000), 129);
     assert_eq!(
         ServerNotice::parse(r#"{"route":"forwarded","replicaset":"r","topology_version":5}"#),
         Some(ServerNotice::Rerouted { is_distributed: false, topology_version: 5 })

@@ -147,7 +147,7 @@ SELECT json_build_object(
             None => tier.is_default,
         };
         let tier = self.tiers.iter().find(is_of_key)?;
-        let bucket = key.hasher.bucket_id(tier.bucket_count);
+        let bucket = key.bucket_id(tier.bucket_count);
         let after = tier.ranges.partition_point(|range| range.bucket_id_start <= bucket);
         let range = tier.ranges[..after].last().filter(|range| bucket <= range.bucket_id_end)?;
         self.replica_sets.get(range.current_replicaset_uuid.as_ref()?)

@@ -76,6 +76,7 @@ pub fn instances(
                 listen: listen.to_string(),
                 advertise: None,
                 pg_listen: Some(pg.to_string()),
+                shares_pg_port: false,
                 http_listen: Some(http.to_string()),
                 http_auth: basalt_net::HttpAuth::Auto,
                 plugin_listen: member.plugin_listen.clone(),
@@ -98,6 +99,7 @@ pub fn instances(
                 tier: member.tier.clone(),
                 tiers: topology.tiers.clone(),
                 formats: Default::default(),
+                parameters: Default::default(),
                 replication_factor: topology.tiers[&member.tier].replication_factor.unwrap_or(1),
                 failure_domain: member
                     .data_center

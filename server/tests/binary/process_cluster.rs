@@ -29,6 +29,7 @@ impl Cluster {
         cluster.value(
             "CREATE USER app WITH PASSWORD 'App-pass1'; GRANT CREATE TABLE TO app;
              ALTER SYSTEM SET governor_balance_leaders_period = 0;
+             ALTER SYSTEM SET default_placement = sharded;
              ALTER SYSTEM SET governor_buckets_at_once = 750;",
         );
         cluster

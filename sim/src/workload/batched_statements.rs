@@ -68,9 +68,19 @@ impl Message {
         if is_simple_query {
             return client::query(out, &texts.join("; "));
         }
+        // The server combines consecutive executions of one `INSERT`.
+        let is_batch = self != Message::FailsAfterCommit && first / MESSAGE_IDS % 2 == 0;
+        let mut ids = first..;
         for text in &texts {
+            let (mut text, mut parameters) = (text.as_str(), Vec::new());
+            if is_batch {
+                let fails = text == FAILING_STATEMENT;
+                let id = if fails { first } else { ids.next().expect("the range is endless") };
+                text = "INSERT INTO inserted (id) VALUES ($1::bigint / $2::bigint)";
+                parameters = [id, i64::from(!fails)].map(|n| Some(n.to_string().into())).into();
+            }
             client::parse(out, "", text, &[]);
-            client::bind(out, BindRequest::default());
+            client::bind(out, BindRequest { parameters, ..BindRequest::default() });
             client::execute(out, "", 0);
         }
         client::sync(out);

@@ -120,6 +120,7 @@ async fn run(machine: Arc<Machine>, dc: usize) {
         listen: machine.peer_address(),
         advertise: None,
         pg_listen: Some(machine.pg_address()),
+        shares_pg_port: false,
         http_listen: Some(machine.http_address()),
         http_auth: basalt_net::HttpAuth::Auto,
         plugin_listen: Default::default(),
@@ -152,6 +153,7 @@ fn instance_config(machine: &Machine, dc: usize) -> basalt_core::Config {
         tiers: Default::default(),
         formats: Default::default(),
         replication_factor: DCS as u8,
+        parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [("DC".to_owned(), format!("DC{dc}"))].into(),
         limits: Limits {
             wal_segment: WAL_SEGMENT_BYTES,

@@ -64,6 +64,7 @@ async fn run(machine: Arc<Machine>, other: PeerAddr) {
         listen: machine.peer_address(),
         advertise: None,
         pg_listen: Some(machine.pg_address()),
+        shares_pg_port: false,
         http_listen: None,
         http_auth: basalt_net::HttpAuth::Auto,
         plugin_listen: Default::default(),

@@ -195,6 +195,7 @@ fn config() -> Config {
         tiers: Default::default(),
         formats: Default::default(),
         replication_factor: 1,
+        parameters: Default::default(),
         failure_domain: BTreeMap::new(),
         limits: Limits::default(),
         times: Times::default(),

@@ -87,7 +87,7 @@ pub fn check_caller(
             let message = "unsupported transaction command in PL/pgSQL";
             Err(SqlError::new(SqlState::FeatureNotSupported, message))
         }
-        _ if context.is_remote && needs_home_instance(prepared) => {
+        _ if context.is_remote && needs_session_instance(prepared) => {
             Err(SqlError::bucket_not_owned())
         }
         // Unlike a routine, a plugin can run statements outside a transaction.
@@ -145,12 +145,15 @@ fn needs_session(plan: &Plan) -> bool {
 }
 
 /// Returns whether a routine can run the statement only on the instance that has its session.
-fn needs_home_instance(prepared: &Prepared) -> bool {
+pub fn needs_session_instance(prepared: &Prepared) -> bool {
     match &prepared.plan {
         Plan::Session(SessionStmt::Set { name, .. }) => is_transaction_mode(name),
         Plan::Session(SessionStmt::Show { .. } | SessionStmt::Maintenance(..)) => false,
         Plan::Session(_) | Plan::Ddl(..) | Plan::Access(_) => true,
-        _ => prepared.access.may_wait || reads_session_views(prepared),
+        _ => {
+            let access = &prepared.access;
+            access.may_wait || access.has_lasting_effects || reads_session_views(prepared)
+        }
     }
 }
 

@@ -11,4 +11,4 @@ pub mod receipts;
 pub use entry::ShardEntry;
 pub use hlc::HybridClock;
 pub use ledger::Ledger;
-pub use read_set::{ReadSet, ReadSource};
+pub use read_set::{ReadSet, ReadSource, Revealed};

@@ -31,12 +31,23 @@ use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
+use itertools::Itertools;
 
 /// The maximum number of ranges per table or index, beyond which they are widened to cover all
 /// keys.
 const RANGES_MAX: usize = 65_536;
 /// The maximum number of concurrent writes that validation examines. With more, it fails.
 const WRITES_MAX: usize = 250_000;
+/// The maximum number of rows whose versions [`ReadSet::newest_change`] looks up per table.
+const VERSION_LOOKUPS_MAX: usize = 64;
+
+/// The information about the rows of its point lookups that a statement's result contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revealed {
+    Values,
+    /// Only whether the rows exist.
+    Existence,
+}
 
 /// The keys, key ranges and buckets that a transaction has read.
 #[derive(Debug, Default)]
@@ -255,6 +266,46 @@ impl ReadSet {
                         && source.is_changed_by(store, row, at, versions())
                 })
         })
+    }
+
+    /// Returns a timestamp since which nothing that these reads have `revealed` has changed in
+    /// `store`. Unlike validation, this needs no pinned snapshot, and is less exact: any write to a
+    /// table counts as a change of its ranges.
+    pub fn newest_change(&self, store: &Store, revealed: Revealed) -> Timestamp {
+        let of_key = |table: TableId, bucket: BucketId, key: &[u8], revealed: Revealed| {
+            if store.is_cold(table) {
+                return store.newest_write(table);
+            }
+            let changes = store.newest_key_changes(table);
+            let version = store.get(table, bucket, key, Timestamp::MAX);
+            match (version.filter(|version| version.row.is_some()), revealed) {
+                (None, _) => changes.delete,
+                (Some(version), Revealed::Values) => version.ts,
+                (Some(version), Revealed::Existence) => version.ts.min(changes.insert),
+            }
+        };
+        if self.presences.len() > VERSION_LOOKUPS_MAX {
+            return self.tables().map(|table| store.newest_write(table)).max().unwrap_or_default();
+        }
+        let mut newest = Timestamp(0);
+        for (table, bucket, key) in &self.presences {
+            newest = newest.max(of_key(*table, *bucket, key.as_slice(), Revealed::Existence));
+        }
+        for (source, ranges) in &self.ranges {
+            let are_few_keys = source.index.is_none()
+                && !self.has_read_all_buckets
+                && (1..=VERSION_LOOKUPS_MAX).contains(&(ranges.ends.len() * self.buckets.len()))
+                && ranges.ends.values().all(|end| *end == RangeEnd::AtStart);
+            if !are_few_keys {
+                newest = newest.max(store.newest_write(source.table));
+                continue;
+            }
+            // A key is recorded without its bucket, which is one of those that were read.
+            for (key, bucket) in ranges.ends.keys().cartesian_product(&self.buckets) {
+                newest = newest.max(of_key(source.table, *bucket, key.as_slice(), revealed));
+            }
+        }
+        newest
     }
 
     /// Returns the tables that were read. A table can occur more than once.

@@ -34,6 +34,7 @@ use crate::query::fiber::FiberHost;
 use crate::query::statement::Statement;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
+use crate::txn::unsent_writes::UnsentWrites;
 use crate::txn::{commit, coordinator, deferred_fk, global_snapshot};
 use crate::wait::{self, next_turn};
 
@@ -102,12 +103,10 @@ pub async fn run(
     }
     let mut retry = RetryPolicy::new(RetryScope::Transaction);
     loop {
-        let transaction = {
-            let state = &mut *instance.borrow_mut();
-            let id = state.instance_id();
-            Transaction::begin(state.transactions.begin(id), state.now.wall.since_2000())
-        };
+        let transaction = instance.borrow_mut().begin_transaction();
+        let mut unsent = UnsentWrites::default();
         transaction.allow_followers(statement.context);
+        transaction.begin_reads();
         transaction.begin_statement();
         let (is_query, is_optimistic) =
             (is_read_only(statement.prepared), retry.retries() < OPTIMISTIC_ATTEMPTS);
@@ -118,15 +117,25 @@ pub async fn run(
         } else if !is_query && statement.context.settings.borrow().is_read_committed() {
             transaction.enter_statement(true);
             run_read_committed(instance, statement, &transaction, interrupt, rows).await
+        } else if retry.retries() == 0
+            && !is_query
+            && !statement.prepared.access.has_lasting_effects
+        {
+            let unsent = Some(&mut unsent);
+            attempt(instance, statement, &transaction, interrupt, unsent, rows).await
         } else {
             run_until_valid(instance, statement, &transaction, interrupt, rows).await
         };
         let done = match result {
             Ok(outcome) => {
                 transaction.next_statement();
+                if !is_query {
+                    transaction.record_row_locks();
+                }
                 let check =
                     |state: &State| state.check_definitions(statement.prepared, statement.context);
-                let done = coordinator::commit(instance, &transaction, &check, interrupt).await;
+                let done =
+                    coordinator::commit(instance, &transaction, &unsent, &check, interrupt).await;
                 done.map(|()| outcome.tag)
             }
             Err(error) => {
@@ -373,6 +382,18 @@ async fn run_once(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
+    attempt(instance, statement, transaction, interrupt, None, rows).await
+}
+
+/// Does the work of [`run_once`]. If `unsent` is given, the writes may be left there instead.
+async fn attempt(
+    instance: &InstanceHandle,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    unsent: Option<&mut UnsentWrites>,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
     transaction.next_attempt();
     statement.begin_attempt(instance, interrupt).await?;
     let waiter = WaitingSession::from_context(statement.context);
@@ -422,6 +443,11 @@ async fn run_once(
     };
     interrupt.check()?;
     executor.lock_selected(&cache).await?;
+    if let Some(unsent) = unsent
+        && let Some(shares) = executor.leave_unsent(&cache, &mut outcome)
+    {
+        *unsent = shares;
+    }
     executor.lock_constraints(&cache, std::mem::take(&mut outcome.locks)).await?;
     executor.buffer_writes(&cache, std::mem::take(&mut outcome.writes)).await?;
     executor.apply_held_writes(&cache).await?;

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::constraint_locks::REMOVED_KEYS;
-use basalt_exec::{ConstraintLocks, KeyProbe};
+use basalt_exec::{ConstraintLocks, ExecOutcome, KeyProbe};
 use basalt_plan::{RowLock, TableAccess};
+use basalt_session::horizon::ReadReport;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{size_of_write, transaction_lost};
 use basalt_types::RowWrite;
@@ -23,7 +24,9 @@ use crate::rpc::message::{
 };
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
-use crate::txn::large_commit::entry_batch_len;
+use crate::txn::large_commit::{entry_batch_len, is_large};
+use crate::txn::message::StatementShare;
+use crate::txn::unsent_writes::UnsentWrites;
 use crate::wait::{self, next_turn, unless_interrupted};
 
 /// The number of rows that are partitioned by owner, or freed, per turn.
@@ -60,6 +63,12 @@ impl RemoteExecutor<'_> {
         }
     }
 
+    /// Records that `group` has read rows for the statement, whose age is in `report`.
+    pub fn record_read(&self, group: GroupId, report: Option<ReadReport>) {
+        self.instance.borrow_mut().observe_report(group, report);
+        self.transaction.record_read(group, report);
+    }
+
     /// Executes `lookups` on the leader of `group`, and returns the results of at least the first
     /// one, in order. With a `claim_mode`, the rows are not added to the read set, because they will
     /// be locked instead.
@@ -81,8 +90,8 @@ impl RemoteExecutor<'_> {
             }
         };
         match self.call(group, request).await? {
-            ResponseKind::LookupResults(found) if (1..=count).contains(&found.len()) => {
-                self.transaction.record_response(group);
+            ResponseKind::LookupResults(found, report) if (1..=count).contains(&found.len()) => {
+                self.record_read(group, report);
                 Ok(found)
             }
             _ => Err(SqlError::internal("unexpected response type")),
@@ -183,7 +192,7 @@ impl RemoteExecutor<'_> {
             let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
             let rows = rows.to_vec();
             self.call(group, ShardRequest::Lock { transaction, waiter, mode, rows }).await?;
-            self.transaction.record_response(group);
+            self.transaction.record_participant(group);
         }
         Ok(())
     }
@@ -332,6 +341,51 @@ impl RemoteExecutor<'_> {
         }
         let others = groups.map(|(group, writes)| self.buffer_on(group, writes));
         wait::join(others).await.into_iter().collect()
+    }
+
+    /// Takes the locks and writes of `outcome` for the commit to deliver, and records them as
+    /// executed. Returns `None`, and leaves them in place, unless they are few and all sharded.
+    pub fn leave_unsent(
+        &self,
+        cache: &RemoteRowCache,
+        outcome: &mut ExecOutcome,
+    ) -> Option<UnsentWrites> {
+        let entry_rows = self.instance.borrow().config.limits.entry_rows;
+        if outcome.writes.is_empty()
+            || outcome.locks.len() > LOOKUPS_MAX
+            || is_large(&outcome.writes, entry_rows)
+            || outcome.writes.iter().any(|write| write.bucket == BucketId::GLOBAL)
+            || !cache.held_writes.borrow().is_empty()
+        {
+            return None;
+        }
+        let mut shares = BTreeMap::new();
+        let empty_share = |group: &GroupId| StatementShare {
+            transaction: self.transaction.progress(*group),
+            parents: Vec::new(),
+            writes: Vec::new(),
+        };
+        // Validating the reads that searched for children makes locks on removed keys unnecessary.
+        let locks = std::mem::take(&mut outcome.locks).into_iter();
+        for (table, bucket, key) in locks.filter(|(_, bucket, _)| *bucket != REMOVED_KEYS) {
+            let share = shares.entry(cache.owner(bucket)).or_insert_with_key(empty_share);
+            share.parents.push((table, (bucket, Bytes::from(key))));
+        }
+        for write in std::mem::take(&mut outcome.writes) {
+            shares
+                .entry(cache.owner(write.bucket))
+                .or_insert_with_key(empty_share)
+                .writes
+                .push(write);
+        }
+        for (group, share) in &shares {
+            self.transaction.record_request(*group);
+            self.transaction.record_participant(*group);
+            if !share.writes.is_empty() {
+                self.transaction.record_execution(*group, true);
+            }
+        }
+        Some(UnsentWrites::new(shares))
     }
 
     /// Buffers `writes` on the leader of `group`, in batches of one log entry each.

@@ -26,7 +26,7 @@ use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
 use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::{BucketHold, transaction_lost};
-use basalt_shard::txn::ReadSet;
+use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::{AsOf, GcPin};
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::lock_tag::TableLockMode;
@@ -148,6 +148,10 @@ impl FragmentRunner<'_> {
                 continue;
             }
             let reads = std::mem::take(&mut finished.reads);
+            if in_doubt.is_none() {
+                finished.response.report =
+                    instance.borrow().read_report(progress, &reads, snapshot.at, Revealed::Values);
+            }
             instance.borrow_mut().record_fragment_reads(progress, reads)?;
             if let Some(other) = in_doubt {
                 self.outwait(other, deadline).await?;

@@ -176,7 +176,7 @@ impl StageRunner<'_> {
         };
         match self.executor.call(group, request).await? {
             ResponseKind::Fragment(response) => {
-                transaction.record_response(group);
+                self.executor.record_read(group, response.report);
                 Ok(*response)
             }
             _ => Err(SqlError::internal("unexpected response type")),

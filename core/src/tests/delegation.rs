@@ -1,0 +1,103 @@
+//! Tests of statements with user code that are sent to the leader of their database.
+
+use super::commit_cost::requests;
+use super::distributed::replica_sets;
+use super::*;
+
+const A: ConnId = ConnId(1);
+
+const SCHEMA: &str = "
+    create table item (id serial primary key, kind text);
+    create table log (id int);
+    create function audit() returns trigger language plpgsql as $$
+      begin
+        insert into log values (new.id);
+        case new.kind
+          when 'notice' then raise notice 'item %', new.id;
+          when 'error' then raise exception 'no item';
+          when 'notify' then perform pg_notify('items', 'new');
+          when 'setting' then perform set_config('app.last', 'set', false);
+          when 'lock' then perform pg_advisory_lock(7);
+          else null;
+        end case;
+        return new;
+      end $$;
+    create trigger audit after insert on item for each row execute function audit();
+    create function ids(n int) returns setof text language plpgsql as
+      'begin return query select repeat(''x'', 1000) from item, generate_series(1, n); end';
+    create function twice(n int) returns int language plpgsql as 'begin return 2 * n; end';
+    create procedure add(kind text, inout total bigint) language plpgsql as
+      'begin insert into item (kind) values (kind); select count(*) into total from log; end'";
+
+/// Returns two replica sets. Node 0 is not the one that has the home of the client's database.
+fn cluster() -> World {
+    let mut world = replica_sets(2);
+    world.expect(1, A, &[("alter system set default_placement = home", "ALTER")]);
+    for name in (0..20).map(|n| format!("tenant_{n}")) {
+        world.expect(1, A, &[(&format!("create database {name}"), "CREATE DATABASE")]);
+        let is_remote = world.state(0, |state| {
+            let ring = &state.ring.as_ref().unwrap().state;
+            let database = ring.catalog.databases.by_name(&name).unwrap().id;
+            let home = ring.tiers["default"].home_of(database).unwrap();
+            state.bucket_map.sole_owner_of(home).is_some_and(|owner| owner != state.own_group())
+        });
+        if is_remote {
+            world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+            world.connect_to(0, A, &name);
+            world.expect(0, A, &[(SCHEMA, "CREATE PROCEDURE")]);
+            return world;
+        }
+    }
+    panic!("all homes are on the first replica set");
+}
+
+fn insert(kind: &str) -> String {
+    format!("insert into item (kind) values ('{kind}') returning '<' || id || '>'")
+}
+
+#[test]
+fn a_repeated_statement_takes_one_request() {
+    let mut world = cluster();
+    assert!(requests(&mut world, &insert("plain"), "<1>").len() > 1);
+    assert_eq!(requests(&mut world, &insert("plain"), "<2>"), ["execute"]);
+    assert!(world.received(0, A, "INSERT 0 1"));
+    assert_eq!(requests(&mut world, &insert("notice"), "item 3"), ["execute"]);
+    assert_eq!(requests(&mut world, &insert("error"), "no item"), ["execute"]);
+    world.expect(0, A, &[("select '<' || max(id) || '>' from log", "<3>")]);
+    world.expect(0, A, &[(&insert("plain"), "<5>"), ("select '<' || lastval() || '>'", "<5>")]);
+    world.expect(0, A, &[("call add('plain', null)", "5CCALL")]);
+    assert_eq!(requests(&mut world, "call add('plain', null)", "6CCALL"), ["execute"]);
+    for _ in 0..2 {
+        assert_eq!(requests(&mut world, "select twice(21)", "42"), [""; 0]);
+    }
+}
+
+#[test]
+fn a_statement_that_needs_its_session_runs_there() {
+    for (kind, check, expected) in [
+        ("notify", "select 1", "SELECT 1"),
+        ("setting", "show app.last", "set"),
+        ("lock", "select 'is ' || pg_advisory_unlock(7)", "is true"),
+    ] {
+        // A first execution is never delegated, so it uses no sequence value in vain.
+        let mut world = cluster();
+        world.expect(0, A, &[("listen items", "LISTEN"), (&insert(kind), "<1>")]);
+        if kind != "setting" {
+            world.expect(0, A, &[(&insert(kind), "<2>")]);
+        }
+        let mut world = cluster();
+        world.expect(0, A, &[("listen items", "LISTEN"), (&insert("plain"), "<1>")]);
+        world.expect(0, A, &[(&insert(kind), "INSERT 0 1")]);
+        assert_eq!(world.received(0, A, "itemsnew"), kind == "notify");
+        world.expect(0, A, &[(check, expected), (&insert("plain"), "<4>"), (&insert(kind), "<5>")]);
+        world.expect(0, A, &[("select '<' || count(*) || '>' from log", "<4>")]);
+    }
+}
+
+#[test]
+fn a_large_result_is_computed_at_the_session() {
+    let mut world = cluster();
+    world.expect(0, A, &[(&insert("plain"), "<1>"), ("select * from ids(2)", "SELECT 2")]);
+    assert_eq!(requests(&mut world, "select * from ids(3)", "SELECT 3"), ["execute"]);
+    world.expect(0, A, &[("select * from ids(500)", "SELECT 500")]);
+}

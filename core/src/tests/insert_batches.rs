@@ -1,0 +1,73 @@
+//! Tests of pipelined executions of one `INSERT`.
+
+use super::distributed::replica_sets;
+use super::*;
+
+const A: ConnId = ConnId(1);
+
+fn message(tag: u8, body: &[&[u8]]) -> Vec<u8> {
+    let body = body.concat();
+    [&[tag], &(body.len() as u32 + 4).to_be_bytes()[..], &body].concat()
+}
+
+/// Returns the messages that execute `sql` once for each of `values`, followed by `Sync`. With
+/// `parses_each`, the statement is parsed again for every execution.
+fn pipeline<T: ToString>(
+    sql: &str,
+    values: impl IntoIterator<Item = T>,
+    parses_each: bool,
+) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for value in values.into_iter().map(|value| value.to_string()) {
+        if parses_each || bytes.is_empty() {
+            bytes.extend(message(b'P', &[b"\0", sql.as_bytes(), b"\0\0\0"]));
+        }
+        let length = (value.len() as u32).to_be_bytes();
+        bytes.extend(message(b'B', &[b"\0\0\0\0\0\x01", &length, value.as_bytes(), b"\0\0"]));
+        bytes.extend(message(b'D', &[b"P\0"]));
+        bytes.extend(message(b'E', &[b"\0\0\0\0\0"]));
+    }
+    [bytes, message(b'S', &[])].concat()
+}
+
+fn completions(world: &World) -> usize {
+    world.response(0, A).unwrap().0.matches("INSERT 0 1").count()
+}
+
+#[test]
+fn a_batch_costs_a_few_messages_per_replica_set() {
+    let mut world = replica_sets(3);
+    world.expect(0, A, &[("create table t (id serial primary key, a int)", "CREATE TABLE")]);
+    for (first, parses_each) in [(1, false), (501, true)] {
+        let request = pipeline("insert into t (a) values ($1)", first..first + 500, parses_each);
+        let cost = world.cost_of(0, vec![request]);
+        assert_eq!(completions(&world), 500);
+        assert!(cost.messages <= 30.0, "{cost:?}");
+    }
+    world.expect(0, A, &[("select '<' || count(*) || '>' from t where id = a", "<1000>")]);
+}
+
+#[test]
+fn an_error_is_reported_by_the_execution_that_causes_it() {
+    for sets in [1, 3] {
+        let mut world = replica_sets(sets);
+        let schema = "create table t (a int primary key check (a < 100));
+            create table tree (id int primary key, parent int references tree)";
+        world.expect(0, A, &[(schema, "CREATE TABLE")]);
+        for (sql, values, completed, state) in [
+            ("insert into t values ($1)", ["1", "2", "1", "200"], 2, "23505"),
+            ("insert into t values ($1)", ["1", "200", "1", "3"], 1, "23514"),
+            ("insert into t values ($1)", ["1", "2", "3", "x"], 3, "22P02"),
+            ("insert into t values (9 / $1)", ["1", "2", "0", "1"], 2, "22012"),
+            // Each row has the next one as its parent, and the last one itself.
+            ("insert into tree values ($1, least($1 + 1, 4))", ["1", "2", "3", "4"], 0, "23503"),
+        ] {
+            world.exchange(0, A, pipeline(sql, values, false));
+            assert!(world.received(0, A, state), "{values:?}: {:?}", world.response(0, A));
+            assert_eq!(completions(&world), completed, "{values:?}");
+            world.expect(0, A, &[("select from t", "SELECT 0")]);
+        }
+        world.exchange(0, A, pipeline("insert into t values ($1)", 1..=4, false));
+        world.expect(0, A, &[("select from t", "SELECT 4")]);
+    }
+}

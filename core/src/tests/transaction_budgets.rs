@@ -1,0 +1,211 @@
+//! The budgets of ordinary transactions on three replica sets: messages, sequential round trips and
+//! log entries. `--nocapture` prints the counts.
+
+use std::cell::Cell;
+
+use super::distributed::replica_sets;
+use super::*;
+
+const A: ConnId = ConnId(1);
+const TRANSACTIONS: u32 = 150;
+
+const SCHEMA: &str = "
+    create table branch (id int primary key, balance bigint default 0);
+    create table teller (id int primary key, balance bigint default 0);
+    create table client (id int primary key, balance bigint default 0);
+    create table history (teller int, branch int, client int, delta int);
+    create table team (id int primary key);
+    create table member (id serial primary key, team int references team, email text unique);
+    create table note (id int primary key, author int);
+    create index on note (author);
+    create table item (id int primary key);
+    create table item_log (item int);
+    create function log_item() returns trigger language plpgsql as
+      'begin insert into item_log values (new.id); return new; end';
+    create trigger log_item after insert on item for each row execute function log_item();
+    create function pay(c int, t int, b int) returns bigint language plpgsql as $$
+      declare result bigint;
+      begin
+        update client set balance = balance + 1 where id = c returning balance into result;
+        update teller set balance = balance + 1 where id = t;
+        update branch set balance = balance + 1 where id = b;
+        insert into history values (t, b, c, 1);
+        return result;
+      end $$;
+    insert into branch select generate_series(0, 29);
+    insert into teller select generate_series(0, 299);
+    insert into client select generate_series(0, 2999);
+    insert into team select generate_series(0, 299);
+    insert into note select g, g / 3 from generate_series(0, 2999) g";
+
+/// A function that returns the statements of the transaction with the given number.
+type Workload = fn(u32) -> Vec<String>;
+
+fn tpcb(n: u32) -> Vec<String> {
+    let (client, teller, branch) = (n * 19 % 3000, n * 7 % 300, n * 11 % 30);
+    vec![
+        "begin".into(),
+        format!("update client set balance = balance + 1 where id = {client}"),
+        format!("select balance from client where id = {client}"),
+        format!("update teller set balance = balance + 1 where id = {teller}"),
+        format!("update branch set balance = balance + 1 where id = {branch}"),
+        format!("insert into history values ({teller}, {branch}, {client}, 1)"),
+        "commit".into(),
+    ]
+}
+
+fn tpcb_function(n: u32) -> Vec<String> {
+    vec![format!("select pay({}, {}, {})", n * 19 % 3000, n * 7 % 300, n * 11 % 30)]
+}
+
+fn sign_up(n: u32) -> Vec<String> {
+    vec![format!("insert into member (team, email) values ({}, 'm{n}')", n * 7 % 300)]
+}
+
+fn audited_insert(n: u32) -> Vec<String> {
+    vec![format!("insert into item values ({n})")]
+}
+
+fn index_read(n: u32) -> Vec<String> {
+    vec![format!("select * from note where author = {}", n * 7 % 1000)]
+}
+
+fn ten_reads(n: u32) -> Vec<String> {
+    let read = |k| format!("select * from note where id = {}", (n * 10 + k) * 7 % 3000);
+    ["begin".into()].into_iter().chain((0..10).map(read)).chain(["commit".into()]).collect()
+}
+
+/// The average cost of a transaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cost {
+    pub messages: f64,
+    pub round_trips: f64,
+    pub entries: f64,
+}
+
+thread_local! {
+    static MESSAGES: Cell<u32> = const { Cell::new(0) };
+}
+
+impl World {
+    /// Sends the protocol messages in `request` and runs until `ReadyForQuery`. Returns the time that
+    /// this took, in nanoseconds.
+    pub(super) fn exchange(&mut self, at: usize, conn: ConnId, request: Vec<u8>) -> u64 {
+        let began = self.now;
+        self.send(at, conn, request);
+        loop {
+            self.run(Duration::from_micros(100));
+            if let Some((bytes, time)) = self.nodes[at].output.get(&conn)
+                && bytes.len() >= 6
+                && bytes[bytes.len() - 6..].starts_with(b"Z\0\0\0\x05")
+            {
+                return time - began;
+            }
+            assert!(self.now < began + 20_000 * MS, "no reply: {:?}", self.response(at, conn));
+        }
+    }
+
+    /// Returns the total cost of `requests`, each of which is sent to node `at` when the previous
+    /// one has been answered. None may fail.
+    pub(super) fn cost_of(&mut self, at: usize, requests: Vec<Vec<u8>>) -> Cost {
+        let entries = |world: &World| -> u64 {
+            let last = |state: &State| state.shard.as_ref().unwrap().group.last_index().0;
+            (0..world.nodes.len()).map(|at| world.state(at, last)).sum()
+        };
+        for node in &mut self.nodes {
+            // Only messages take time then, so the latency counts the sequential ones.
+            node.write_time = 0;
+            node.drops_outgoing = |body| {
+                MESSAGES.set(MESSAGES.get() + u32::from(body.is_rpc()));
+                false
+            };
+        }
+        MESSAGES.set(0);
+        let (entries_before, mut latency) = (entries(self), 0);
+        for request in requests {
+            latency += self.exchange(at, A, request);
+            assert!(!self.received(at, A, "SERROR"), "{:?}", self.response(at, A));
+        }
+        self.run(Duration::from_millis(20));
+        Cost {
+            messages: f64::from(MESSAGES.get()),
+            round_trips: latency as f64 / (2 * MS) as f64,
+            entries: (entries(self) - entries_before) as f64,
+        }
+    }
+}
+
+pub(super) fn simple_query(sql: &str) -> Vec<u8> {
+    [b"Q", &(sql.len() as u32 + 5).to_be_bytes()[..], sql.as_bytes(), b"\0"].concat()
+}
+
+/// Returns and prints the average cost of `workload` for clients of the nodes `coordinators`.
+fn measure(world: &mut World, coordinators: &[usize], name: &str, workload: Workload) -> Cost {
+    let mut totals = [0.0; 3];
+    for at in coordinators.iter().copied() {
+        let requests = |numbers: std::ops::Range<u32>| {
+            let first = at as u32 * 1_000;
+            numbers.flat_map(|n| workload(first + n)).map(|sql| simple_query(&sql)).collect()
+        };
+        // The first transactions learn the other leaders' positions.
+        world.cost_of(at, requests(0..10));
+        let cost = world.cost_of(at, requests(10..10 + TRANSACTIONS));
+        totals =
+            [totals[0] + cost.messages, totals[1] + cost.round_trips, totals[2] + cost.entries];
+    }
+    let count = f64::from(TRANSACTIONS) * coordinators.len() as f64;
+    let [messages, round_trips, entries] = totals.map(|total| total / count);
+    println!(
+        "{name:28} {messages:5.1} messages {round_trips:4.1} round trips {entries:4.1} entries"
+    );
+    Cost { messages, round_trips, entries }
+}
+
+fn cluster(placement: &str) -> World {
+    let mut world = replica_sets(3);
+    let set = format!("alter system set default_placement = {placement}");
+    world.expect(
+        0,
+        A,
+        &[("drop table account", "DROP"), (&set, "ALTER"), (SCHEMA, "INSERT 0 3000")],
+    );
+    world
+}
+
+#[test]
+fn sharded_transactions_stay_within_their_budgets() {
+    let mut world = cluster("sharded");
+    let budgets: [(&str, Workload, [f64; 3]); 4] = [
+        ("sharded TPC-B", tpcb, [12.0, 4.8, 4.5]),
+        ("sharded sign-up", sign_up, [11.0, 4.0, 3.5]),
+        ("sharded index read", index_read, [4.5, 1.3, 0.1]),
+        ("sharded ten reads", ten_reads, [17.0, 7.5, 0.1]),
+    ];
+    for (name, workload, budget) in budgets {
+        // The cost depends on the coordinator, because only one of them leads the sequence.
+        let cost = measure(&mut world, &[0, 1, 2], name, workload);
+        let spent = [cost.messages, cost.round_trips, cost.entries];
+        assert!(spent.into_iter().zip(budget).all(|(spent, max)| spent <= max), "{name}: {cost:?}");
+    }
+}
+
+#[test]
+fn a_home_needs_no_message_at_its_leader_and_two_per_statement_elsewhere() {
+    let mut world = cluster("home");
+    // Each workload is listed with the number of its statements and commits that need the leader.
+    let workloads: [(&str, Workload, f64); 6] = [
+        ("TPC-B", tpcb, 6.0),
+        ("TPC-B as a function", tpcb_function, 1.0),
+        ("sign-up", sign_up, 1.0),
+        ("audited insert", audited_insert, 1.0),
+        ("index read", index_read, 1.0),
+        ("ten reads", ten_reads, 10.0),
+    ];
+    for (name, workload, requests) in workloads {
+        let cost = measure(&mut world, &[0], &format!("home: {name}"), workload);
+        assert!(cost.messages < 0.1 && cost.entries < 1.1, "{name}: {cost:?}");
+        let cost = measure(&mut world, &[1], &format!("away: {name}"), workload);
+        assert!(cost.messages < 2.0 * requests + 0.1, "{name}: {cost:?}");
+        assert!(cost.round_trips < requests + 0.1 && cost.entries < 1.1, "{name}: {cost:?}");
+    }
+}

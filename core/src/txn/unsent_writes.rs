@@ -1,0 +1,42 @@
+//! The writes of an autocommit statement that travel with the first phase of its commit.
+//!
+//! A statement normally locks and buffers its writes on one replica set after another, so that it can
+//! wait for locks without causing deadlocks. Most locks are free, though. The first attempt of a
+//! small statement therefore sends each replica set its share together with the `Prepare` or
+//! `Validate` request:
+//!
+//! ```text
+//!   in order   lock A ─► write B ─► write C ─► prepare B, C ─► validate A ─► decide
+//!   at once                           write and prepare B, C ─► lock and validate A ─► decide
+//! ```
+//! A participant that would have to wait refuses instead. The transaction then aborts, which releases
+//! its other locks, and the statement runs again in order.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use basalt_base::GroupId;
+
+use super::message::{ShardRequest, StatementShare};
+
+/// The shares of a statement that its participants have yet to receive.
+#[derive(Debug, Default)]
+pub struct UnsentWrites(RefCell<BTreeMap<GroupId, StatementShare>>);
+
+impl UnsentWrites {
+    pub fn new(shares: BTreeMap<GroupId, StatementShare>) -> UnsentWrites {
+        UnsentWrites(RefCell::new(shares))
+    }
+
+    /// Returns `request`, preceded by the share of `group` if that has not been sent yet.
+    pub fn attach_to(&self, group: GroupId, request: ShardRequest) -> ShardRequest {
+        match self.0.borrow_mut().remove(&group) {
+            Some(share) => ShardRequest::Apply { share, then: Box::new(request) },
+            None => request,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
+    }
+}
