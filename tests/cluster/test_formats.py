@@ -218,6 +218,9 @@ def test_incremental_backup_is_restored(version, tmp_path):
         tar.extractall(tmp_path)
     expected = json.loads((FORMATS / version / "history.json").read_text())
     with empty_cluster() as target:
+        # Release 0.1 had no homes. Its tables stay sharded, which `reloptions` would now mention.
+        if version == "1":
+            target.live().admin("ALTER SYSTEM SET default_placement = sharded;\n")
         basalt("restore", "--from", tmp_path / "history", *sockets(target))
         assert history_answers(target.live()) == expected
 

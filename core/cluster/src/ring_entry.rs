@@ -3,9 +3,7 @@
 //! An entry is a [frame](basalt_base::format) with the variant's tag and then its fields in
 //! declaration order. An entry with an unknown format or tag stops the replica.
 
-use std::collections::BTreeMap;
-
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::format::{self, FormatVersion};

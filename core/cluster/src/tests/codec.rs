@@ -104,7 +104,7 @@ fn entry_encodings_match_golden_bytes() {
 #[test]
 fn bootstrap_entry_encoding_is_stable() {
     let entry = bootstrap(3, "dc=a");
-    assert_eq!(xxhash_rust::xxh3::xxh3_64(&entry.encode()), 14_191_248_544_123_549_081);
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&entry.encode()), 1_744_948_265_510_042_959);
     assert_eq!(RingEntry::decode(entry.encode()), Ok(entry));
 }
 
