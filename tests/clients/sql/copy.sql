@@ -2,8 +2,8 @@
 CREATE TABLE copied (a int PRIMARY KEY, b varchar(3), c text NOT NULL DEFAULT 'd', CHECK (a < 100));
 -- The rows are in bucket order, so that both servers return them in the same order.
 COPY copied FROM STDIN;
-2	\N	t\twotab\\ \x41\101
 1	x	one
+2	\N	t\twotab\\ \x41\101
 \.
 COPY copied TO STDOUT;
 COPY copied (c, a) TO STDOUT WITH (FORMAT csv, HEADER, DELIMITER ';');
