@@ -163,6 +163,8 @@ pub trait Reader {
 
     /// Reports a row on which the statement's error depends. The error is not final until the row
     /// could be locked in `mode`, because a concurrent transaction may be about to change it.
+    ///
+    /// The rows in `KeyShare` mode each violate a foreign key, so locking one of them is enough.
     fn lock_before_error(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8], _mode: RowLock) {
     }
 

@@ -106,6 +106,9 @@ pub enum ChildUse {
     Restrict,
     /// Each must have another parent.
     NoAction,
+    /// Each must have a parent. The keys are those of new children without one, which user code has
+    /// since deleted or moved.
+    Orphans,
 }
 
 /// The values that a statement has written to the referencing columns of a child.
@@ -142,10 +145,11 @@ impl FkConstraint {
         if removed.new_values.is_some() { &self.on_update } else { &self.on_delete }
     }
 
-    /// Returns whether a child is checked again when its primary key changes. Its old location may
-    /// have a pending check, either deferred or of the statement whose user code moves it.
+    /// Returns whether a child is always checked again when its primary key changes, because its old
+    /// location may have a check that waits for the commit or for the end of a `COPY`.
     pub fn rechecks_moved_children(&self) -> bool {
-        self.is_validated || self.deferral != Deferral::NotDeferrable
+        self.deferral != Deferral::NotDeferrable
+            || self.is_validated && self.referenced_in(self.child).is_some()
     }
 
     /// Returns whether a referential action may change child rows during the statement.

@@ -248,14 +248,42 @@ impl RowLocks {
         })
     }
 
+    /// Returns the request that a failed statement must wait for before its error is final, if any.
+    /// `requests` are those of [`Reader::lock_before_error`](basalt_exec::Reader::lock_before_error).
+    pub fn conflict_before_error(
+        &self,
+        mut requests: Vec<LockRequest>,
+        transaction: Option<TransactionId>,
+    ) -> Option<LockRequest> {
+        let is_child = |request: &LockRequest| request.mode == RowLock::KeyShare;
+        let is_free =
+            |request: &LockRequest| self.first_conflict([request.clone()], transaction).is_none();
+        if requests.iter().any(|request| is_child(request) && is_free(request)) {
+            requests.retain(|request| !is_child(request));
+        }
+        self.first_conflict(requests.into_iter().rev(), transaction)
+    }
+
     /// Grants `requests` in order, up to the first that conflicts with another holder, and returns
-    /// that one.
+    /// that one. Grants fewer if the wait for that one would otherwise be a deadlock.
     pub fn acquire_until_conflict(
         &mut self,
         requests: impl IntoIterator<Item = LockRequest>,
         locker: Locker,
     ) -> Option<LockRequest> {
-        self.grant_all(requests, locker, false)
+        let held_before = self.held_by(locker.id);
+        let blocked = self.grant_all(requests, locker, false)?;
+        // A new lock can have overtaken a waiter that holds the blocked row. Nothing relies on the
+        // new locks yet, so that waiter goes first.
+        if self.held_by(locker.id) > held_before && self.would_deadlock(&blocked, locker.id) {
+            let held = self.held.get_mut(&locker.id).expect("the transaction has new locks");
+            let is_wanted = |(_, new): &HeldLock| !self.rows[&new.key].waiting.is_empty();
+            let first = held[held_before..].iter().position(is_wanted);
+            for (_, request) in first.map_or(Vec::new(), |at| held.split_off(held_before + at)) {
+                self.release_row(&request, locker.id);
+            }
+        }
+        Some(blocked)
     }
 
     /// Like [`RowLocks::acquire`], for the locks of rows that `locker` has written.
@@ -524,21 +552,20 @@ impl RowLocks {
     ) {
         self.work.add(WorkKind::Lock, 1);
         let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
-        // If the holder has removed the row, a waiter may no longer need the key that the first
-        // waiter now gets. All waiters therefore retry, and queue again in the same order if they
-        // still do.
+        // If the holder has removed the row, a waiter may no longer need the key, and would keep
+        // others from inserting it. All waiters therefore retry without the lock, and queue again in
+        // the same order if they still need it.
         let may_be_removed = lock.is_written && *mode == RowLock::Update;
         lock.release(Grant { id: transaction, mode: *mode });
         for waiter in std::mem::take(&mut lock.waiting) {
             let id = waiter.locker.id;
-            let is_available = lock.is_available(Some(id), waiter.mode);
-            if !is_available && !may_be_removed {
+            if !may_be_removed && !lock.is_available(Some(id), waiter.mode) {
                 lock.waiting.push_back(waiter);
                 continue;
             }
             let wanted = self.wanted_locks.remove(&id).expect("a queued transaction has a request");
             assert!(wanted.1.key == *key, "{id:?} is queued for the wrong row");
-            if is_available && lock.grant(Grant { id, mode: waiter.mode }) {
+            if !may_be_removed && lock.grant(Grant { id, mode: waiter.mode }) {
                 self.held.entry(id).or_default().push(wanted);
             }
             waiter.resolver.resolve(LockWaitOutcome::Granted);

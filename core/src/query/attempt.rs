@@ -61,6 +61,8 @@ pub struct StatementAttempt<'a> {
     pub rows_to_lock: RefCell<Vec<LockRequest>>,
     /// Whether any of the rows that were taken from `rows_to_lock` was selected by `SKIP LOCKED`.
     pub has_claims: Cell<bool>,
+    /// The number of rows that were taken from `rows_to_lock`.
+    pub selected_rows: Cell<usize>,
     /// The locks to wait for before the statement's error is final, the most recent last.
     pub error_locks: Vec<LockRequest>,
     /// The owner of the row locks that do not block this statement.
@@ -203,6 +205,7 @@ impl<'a> StatementAttempt<'a> {
             reads: RefCell::default(),
             rows_to_lock: RefCell::default(),
             has_claims: Cell::new(false),
+            selected_rows: Cell::new(0),
             error_locks: Vec::new(),
             lock_owner: None,
         })

@@ -36,6 +36,7 @@ impl StatementAttempt<'_> {
     ) -> impl Iterator<Item = LockRequest> + use<> {
         let selected = self.rows_to_lock.take();
         self.has_claims.set(selected.iter().any(|row| row.wait == WaitPolicy::Skip));
+        self.selected_rows.set(selected.len());
         let constraints = constraints.into_iter().map(|lock| LockRequest::for_constraint(&lock));
         selected.into_iter().chain(constraints)
     }
@@ -103,7 +104,11 @@ impl State {
     ) -> Option<LockRequest> {
         let (store, transactions) = (&self.shard.as_ref()?.store, &mut self.transactions);
         let written = writes.iter().flat_map(|write| write_locks(store, write));
-        let all = requests.iter().cloned().chain(written);
+        // As in PostgreSQL, a statement waits for its own rows before it checks foreign keys. It
+        // may no longer need the parents afterward.
+        let (selected, constraints) =
+            requests.split_at(requests.len().min(attempt.selected_rows.get()));
+        let all = selected.iter().cloned().chain(written).chain(constraints.iter().cloned());
         let blocked = match attempt.transaction {
             Some(progress) => transactions.first_blocked(progress, all),
             None => transactions.locks.first_conflict(all, attempt.lock_owner),
@@ -112,7 +117,7 @@ impl State {
             (None, Some(progress)) => transactions.lock(progress, requests.iter().cloned()),
             (None, None) => {}
             (Some(_), _) if attempt.has_claims.get() => self.release_skipped_rows(attempt),
-            (Some(_), _) => self.lock_preceding_rows(attempt, requests),
+            (Some(_), _) => self.lock_preceding_rows(attempt, selected),
         }
         blocked
     }

@@ -480,11 +480,12 @@ impl State {
                 // The holder of the lock on the conflicting row may still delete it, so wait before
                 // reporting the error.
                 let error_locks = std::mem::take(&mut attempt.error_locks);
-                let locked = self.transactions.locks.first_conflict(
-                    error_locks.into_iter().rev().filter(|_| result.is_err()),
-                    attempt.lock_owner,
-                );
-                if let Some(row) = locked {
+                if result.is_err()
+                    && let Some(row) = self
+                        .transactions
+                        .locks
+                        .conflict_before_error(error_locks, attempt.lock_owner)
+                {
                     return Poll::Ready(AttemptOutcome::Blocked(row));
                 }
                 let wait = self.uncommitted_index(attempt.observed);

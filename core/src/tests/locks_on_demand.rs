@@ -84,6 +84,28 @@ fn work_that_cannot_wait_for_a_fetch_is_an_error_if_rows_stay_unread() {
 }
 
 #[test]
+fn an_update_does_not_overtake_the_waiter_that_it_must_wait_for() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    // The update visits the two rows in the order of their buckets, which one of the cases reverses.
+    for order in ["id", "id desc"] {
+        let both = format!("select from job where id <= 2 order by {order}");
+        let script = format!(
+            "c: begin isolation level read committed => BEGIN
+             c: select from job where id = (select id from job where id <= 2 \
+                order by {order} offset 1) for key share => SELECT 1
+             a: begin; {both} for update => ...
+             b: begin; update job set v = 1 where id <= 2 and v = 0 => ...
+             c: commit => COMMIT
+             a => SELECT 2
+             a: commit => COMMIT
+             b => UPDATE 2"
+        );
+        run_case(&mut cluster, &script);
+    }
+}
+
+#[test]
 fn a_waiter_does_not_wait_for_the_next_row_with_a_deleted_key() {
     let mut cluster = Cluster::one_replica_set();
     cluster.run(SETUP);

@@ -256,10 +256,13 @@ impl Server {
 }
 
 /// Returns the position of the last step at which the statement at position `at` can have started.
-fn last_start(history: &[Event], at: usize) -> usize {
+/// If the last step `closes_cycle`, an autocommit statement can have restarted as the victim.
+fn last_start(history: &[Event], at: usize, closes_cycle: bool) -> usize {
     let releases_locks = |later: &usize| {
         let event = &history[*later];
-        event.step.is_end() || matches!(event.outcome(), Some(Outcome::Failure(_)))
+        event.step.is_end()
+            || matches!(event.outcome(), Some(Outcome::Failure(_)))
+            || closes_cycle && history[at].step.is_autocommit && *later + 1 == history.len()
     };
     match history[at].completion {
         Some((completed, _)) => completed,
@@ -345,12 +348,21 @@ impl Comparison {
     }
 
     fn is_due_to_restart(&mut self) -> Result<bool> {
-        let history = &self.basalt.history;
+        let (mut history, closes_cycle) =
+            (self.basalt.history.clone(), self.postgres.has_deadlock());
+        // A `NOWAIT` that has failed on both servers may have met a lock that a statement held before
+        // its restart. It only remains to abort its transaction.
+        for (found, expected) in history.iter_mut().zip(&self.postgres.history) {
+            if found.label() == "55P03" && found.completion == expected.completion {
+                found.step.text = "do 'begin raise lock_not_available; end'".into();
+            }
+        }
+        let history = &history;
         // Two statements that one commit unblocks can restart in either order.
         for direction in [1, -1] {
             let mut order: Vec<usize> = (0..history.len()).collect();
             order.sort_by_key(|at| {
-                let start = last_start(history, *at);
+                let start = last_start(history, *at, closes_cycle);
                 (start, start != *at, direction * *at as isize)
             });
             let events: Vec<&Event> = order.iter().map(|at| &history[*at]).collect();
@@ -414,7 +426,7 @@ pub fn run(urls: [&str; 2], variant: Variant, seed: u64, report: &mut Report) ->
         }
         report.record_statements("schedule", 1);
         let history = &comparison.basalt.history;
-        if (0..history.len()).any(|at| last_start(history, at) != at) {
+        if (0..history.len()).any(|at| last_start(history, at, false) != at) {
             report.record_coverage("schedule with a lock wait");
         }
         match verdict {

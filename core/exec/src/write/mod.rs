@@ -83,6 +83,8 @@ pub struct StatementWrites<'p> {
     queued_bytes: usize,
     /// The memory of the foreign key work in `events`.
     key_bytes: usize,
+    /// Whether [`WriteSets::lock_removed_rows`] has run, before the first referential action.
+    has_locked_parents: bool,
     /// The writes that have left `sets`.
     output: Vec<RowWrite>,
 }
@@ -97,6 +99,7 @@ impl<'p> StatementWrites<'p> {
             deferred_checks: Vec::new(),
             queued_bytes: 0,
             key_bytes: 0,
+            has_locked_parents: false,
             output: Vec::new(),
         }
     }

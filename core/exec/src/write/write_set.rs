@@ -6,6 +6,7 @@
 //! round trips. The order of the rows thus causes no conflicts: `UPDATE t SET id = id + 1` succeeds,
 //! as the SQL standard requires.
 
+use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
@@ -25,8 +26,8 @@ use crate::{ConstraintLocks, ExecContext, Reader, prefetch};
 pub const ROUTING_ROWS: u64 = 16;
 /// The number of bytes that can be buffered for the time slice cost of reading a row.
 const BYTES_PER_ROW: usize = 256;
-/// The number of changed rows per table whose locks a failed statement waits for.
-const ERROR_LOCKS_MAX: usize = 100;
+/// The number of changed rows per table that are locked before an error or a referential action.
+const EARLY_LOCKS_MAX: usize = 100;
 
 /// An insert, update or delete of one row.
 #[derive(Clone, Copy)]
@@ -68,7 +69,7 @@ pub struct Conflict {
 /// The write sets of a statement, at most one per table, and the locks that its checks rely on.
 #[derive(Default)]
 pub struct WriteSets<'p> {
-    tables: Vec<WriteSet<'p>>,
+    tables: VecDeque<WriteSet<'p>>,
     pub locks: ConstraintLocks,
 }
 
@@ -92,7 +93,14 @@ impl<'p> WriteSets<'p> {
         let position = known.unwrap_or(self.tables.len());
         if known.is_none() {
             let (rows, indexes, buffer) = Default::default();
-            self.tables.push(WriteSet { rules, rows, indexes, count: 0, duplicate: None, buffer });
+            self.tables.push_back(WriteSet {
+                rules,
+                rows,
+                indexes,
+                count: 0,
+                duplicate: None,
+                buffer,
+            });
         }
         &mut self.tables[position]
     }
@@ -130,7 +138,7 @@ impl<'p> WriteSets<'p> {
     pub fn lock_before_error(&self, reader: &dyn Reader) {
         for set in self.tables.iter().rev() {
             let changes_keys = set.indexes.iter().any(|index| index.count() > 0);
-            for (bucket, change) in set.rows.changes().take(ERROR_LOCKS_MAX) {
+            for (bucket, change) in set.rows.changes().take(EARLY_LOCKS_MAX) {
                 let mode = match (change.removes_stored, &change.value) {
                     (false, _) => RowLock::Instant,
                     (true, Some(_)) if !changes_keys => RowLock::NoKeyUpdate,
@@ -141,14 +149,34 @@ impl<'p> WriteSets<'p> {
         }
     }
 
-    /// Moves a few changes to `writes`, in the order of table, bucket and key. Returns the number of
-    /// changes, or `None` if none were left.
+    /// Selects the first rows that the statement has removed so far for locking. A coordinator
+    /// buffers writes by replica set, and could otherwise wait for the child of a parent that turns
+    /// out not to be removed.
+    pub fn lock_removed_rows(&self, reader: &dyn Reader) -> SqlResult<()> {
+        for set in &self.tables {
+            for (bucket, change) in set.rows.changes().take(EARLY_LOCKS_MAX) {
+                if change.removes_stored && change.value.is_none() {
+                    reader.lock_row(
+                        set.rules.table,
+                        bucket,
+                        &change.key,
+                        RowLock::Update.into(),
+                    )?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a few changes to `writes`, in the order of bucket and key. The tables follow each other
+    /// in the order of their first use, so the rows of a command are locked before those of its
+    /// referential actions. Returns the number of changes, or `None` if none were left.
     pub fn drain_some(&mut self, writes: &mut Vec<RowWrite>) -> Option<usize> {
         loop {
-            if let Some(count) = self.tables.last_mut()?.drain_some(writes) {
+            if let Some(count) = self.tables.front_mut()?.drain_some(writes) {
                 return Some(count);
             }
-            self.tables.pop();
+            self.tables.pop_front();
         }
     }
 }

@@ -205,7 +205,12 @@ impl RemoteExecutor<'_> {
             // The changed rows have the stronger modes, and come before those that they conflict with.
             while let Some(mode) = requests.iter().map(|(_, mode)| *mode).max() {
                 let rows = requests.extract_if(.., |request| request.1 == mode).map(|(row, _)| row);
-                self.wait_for_locks(cache, rows.collect(), mode).await?;
+                let mut rows: Vec<_> = rows.collect();
+                if mode == RowLock::KeyShare && rows.len() > 1 {
+                    let tried = self.try_lock(cache, rows.clone(), mode).await?;
+                    rows.truncate(usize::from(tried.iter().all(|(_, is_locked)| !is_locked)));
+                }
+                self.wait_for_locks(cache, rows, mode).await?;
             }
             let mut parts = self.transaction.participants();
             if self.transaction.has_consistent_reads() || parts.len() == 1 {

@@ -1,14 +1,16 @@
 //! The searches for parents and children. They read the snapshot overlaid with the write sets, which
 //! are empty in the internal statement that searches for a hosted one.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::EvalContext;
-use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask, NewReference, RemovedKeys};
+use basalt_plan::foreign_key::{
+    ChildUse, ForeignKeyPlan, KeyTask, NewReference, RemovedKey, RemovedKeys,
+};
 use basalt_plan::{Physical, Plan};
 use basalt_types::Datum;
 
@@ -18,6 +20,10 @@ use crate::write::foreign_keys::parents::{DeferredFkCheck, ForeignKey};
 use crate::write::foreign_keys::values::Side;
 use crate::write::row_rules::RowLocation;
 use crate::{ExecContext, RowSink, constraint_locks, prefetch};
+
+/// The number of children of removed keys at which a search stops and fails. One that no other
+/// transaction has locked makes the error final, so the first is not always enough.
+const VIOLATIONS_MAX: usize = 8;
 
 /// An executing [`KeyTask`].
 pub struct KeyTaskExec<'p> {
@@ -32,12 +38,17 @@ pub struct KeyTaskExec<'p> {
     scans: VecDeque<Vec<Datum>>,
     /// The first of `scans`, once it has started.
     scan: Option<ExecNode<'p>>,
+    /// The errors for the children that still reference a removed key.
+    violations: Vec<SqlError>,
+    /// The keys to search for [orphans](ChildUse::Orphans) after the task, by foreign key.
+    missing_parents: BTreeMap<usize, RemovedKeys>,
 }
 
 impl<'p> KeyTaskExec<'p> {
     pub fn new(plan: &'p Arc<ForeignKeyPlan>, task: Arc<KeyTask>) -> KeyTaskExec<'p> {
-        let (written, scans) = Default::default();
-        KeyTaskExec { plan, task, prepared_key: None, written, scans, scan: None }
+        let (written, scans, violations, missing_parents) = Default::default();
+        let (prepared_key, scan) = (None, None);
+        KeyTaskExec { plan, task, prepared_key, written, scans, scan, violations, missing_parents }
     }
 
     /// Runs until the task is done or the slice runs out. Children that need an action go to `sink`.
@@ -50,13 +61,37 @@ impl<'p> KeyTaskExec<'p> {
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<()>> {
-        let task = self.task.clone();
-        let (position, removed, purpose) = match &*task {
-            KeyTask::FindParents(references) => {
-                return Poll::Ready(self.find_parents(references, writes, context));
+        loop {
+            match &*self.task.clone() {
+                KeyTask::FindParents(references) => {
+                    self.find_parents(references, writes, context)?;
+                }
+                KeyTask::FindChildren { key, removed, purpose } => {
+                    ready!(self.find_children(*key, removed, *purpose, writes, context, sink))?;
+                }
             }
-            KeyTask::FindChildren { key, removed, purpose } => (*key, removed, *purpose),
-        };
+            if let Some(first) = self.violations.first() {
+                return Poll::Ready(Err(first.clone()));
+            }
+            let Some((key, missing)) = self.missing_parents.pop_first() else {
+                return Poll::Ready(Ok(()));
+            };
+            let (removed, purpose) = (Arc::new(missing), ChildUse::Orphans);
+            self.task = Arc::new(KeyTask::FindChildren { key, removed, purpose });
+            self.prepared_key = None;
+        }
+    }
+
+    /// Finds the children of the `removed` keys of the foreign key at `position`.
+    fn find_children(
+        &mut self,
+        position: usize,
+        removed: &RemovedKeys,
+        purpose: ChildUse,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<()>> {
         let key = ForeignKey::new(self.plan, position);
         ready!(self.prepare_search(&key, position, removed, writes, context))?;
         while let Some(rows) = ready!(self.next_children(&key, removed, writes, context))? {
@@ -64,27 +99,31 @@ impl<'p> KeyTaskExec<'p> {
                 key.announce(&key.values_of(row), &mut writes.sets, context);
             }
             for (location, row) in rows {
-                match purpose {
-                    ChildUse::Restrict => Err(key.still_referenced(&location, &row, context))?,
-                    ChildUse::NoAction => {
-                        let check = DeferredFkCheck {
-                            lost_parent: true,
-                            ..self.check_of(position, location)
-                        };
-                        require_parent(&key, check, &row, writes, context)?;
+                let checked = match purpose {
+                    ChildUse::Restrict => Err(key.still_referenced(&location, &row, context)),
+                    ChildUse::NoAction | ChildUse::Orphans => {
+                        let lost_parent = purpose == ChildUse::NoAction;
+                        let check =
+                            DeferredFkCheck { lost_parent, ..self.check_of(position, location) };
+                        require_parent(&key, check, &row, writes, context)
                     }
                     ChildUse::Action(mode) => {
                         // Unless this statement writes the row, it must stay current for a later one.
                         if matches!(writes.prepared.plan, Plan::Step(_)) {
-                            context.reader.lock_row(
-                                key.child().table,
-                                location.0,
-                                &location.1,
-                                mode.into(),
-                            )?;
+                            let (table, (bucket, child)) = (key.child().table, location);
+                            context.reader.lock_row(table, bucket, &child, mode.into())?;
                         }
-                        sink.row(&row)?;
+                        sink.row(&row)
                     }
+                };
+                match checked {
+                    Err(error) if error.state == SqlState::ForeignKeyViolation => {
+                        self.violations.push(error);
+                    }
+                    other => other?,
+                }
+                if self.violations.len() == VIOLATIONS_MAX {
+                    return Poll::Ready(Ok(()));
                 }
             }
         }
@@ -98,7 +137,7 @@ impl<'p> KeyTaskExec<'p> {
 
     /// Checks that the children in `references` have parents, and locks the parents.
     fn find_parents(
-        &self,
+        &mut self,
         references: &[(usize, Vec<NewReference>)],
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
@@ -129,11 +168,21 @@ impl<'p> KeyTaskExec<'p> {
                         let check = self.check_of(*position, child.clone());
                         require_parent(&key, check, &row, writes, context)?;
                     }
-                    // The row may have moved, and a `NOT VALID` key has then not checked it again.
-                    None if !key.constraint.rechecks_moved_children() => {
-                        return Err(key.no_parent(values.clone()));
-                    }
-                    None => {}
+                    None if key.constraint.rechecks_moved_children() => {}
+                    // The row may have moved without being checked again.
+                    None => match key.types.parent_key(values, &context.eval)? {
+                        Some((encoded, values))
+                            if matches!(writes.prepared.plan, Plan::Step(_)) =>
+                        {
+                            let missing = RemovedKey { values, new_values: None };
+                            self.missing_parents
+                                .entry(*position)
+                                .or_default()
+                                .insert(encoded, missing);
+                        }
+                        _ if key.constraint.is_validated => {}
+                        _ => return Err(key.no_parent(values.clone())),
+                    },
                 }
             }
         }

@@ -149,6 +149,12 @@ impl<'p> KeyStage<'p> {
                 let mut found = Vec::new();
                 let sink = &mut ReturningSink { rows: &mut found, memory: context.memory };
                 let advanced = search.advance(writes, context, sink)?;
+                if !found.is_empty()
+                    && context.reader.is_remote()
+                    && !std::mem::replace(&mut writes.has_locked_parents, true)
+                {
+                    writes.sets.lock_removed_rows(context.reader)?;
+                }
                 self.children = found.into_iter();
                 ready!(advanced);
                 self.search = None;

@@ -96,7 +96,7 @@ impl KeyQueue {
                 continue;
             }
             if key.child == table {
-                state.add_child(key, rules, change, context)?;
+                state.add_child(key, rules, change, self.commands > 0, context)?;
             }
             if let Some(referenced) = key.referenced_in(table) {
                 state.add_parent(key, referenced, change, context)?;
@@ -185,11 +185,14 @@ impl KeyState {
         KeyState { types, deleted, updated, cascaded, unresolved, references, written_children }
     }
 
+    /// Queues the check of a changed child. `follows_command` tells whether an earlier command of the
+    /// statement can have written it.
     fn add_child(
         &mut self,
         key: &FkConstraint,
         rules: RowRules<'_>,
         change: Change<'_>,
+        follows_command: bool,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let Some(new) = change.new else { return Ok(()) };
@@ -202,11 +205,20 @@ impl KeyState {
             context.memory.reserve_key(&encoded)?;
             self.written_children.entry(encoded).or_default().push(rules.locate(new)?);
         }
-        let is_unchanged = change.old.is_some_and(|old| {
-            are_equal(old, new, &key.columns)
-                && (!key.rechecks_moved_children() || rules.has_same_key(old, new))
-        });
-        if !is_unchanged {
+        let needs_check = match change.old.filter(|old| are_equal(old, new, &key.columns)) {
+            None => true,
+            Some(old) if rules.has_same_key(old, new) => false,
+            // A pending check of the old location would miss the row. That of an enclosing statement
+            // searches for it instead, if it can, so that most moves need not lock the parent.
+            Some(_) => {
+                let values = key_values(new, &key.columns);
+                key.rechecks_moved_children()
+                    || key.is_validated
+                        && (follows_command && !self.references.is_empty()
+                            || self.types.parent_key(&values, &context.eval)?.is_none())
+            }
+        };
+        if needs_check {
             let (child, values) = (rules.locate(new)?, key_values(new, &key.columns));
             context.memory.reserve_row(&values)?;
             self.references.push_back(NewReference { child, values });

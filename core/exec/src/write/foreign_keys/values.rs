@@ -70,6 +70,17 @@ impl KeyTypes {
         Ok(Some(bytes))
     }
 
+    /// Returns the key that a child with `values` references, with its [encoding](KeyTypes::encode),
+    /// or `None` if no parent can have it.
+    pub fn parent_key(
+        &self,
+        values: &[Datum],
+        eval: &EvalContext<'_>,
+    ) -> SqlResult<Option<(Vec<u8>, Vec<Datum>)>> {
+        let Some(encoded) = self.encode(Side::Child, values, eval)? else { return Ok(None) };
+        Ok(self.counterpart(Side::Child, values, eval)?.map(|values| (encoded, values)))
+    }
+
     /// Returns the key on the opposite side that equals the non-null key `values` of a row on
     /// `side`, or `None` if the opposite side's types cannot represent it.
     pub fn counterpart(
