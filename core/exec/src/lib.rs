@@ -110,7 +110,7 @@ pub use time_slice::Slice;
 pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 use std::task::{Poll, ready};
@@ -131,6 +131,7 @@ use vectorized::RowCopies;
 use vectorized_plan::BatchOutput;
 use write::StatementWrites;
 use write::final_stages::FinalStages;
+use write::row_rules::RowLocation;
 use write::statement::DmlExec;
 
 /// The environment of an executing operator: its snapshot, parameters, memory account and time
@@ -152,8 +153,29 @@ pub struct ExecContext<'a> {
     pub hosted: Option<&'a dyn hosted::HostedContext>,
 }
 
-/// The rows of materialized CTEs, keyed by the parameter number that identifies each CTE.
-pub type CteRows = BTreeMap<usize, Rc<Vec<Row>>>;
+/// The results of a statement's materialized CTEs.
+#[derive(Clone, Default)]
+pub struct CteRows {
+    /// The rows of each CTE, by the parameter number that identifies it.
+    by_param: BTreeMap<usize, Rc<Vec<Row>>>,
+    /// The stored rows that the statement has updated or deleted, if it also has a locking clause.
+    changed: RefCell<Option<Rc<ChangedRows>>>,
+}
+
+type ChangedRows = RefCell<BTreeSet<(TableId, RowLocation)>>;
+
+impl CteRows {
+    fn add_changed(&self, table: TableId, location: RowLocation) {
+        self.changed.borrow_mut().get_or_insert_default().borrow_mut().insert((table, location));
+    }
+
+    fn is_changed(&self, table: TableId, location: RowLocation) -> bool {
+        self.changed
+            .borrow()
+            .as_ref()
+            .is_some_and(|rows| rows.borrow().contains(&(table, location)))
+    }
+}
 
 /// A cache of virtual table rows by table id, so that a statement generates each table only once.
 pub type VirtualRows = RefCell<BTreeMap<TableId, Rc<Vec<Row>>>>;
@@ -347,7 +369,7 @@ impl<'p> Execution<'p> {
             failures,
             running_subquery: None,
             constraint_modes: ConstraintModes::default(),
-            cte_rows: CteRows::new(),
+            cte_rows: CteRows::default(),
             virtual_cache: VirtualRows::default(),
             patterns: RegexCache::default(),
             work: None,
@@ -601,7 +623,7 @@ impl<'p> Execution<'p> {
                 match ready!(self.run_subquery(subquery, reader, eval, slice)) {
                     Ok(SubqueryResult::Value(value)) => self.params[param] = value,
                     Ok(SubqueryResult::Rows(rows)) => {
-                        drop(self.cte_rows.insert(param, Rc::new(rows)))
+                        drop(self.cte_rows.by_param.insert(param, Rc::new(rows)))
                     }
                     // Defer the error until the result is used. DML always fails immediately,
                     // because it runs even if its rows are unused.

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
-use basalt_plan::logical::LockedTable;
+use basalt_plan::logical::{LockedTable, OwnChanges};
 use basalt_plan::physical::{LockPhase, TOP_ROWS_MAX, TopN};
 use basalt_plan::{Physical, RowLock, TableAccess, WaitPolicy, layout_of};
 use basalt_types::schema::TableDef;
@@ -105,7 +105,8 @@ impl<'p> LockRowsExec<'p> {
     /// Takes the pending rows that the consumer is certain to read, except those of an earlier run.
     fn take_needed(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
         let mut needed = Vec::new();
-        for row in self.pending.by_ref().take(self.expected.max(1)) {
+        for _ in 0..self.expected.max(1) {
+            let Some(row) = self.pending.next() else { break };
             context.slice.charge_rows(1);
             if self.top.is_some()
                 && let Some(StoredRow { key, .. }) = StoredRow::of(&self.tables[0], &row, context)?
@@ -115,9 +116,38 @@ impl<'p> LockRowsExec<'p> {
                     continue;
                 }
             }
-            needed.push(row);
+            if !self.is_changed_by_cte(&row, context)? {
+                needed.push(row);
+            }
         }
         Ok(needed)
+    }
+
+    /// Returns whether `row` must be omitted because a data-modifying CTE has changed it.
+    fn is_changed_by_cte(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<bool> {
+        for locked in self.tables.iter().filter(|locked| locked.own_changes == OwnChanges::All) {
+            if let Some(StoredRow { table, bucket, key, .. }) = StoredRow::of(locked, row, context)?
+                && context.cte_rows.is_changed(table.id, (bucket, key))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the tables as the internal statement of [`LockRowsExec::delegate`] must lock them.
+    fn delegated_tables(&self, context: &ExecContext<'_>) -> SqlResult<Vec<LockedTable>> {
+        let (host, mut tables) = (context.host()?, self.tables.to_vec());
+        let plan = host.statement().hosted.as_ref();
+        for locked in &mut tables {
+            // The statement's own writes reach the transaction at times that must not matter.
+            let is_target = plan.is_some_and(|plan| plan.table(locked.table.id).is_some());
+            locked.own_changes = match locked.own_changes {
+                own if own == OwnChanges::Ignored || is_target => OwnChanges::Ignored,
+                _ => host.command_id()?.map_or(OwnChanges::Ignored, OwnChanges::After),
+            };
+        }
+        Ok(tables)
     }
 
     /// Locks the table rows of `row`, and returns the status that [`LockPhase::Recheck`] describes.
@@ -126,6 +156,11 @@ impl<'p> LockRowsExec<'p> {
         for locked in self.tables {
             let Some(stored) = StoredRow::of(locked, row, context)? else { continue };
             let (StoredRow { table, bucket, key, .. }, locking) = (&stored, locked.locking);
+            if let OwnChanges::After(command_id) = locked.own_changes
+                && context.reader.is_written_after(table, *bucket, key, command_id)?
+            {
+                return Ok(None);
+            }
             let is_current = match self.phase {
                 LockPhase::Recheck => stored.is_current(locked, false, context)?,
                 LockPhase::RecheckKeys => {
@@ -168,23 +203,23 @@ impl<'p> LockRowsExec<'p> {
         let waits_for_key = |locked: &LockedTable| {
             (locked.locking.mode, locked.locking.wait) == (RowLock::KeyShare, WaitPolicy::Wait)
         };
-        let mut statuses = Vec::new();
-        if self.tables.iter().any(waits_for_key) {
+        let (tables, mut statuses) = (&self.delegated_tables(context)?, Vec::new());
+        if tables.iter().any(waits_for_key) {
             // `FOR KEY SHARE` ignores updates of other columns. If it has to wait for a row,
             // however, PostgreSQL returns the version that it finds afterward.
-            let mut eager = self.tables.to_vec();
+            let mut eager = tables.clone();
             for locked in eager.iter_mut().filter(|locked| waits_for_key(locked)) {
                 locked.locking.wait = WaitPolicy::Skip;
             }
             for row in rows.chunks(1) {
                 let mut status = recheck(row, &eager, LockPhase::RecheckKeys, context)?;
                 if status.contains(&Datum::Null) {
-                    status = recheck(row, self.tables, LockPhase::Recheck, context)?;
+                    status = recheck(row, tables, LockPhase::Recheck, context)?;
                 }
                 statuses.extend(status);
             }
         } else {
-            statuses = recheck(&rows, self.tables, LockPhase::RecheckKeys, context)?;
+            statuses = recheck(&rows, tables, LockPhase::RecheckKeys, context)?;
         }
         if statuses.contains(&Datum::Bool(false)) {
             return Err(SqlError::statement_outdated());

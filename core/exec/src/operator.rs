@@ -349,7 +349,7 @@ impl Operator for CteScanExec {
         if let Some(failure) = failures.iter().find(|failure| failure.param == self.param) {
             return Poll::Ready(Err(failure.error.clone()));
         }
-        let Some(rows) = context.cte_rows.get(&self.param) else {
+        let Some(rows) = context.cte_rows.by_param.get(&self.param) else {
             return Poll::Ready(Err(SqlError::internal("WITH query was not materialized")));
         };
         let rest = &rows[self.at..];

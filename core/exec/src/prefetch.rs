@@ -238,6 +238,17 @@ impl Reader for Announcer<'_> {
         Ok(None)
     }
 
+    fn is_written_after(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        command_id: u64,
+    ) -> SqlResult<bool> {
+        self.reader.prefetch(table, Prefetch::OwnWrite(bucket, key, command_id));
+        Ok(false)
+    }
+
     fn scan<'s>(
         &'s self,
         request: &ScanRequest<'_>,

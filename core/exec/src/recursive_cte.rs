@@ -62,7 +62,7 @@ impl Operator for RecursiveUnionExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         loop {
             let mut shared = context.cte_rows.clone();
-            shared.insert(self.node.param, self.working.clone());
+            shared.by_param.insert(self.node.param, self.working.clone());
             let inner_context = ExecContext { cte_rows: &shared, ..*context };
             match ready!(self.operator.next(&inner_context))? {
                 Some(batch) => {

@@ -29,6 +29,7 @@ pub struct WriteExec<'p> {
     changes: &'p [RowChange],
     /// The number of leading changes whose old rows are compared with the stored ones.
     compared: usize,
+    read_after: Option<u64>,
     /// The number of changes whose old rows have been announced, and that have been written.
     announced: usize,
     written: usize,
@@ -39,6 +40,7 @@ pub struct UpsertExec<'p> {
     rules: RowRules<'p>,
     rows: &'p [Vec<Datum>],
     target: ConflictTarget,
+    is_ahead: bool,
     /// The number of rows whose outcome has been sent.
     done: usize,
 }
@@ -48,15 +50,24 @@ impl<'p> StepExec<'p> {
         let rules_of =
             |changed: &'p ChangedTable| RowRules::new(&changed.table, &changed.layout, &[]);
         Ok(match step {
-            Step::Write { table, changes, has_other_writers } => {
-                let compared = if *has_other_writers { usize::MAX } else { ROUTING_ROWS as usize };
+            Step::Write { table, changes, read_after } => {
+                let compared =
+                    if read_after.is_some() { usize::MAX } else { ROUTING_ROWS as usize };
                 let (rules, compared) = (rules_of(table), compared.min(changes.len()));
-                StepExec::Write(WriteExec { rules, changes, compared, announced: 0, written: 0 })
+                StepExec::Write(WriteExec {
+                    rules,
+                    changes,
+                    compared,
+                    read_after: *read_after,
+                    announced: 0,
+                    written: 0,
+                })
             }
-            Step::Upsert { table, rows, target } => StepExec::Upsert(UpsertExec {
+            Step::Upsert { table, rows, target, is_ahead } => StepExec::Upsert(UpsertExec {
                 rules: rules_of(table),
                 rows,
                 target: *target,
+                is_ahead: *is_ahead,
                 done: 0,
             }),
             Step::ForeignKey(task) => {
@@ -115,6 +126,9 @@ impl<'p> UpsertExec<'p> {
             }
             context.slice.charge_rows(1);
             context.slice.charge_write();
+            if self.is_ahead && set.violates_other_key(row, self.target, context)? {
+                break;
+            }
             sink.row(&set.insert_unless_conflict(row, self.target, context)?.unwrap_or_default())?;
             self.done += 1;
         }
@@ -137,15 +151,17 @@ impl<'p> WriteExec<'p> {
             if self.announced < self.compared && context.reader.is_remote() {
                 if let Some(old) = &self.changes[self.announced].old {
                     prefetch::announce(context, |context| {
-                        rules.stored_row(&rules.locate(old)?, context)
+                        is_unchanged(rules, old, self.read_after, context)
                     });
                 }
                 self.announced += 1;
                 continue;
             }
             let change = Change::new(old.as_deref(), new.as_deref());
-            if self.written < self.compared {
-                check_unchanged(rules, change, context)?;
+            if let Some(old) = change.old.filter(|_| self.written < self.compared)
+                && !is_unchanged(rules, old, self.read_after, context)?
+            {
+                return Poll::Ready(Err(already_modified(change)));
             }
             set.apply(change, KeyCheck::Batched, context)?;
             self.written += 1;
@@ -154,15 +170,22 @@ impl<'p> WriteExec<'p> {
     }
 }
 
-/// Fails with 27000 unless the old row of `change` is current. That row is locked, so only the
-/// statement's own user code can have changed it.
-fn check_unchanged(
+/// Returns whether the `old` row is current. It is locked, so only the statement's own user code can
+/// have changed it, after the statement numbered `read_after`.
+fn is_unchanged(
     rules: RowRules<'_>,
-    change: Change<'_>,
+    old: &[Datum],
+    read_after: Option<u64>,
     context: &ExecContext<'_>,
-) -> SqlResult<()> {
-    let Some(old) = change.old else { return Ok(()) };
-    // A row that was read through a partitioned table lacks the values of dropped indexes.
+) -> SqlResult<bool> {
+    let location = rules.locate(old)?;
+    if let Some(command_id) = read_after
+        && context.reader.is_written_after(rules.table, location.0, &location.1, command_id)?
+    {
+        return Ok(false);
+    }
+    // The values reveal a write that was spilled. A row that was read through a partitioned table
+    // lacks the values of dropped indexes.
     let encode = |row: &[Datum]| {
         let kept = row.iter().zip(&rules.table.columns).map(|(value, column)| {
             if column.hidden && column.nullable { Datum::Null } else { value.clone() }
@@ -170,16 +193,18 @@ fn check_unchanged(
         let mut bytes = Vec::new();
         rules.layout.encode(&kept.collect::<Vec<_>>(), &mut bytes).map(|()| bytes)
     };
-    let stored = rules.stored_row(&rules.locate(old)?, context)?;
-    if stored.as_deref().map(encode).transpose()? == Some(encode(old)?) {
-        return Ok(());
-    }
+    let stored = rules.stored_row(&location, context)?;
+    Ok(stored.as_deref().map(encode).transpose()? == Some(encode(old)?))
+}
+
+/// Returns the error (27000) for a `change` whose old row is not current.
+fn already_modified(change: Change<'_>) -> SqlError {
     let verb = if change.new.is_some() { "updated" } else { "deleted" };
     let message = format!(
         "tuple to be {verb} was already modified by an operation triggered by the current command"
     );
-    Err(SqlError::new(SqlState::TriggeredDataChangeViolation, message).with_hint(
+    SqlError::new(SqlState::TriggeredDataChangeViolation, message).with_hint(
         "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other \
          rows.",
-    ))
+    )
 }

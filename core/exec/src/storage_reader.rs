@@ -90,6 +90,18 @@ pub trait Reader {
         self.get(table, bucket, key)
     }
 
+    /// Returns whether the reading transaction has written this row in a statement after the one
+    /// numbered `command_id`. Writes that it has spilled to disk do not count.
+    fn is_written_after(
+        &self,
+        _table: &TableDef,
+        _bucket: BucketId,
+        _key: &[u8],
+        _command_id: u64,
+    ) -> SqlResult<bool> {
+        Ok(false)
+    }
+
     /// Looks up many primary keys, and returns the positions in `probe` of those that have a row.
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
         probe.filter(|bucket, key| Ok(self.get(table, bucket, key)?.is_some()))
@@ -221,6 +233,8 @@ pub enum Prefetch<'a> {
     Row(BucketId, &'a [u8]),
     /// A call of [`Reader::get_unvalidated`].
     UnvalidatedRow(BucketId, &'a [u8]),
+    /// A call of [`Reader::is_written_after`].
+    OwnWrite(BucketId, &'a [u8], u64),
     /// The first call of [`Reader::scan`] for a range.
     Range(&'a ScanRequest<'a>, &'a ScanPosition),
     /// A call of [`Reader::lock_row`] for `SKIP LOCKED`. The row may be locked even if the call does

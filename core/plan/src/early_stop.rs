@@ -8,7 +8,7 @@ use basalt_expr::Expr;
 use basalt_types::{Datum, SqlType};
 
 use crate::hosted::PART_PARAM;
-use crate::logical::LockedTable;
+use crate::logical::{LockedTable, OwnChanges};
 use crate::lower::add_limit;
 use crate::physical::LockPhase;
 use crate::{Logical, Physical, Plan, Prepared, SubqueryKind};
@@ -31,6 +31,13 @@ impl Logical {
     pub fn locks_on_demand(&self) -> bool {
         matches!(self, Logical::LockRows { .. })
             || self.streamed_input().is_some_and(Logical::locks_on_demand)
+    }
+
+    /// Returns whether the plan has a locking clause that omits the rows changed by a `WITH` query.
+    pub fn locks_after_changes(&mut self) -> bool {
+        let follows_changes = |locked: &LockedTable| locked.own_changes == OwnChanges::All;
+        matches!(self, Logical::LockRows { tables, .. } if tables.iter().any(follows_changes))
+            || self.inputs_mut().into_iter().any(Logical::locks_after_changes)
     }
 }
 

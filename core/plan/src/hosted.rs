@@ -121,11 +121,19 @@ pub enum Step {
     /// Takes one `action` of enforcing an exclusion constraint or a deferrable key for `rows`.
     Exclude { constraint: Arc<ExclusionPlan>, action: ExclusionAction, rows: Vec<Arc<[Datum]>> },
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
-    /// `has_other_writers` is set if user code may have changed the old rows since they were read.
-    Write { table: Arc<ChangedTable>, changes: Vec<RowChange>, has_other_writers: bool },
+    /// If user code may have changed the old rows since they were read, `read_after` is the last
+    /// statement whose writes they include.
+    Write { table: Arc<ChangedTable>, changes: Vec<RowChange>, read_after: Option<u64> },
     /// Inserts `rows` whose own constraints were checked, except those with a conflict. For each,
     /// it returns the row that it conflicts with, or a row without columns if it was inserted.
-    Upsert { table: Arc<ChangedTable>, rows: Vec<Vec<Datum>>, target: ConflictTarget },
+    /// If `is_ahead` is set, it ends before a row that violates another unique key, because the action
+    /// for an earlier row may fail first.
+    Upsert {
+        table: Arc<ChangedTable>,
+        rows: Vec<Vec<Datum>>,
+        target: ConflictTarget,
+        is_ahead: bool,
+    },
     /// Searches for parents or children after all changes so far have been written.
     ForeignKey(Arc<KeyTask>),
 }

@@ -122,6 +122,21 @@ pub struct LockedTable {
     /// The partitions, if the table has any.
     pub routing: Option<Arc<Routing>>,
     pub locking: RowLocking,
+    pub own_changes: OwnChanges,
+}
+
+/// The changes by the locking statement or its transaction for which a row is omitted, as
+/// PostgreSQL omits a row that has been changed since the statement's snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnChanges {
+    /// None, because the table is the target of a command, which detects them itself.
+    Ignored,
+    /// Those of user code, and of the statements between the fetches of a cursor.
+    OfOtherStatements,
+    /// Also those of the statement's data-modifying `WITH` queries, one of which is read earlier.
+    All,
+    /// Those of the statements after the one with this number. Only an internal statement has it.
+    After(u64),
 }
 
 impl LockedTable {
@@ -133,7 +148,8 @@ impl LockedTable {
         locking: RowLocking,
     ) -> LockedTable {
         let positions = (offset..offset + table.columns.len()).map(Some).collect();
-        LockedTable { table: table.clone(), positions, routing, locking }
+        let own_changes = OwnChanges::Ignored;
+        LockedTable { table: table.clone(), positions, routing, locking, own_changes }
     }
 
     /// Returns the positions of the columns that the input row has.

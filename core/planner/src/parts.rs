@@ -91,7 +91,8 @@ impl Parts {
     /// Replaces the parts of `plan` with scans. `may_stop` tells whether its consumer may stop
     /// early.
     fn extract(&self, plan: &mut Logical, may_stop: bool) {
-        if plan.calls_user_code() || self.outputs_call(plan) || may_stop && plan.locks_on_demand() {
+        let keeps_locks = may_stop && plan.locks_on_demand() || plan.locks_after_changes();
+        if plan.calls_user_code() || self.outputs_call(plan) || keeps_locks {
             self.calls.update(|calls| calls + 1);
             lift_calls(plan);
             let mut may_stop = plan.streamed_input().is_some()

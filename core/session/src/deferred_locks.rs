@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{SqlError, SqlResult, SqlState, Wire};
-use basalt_plan::logical::LockedTable;
+use basalt_plan::logical::{LockedTable, OwnChanges};
 use basalt_plan::physical::LockPhase;
 use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_types::Datum;
@@ -130,6 +130,10 @@ impl DeferredLocks {
         command_id: u64,
     ) -> SqlResult<Vec<Row>> {
         self.check_definitions(frontend).await?;
+        if frontend.context().transaction.as_ref().is_some_and(|own| own.has_written()) {
+            let own_changes = OwnChanges::After(command_id);
+            self.tables.iter_mut().for_each(|locked| locked.own_changes = own_changes);
+        }
         let (mut rows, mut versions) = (Vec::new(), 0);
         while rows.is_empty() && self.remaining.limit > 0 {
             let needed =
@@ -156,7 +160,8 @@ impl DeferredLocks {
                 }
                 self.passed += 1;
             }
-            // The row is unchanged without the transaction's later writes if it made the change.
+            // A write that the transaction has spilled shows only in the values. The row is then
+            // unchanged without the transaction's later writes.
             let is_replaced = valid == 0
                 && self.lock(frontend, 1, Some(command_id)).await?.iter().any(is_changed)
                 && self.replace_next(frontend, command_id, versions).await?;

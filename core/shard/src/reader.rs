@@ -122,6 +122,17 @@ impl<'a> TxnOverlay<'a> {
     }
 }
 
+/// The number of low bits of a buffered write's timestamp that hold its batch number within the
+/// statement. The high bits hold the statement number.
+pub(crate) const BATCH_BITS: u32 = 20;
+
+/// Returns the timestamp at which a transaction's buffered writes are those of its statements up to
+/// the one numbered `command_id`.
+pub(crate) fn writes_ts_after(command_id: u64) -> Timestamp {
+    let next = command_id.saturating_add(1).checked_mul(1 << BATCH_BITS);
+    next.map_or(Timestamp::MAX, |next| Timestamp(next - 1))
+}
+
 /// Returns whether `own`, which was read from a transaction's buffered writes, is a write. A key
 /// that only later commands have written has no row either, but must not hide the committed one.
 fn is_written(own: &VisibleVersion<'_>) -> bool {
@@ -329,6 +340,19 @@ impl Reader for StoreReader<'_> {
             own.reads.borrow_mut().add_presence(table.id, bucket, key);
         }
         Ok(self.get_unvalidated(table, bucket, key)?.is_some())
+    }
+
+    fn is_written_after(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        command_id: u64,
+    ) -> SqlResult<bool> {
+        self.owner_of(table, bucket)?;
+        let newest =
+            self.overlay.and_then(|own| own.writes.get(table.id, bucket, key, Timestamp::MAX));
+        Ok(newest.is_some_and(|newest| newest.ts > writes_ts_after(command_id)))
     }
 
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {

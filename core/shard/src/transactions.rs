@@ -77,7 +77,7 @@ use bytes::Bytes;
 use itertools::Itertools;
 
 use super::row_locks::{LockKey, RowLocks};
-use crate::reader::Dependency;
+use crate::reader::{BATCH_BITS, Dependency, writes_ts_after};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
@@ -95,10 +95,6 @@ const REDEFINED_ROWS_MAX: u64 = 5_000;
 
 /// The approximate memory cost of one row lock in bytes.
 const LOCK_BYTES: usize = 160;
-
-/// The number of low bits of a buffered write's pseudo log index that hold its batch number within
-/// the statement. The high bits hold the statement number.
-const BATCH_BITS: u32 = 20;
 
 /// The idle time after which the leader asks whether a transaction that blocks others is still
 /// open. Replaces the longer [`IDLE_PROBE_INTERVAL`].
@@ -457,8 +453,7 @@ fn write_position(statement: u64, part: u64) -> LogIndex {
 
 /// Returns the timestamp at which the statement of `progress` reads its transaction's buffered writes.
 pub fn own_writes_ts(progress: &TransactionProgress) -> Timestamp {
-    let next = progress.snapshot.command_id.saturating_add(1).checked_mul(1 << BATCH_BITS);
-    next.map_or(Timestamp::MAX, |next| Timestamp(next - 1))
+    writes_ts_after(progress.snapshot.command_id)
 }
 
 /// Returns the size of a write's key and row in bytes.

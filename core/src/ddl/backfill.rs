@@ -286,7 +286,7 @@ impl State {
         let statement = Statement { prepared, params, context, side_effects, receipt: None };
         let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
         let (slice, memory) = (&Slice::unlimited(), &self.statement_memory());
-        let (cte_rows, virtual_cache) = (&CteRows::new(), &VirtualRows::default());
+        let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
         self.charge_rows(rows.len());
         let calls = CallContext::new(CallMode::DryRun(self), statement);
         let writes = calls.evaluate(time, slice, |eval| {

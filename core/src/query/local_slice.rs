@@ -203,6 +203,16 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.read(|reader| reader.get_unvalidated(table, bucket, key))
     }
 
+    fn is_written_after(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        command_id: u64,
+    ) -> SqlResult<bool> {
+        self.read(|reader| reader.is_written_after(table, bucket, key, command_id))
+    }
+
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
         // A read starts over after each wait for the disk, and pins all the blocks it has waited for.
         let keys_per_read = if table.is_cold() { COLD_KEYS_PER_READ } else { usize::MAX };

@@ -344,7 +344,7 @@ impl InternalContext {
             regex_cache: &RegexCache::default(),
             case_operand: None,
         };
-        let cte_rows = &CteRows::new();
+        let cte_rows = &CteRows::default();
         let virtual_cache = &VirtualRows::default();
         body(&ExecContext {
             reader,

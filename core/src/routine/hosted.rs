@@ -227,7 +227,7 @@ impl SqlHost<'_> {
     ) -> SqlResult<Vec<RowWrite>> {
         self.frames.is_in_schema_change = true;
         let (slice, memory) = (&Slice::unlimited(), &self.instance.borrow().statement_memory());
-        let (cte_rows, virtual_cache) = (&CteRows::new(), &VirtualRows::default());
+        let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
         let mut writes = Vec::new();
         for row in rows {
             writes.extend(self.with_callbacks(prepared, &[], |reader, eval| {
@@ -483,18 +483,37 @@ impl StatementHost for Callbacks<'_, '_> {
         self.host.borrow_mut().read_snapshot(query, params, rows).map(drop)
     }
 
-    fn queue(&self, table: &Arc<ChangedTable>, change: RowChange) -> SqlResult<()> {
+    fn queue(
+        &self,
+        table: &Arc<ChangedTable>,
+        change: RowChange,
+        read_after: Option<u64>,
+    ) -> SqlResult<()> {
         let mut host = self.host.borrow_mut();
-        host.take_snapshots()?;
+        let command_id = host.command_id()?;
+        let read_after = read_after.unwrap_or(command_id);
         let pending = &mut host.frames.pending;
         match pending.iter_mut().rfind(|(_, writes)| Arc::ptr_eq(&writes.table, table)) {
-            Some((_, writes)) => writes.changes.push(change),
+            Some((_, writes)) => {
+                writes.changes.push(change);
+                writes.read_after = writes.read_after.max(read_after);
+            }
             None => pending.push((
                 self.prepared.clone(),
-                PendingWrites { table: table.clone(), changes: vec![change] },
+                PendingWrites { table: table.clone(), changes: vec![change], read_after },
             )),
         }
         Ok(())
+    }
+
+    fn completed_statements(&self) -> SqlResult<u64> {
+        Ok(self.host.borrow().transaction()?.completed_statements())
+    }
+
+    fn command_id(&self) -> SqlResult<Option<u64>> {
+        let mut host = self.host.borrow_mut();
+        let command_id = host.command_id()?;
+        Ok(host.transaction()?.has_written().then_some(command_id))
     }
 
     fn flush(&self) -> SqlResult<()> {

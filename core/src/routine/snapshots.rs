@@ -202,6 +202,12 @@ impl<'h> SqlHost<'h> {
         result
     }
 
+    /// Returns the last statement whose writes the innermost scope sees.
+    pub(super) fn command_id(&mut self) -> SqlResult<u64> {
+        self.take_snapshots()?;
+        Ok(self.innermost_snapshot()?.command_id)
+    }
+
     fn innermost_snapshot(&mut self) -> SqlResult<&mut StatementSnapshot> {
         let snapshot = self.frames.scopes.last_mut().and_then(|scope| scope.snapshot.as_mut());
         snapshot.ok_or_else(|| SqlError::internal("the statement has no snapshot"))

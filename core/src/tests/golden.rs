@@ -289,6 +289,13 @@ fn write_stages_script() {
 }
 
 #[test]
+fn nested_changes_script() {
+    let script = include_str!("scripts/nested_changes.txt");
+    check_on_one_and_three_sets("nested_changes.txt", script);
+    check_in_slices("nested_changes.txt", script);
+}
+
+#[test]
 fn own_writes_script() {
     let script = include_str!("scripts/own_writes.txt");
     check_on_one_and_three_sets("own_writes.txt", script);

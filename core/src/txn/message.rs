@@ -195,6 +195,13 @@ pub enum LookupKind {
         keys: Vec<(BucketId, Bytes)>,
         reads_table: bool,
     },
+    /// A call of [`Reader::is_written_after`](basalt_exec::Reader::is_written_after). The result has
+    /// one empty row for `true`.
+    OwnWrite {
+        bucket: BucketId,
+        key: Vec<u8>,
+        command_id: u64,
+    },
 }
 
 /// The result of a [`Lookup`]: rows in storage format and, unless `done`, the position after which
@@ -279,12 +286,22 @@ impl Wire for LookupKind {
                 keys.write(w);
                 reads_table.write(w);
             }
+            LookupKind::OwnWrite { bucket, key, command_id } => {
+                w.u8(3);
+                bucket.write(w);
+                w.bytes(key);
+                command_id.write(w);
+            }
         }
     }
 
     fn read(r: &mut Reader) -> CodecResult<LookupKind> {
         Ok(match r.u8()? {
             1 => LookupKind::Key { bucket: Wire::read(r)?, key: r.bytes()?.to_vec() },
+            3 => {
+                let (bucket, key) = (Wire::read(r)?, r.bytes()?.to_vec());
+                LookupKind::OwnWrite { bucket, key, command_id: Wire::read(r)? }
+            }
             180 => LookupKind::Existing { keys: Wire::read(r)?, reads_table: Wire::read(r)? },
             2 => {
                 let source = match r.u8()? {

@@ -250,6 +250,11 @@ impl LookupExecutor<'_, '_> {
                 let rows = row.into_iter().collect();
                 Ok((LookupResult { rows, done: true, ..LookupResult::default() }, 1))
             }
+            LookupKind::OwnWrite { bucket, key, command_id } => {
+                let is_written = reader.is_written_after(table, *bucket, key, *command_id)?;
+                let rows = Vec::from_iter(is_written.then(Bytes::new));
+                Ok((LookupResult { rows, done: true, ..LookupResult::default() }, 1))
+            }
             LookupKind::Existing { keys, reads_table } => {
                 let borrowed: Vec<_> =
                     keys.iter().map(|(bucket, key)| (*bucket, &key[..])).collect();

@@ -272,7 +272,7 @@ impl TestDb {
         // Allocate slots for the correlated parameters.
         let params = vec![Datum::Null; prepared.outer_params];
         self.with_eval(&params, &self.rng, |eval| {
-            let (memory, slice, cte_rows) = (&memory, &Slice::unlimited(), &CteRows::new());
+            let (memory, slice, cte_rows) = (&memory, &Slice::unlimited(), &CteRows::default());
             let context = ExecContext {
                 reader: self,
                 eval,

@@ -110,8 +110,21 @@ pub trait StatementHost {
     ) -> SqlResult<()>;
 
     /// Adds a change of `table` to the pending writes. The host writes them before
-    /// user code runs a statement that uses the table, and before it sets a savepoint.
-    fn queue(&self, table: &Arc<ChangedTable>, change: RowChange) -> SqlResult<()>;
+    /// user code runs a statement that uses the table, and before it sets a savepoint. The old row was
+    /// read after the statement numbered `read_after`, or from the snapshot for `None`.
+    fn queue(
+        &self,
+        table: &Arc<ChangedTable>,
+        change: RowChange,
+        read_after: Option<u64>,
+    ) -> SqlResult<()>;
+
+    /// Returns the number of the transaction's last completed statement, which may be internal.
+    fn completed_statements(&self) -> SqlResult<u64>;
+
+    /// Returns the number of the last statement whose writes the snapshot has, or `None` if the
+    /// transaction has written nothing.
+    fn command_id(&self) -> SqlResult<Option<u64>>;
 
     /// Writes all pending writes.
     fn flush(&self) -> SqlResult<()>;
@@ -202,14 +215,19 @@ pub fn visible(table: &TableDef, row: &[Datum]) -> Vec<Datum> {
 pub struct PendingWrites {
     pub table: Arc<ChangedTable>,
     pub changes: Vec<RowChange>,
+    /// The last statement whose writes were visible when any of the old rows was read.
+    pub read_after: u64,
 }
 
 impl PendingWrites {
     /// Returns the internal statement of `hosted` that writes the changes. See [`Step::Write`].
+    /// `has_other_writers` is set if user code may have changed the old rows since they were read.
     pub fn into_statement(self, hosted: &Prepared, has_other_writers: bool) -> Arc<Prepared> {
-        let (PendingWrites { table, changes }, mut access) = (self, TableAccess::default());
+        let PendingWrites { table, changes, read_after } = self;
+        let mut access = TableAccess::default();
         access.add_with_indexes(&table.table, true);
-        let step = Step::Write { table, changes, has_other_writers };
+        let step =
+            Step::Write { table, changes, read_after: has_other_writers.then_some(read_after) };
         Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
     }
 
@@ -219,10 +237,11 @@ impl PendingWrites {
         table: &Arc<ChangedTable>,
         rows: Vec<Row>,
         target: ConflictTarget,
+        is_ahead: bool,
     ) -> Arc<Prepared> {
         let mut access = TableAccess { locks_conflicts: true, ..TableAccess::default() };
         access.add_with_indexes(&table.table, true);
-        let step = Step::Upsert { table: table.clone(), rows, target };
+        let step = Step::Upsert { table: table.clone(), rows, target, is_ahead };
         Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
     }
 }

@@ -147,7 +147,7 @@ impl<'a> Runner<'a> {
                     writes,
                     &mut ReturningSink { rows: &mut rows, memory },
                 )?;
-                self.cte_rows.insert(param, rows.into());
+                self.cte_rows.by_param.insert(param, rows.into());
             }
         }
         Ok(())

@@ -54,7 +54,7 @@ impl<'a> Runner<'a> {
             params,
             values: prepared.subqueries.iter().map(|_| OnceCell::new()).collect(),
             queries,
-            cte_rows: CteRows::new(),
+            cte_rows: CteRows::default(),
             parts: statement.plan.parts.iter().map(|_| RefCell::default()).collect(),
             instrumentation: Instrumentation::default(),
         }

@@ -81,6 +81,9 @@ pub struct StatementWrites<'p> {
     pub deferred_checks: Vec<DeferredFkCheck>,
     /// The memory of the changes that a hosted statement has queued since it last wrote them.
     queued_bytes: usize,
+    /// The last statement whose writes a hosted statement saw when it read the rows that it is
+    /// changing, or `None` if it read them from its snapshot.
+    read_after: Option<u64>,
     /// The memory of the foreign key work in `events`.
     key_bytes: usize,
     /// Whether [`WriteSets::lock_removed_rows`] has run, before the first referential action.
@@ -98,6 +101,7 @@ impl<'p> StatementWrites<'p> {
             modes,
             deferred_checks: Vec::new(),
             queued_bytes: 0,
+            read_after: None,
             key_bytes: 0,
             has_locked_parents: false,
             output: Vec::new(),

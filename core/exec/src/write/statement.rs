@@ -104,6 +104,7 @@ impl<'p> DmlExec<'p> {
                 || !matches!(plan, Plan::Insert(_)) && !prepared.yields_rows_once(source),
             revisits_new_rows: has_others
                 || matches!(plan, Plan::Insert(Insert { on_conflict: OnConflict::Update(_), .. })),
+            precedes_locks: has_others && prepared.access.locks_any_rows(),
         };
         let encoded = match plan {
             Plan::Insert(insert) if prepared.access.has_packed_rows => {
@@ -135,6 +136,7 @@ impl<'p> DmlExec<'p> {
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<CommandTag>> {
         if let Phase::Begin = self.phase {
+            writes.read_after = None;
             for (event, assignments) in self.command.events() {
                 let columns = assignments.iter().map(|(column, _)| *column).collect();
                 self.writer.begin(event, columns, writes, context)?;

@@ -36,6 +36,8 @@ pub struct WriteMode {
     pub revisits_old_rows: bool,
     /// Whether `ON CONFLICT DO UPDATE` can find a row that the statement has written.
     pub revisits_new_rows: bool,
+    /// Whether a locking clause of the statement can find a stored row that it has already changed.
+    pub precedes_locks: bool,
 }
 
 /// The way in which the unique keys of a command's rows depend on each other.
@@ -276,7 +278,8 @@ impl<'p> TableWriter<'p> {
                 if exclusions::is_excluded(table, target.arbiter, row, context)? {
                     return Ok(Insertion::Skipped);
                 }
-                let mut outcomes = upsert(table, vec![row.clone()], target, context)?;
+                let mut outcomes =
+                    upsert(table, vec![row.clone()], target, false, writes, context)?;
                 outcomes.pop().and_then(|outcome| outcome.existing)
             } else {
                 writes.sets.of(self.rules).insert_unless_conflict(row, target, context)?
@@ -382,7 +385,7 @@ impl<'p> TableWriter<'p> {
         let bytes = change.old.into_iter().chain(change.new).map(row_bytes).sum();
         context.memory.reserve(bytes)?;
         writes.queued_bytes += bytes;
-        context.host()?.queue(table, RowChange::new(change.old, change.new))?;
+        context.host()?.queue(table, RowChange::new(change.old, change.new), writes.read_after)?;
         let is_full = writes.queued_bytes >= batch_bytes(context.memory)
             || context.memory.should_spill(writes.queued_bytes);
         if is_full && self.mode.keys != KeyDependence::Simultaneous {
@@ -404,6 +407,11 @@ impl<'p> TableWriter<'p> {
         if let (Some(table), Some(plan)) = (self.related, &writes.prepared.foreign_keys) {
             let (keys, bytes) = (&mut writes.events.keys, &mut writes.key_bytes);
             context.memory.track(bytes, || keys.add(plan, table, change, context))?;
+        }
+        if let Some(old) = change.old.filter(|_| self.mode.precedes_locks && !self.is_view()) {
+            let location = self.rules.locate(old)?;
+            context.memory.reserve_key(&location.1)?;
+            context.cte_rows.add_changed(self.rules.table.id, location);
         }
         if self.hosted.is_some() && !self.is_view() {
             let old = change.old.filter(|_| self.mode.revisits_old_rows);
@@ -436,20 +444,21 @@ pub struct UpsertOutcome {
     pub existing: Option<Row>,
 }
 
-/// Tries to insert the complete `rows` into `table`, and returns the outcome of each.
+/// Tries to insert the complete `rows` into `table`, and returns the outcome of each. If they are
+/// inserted ahead of their other stages, stops before a row that violates another unique key.
 pub(super) fn upsert(
     table: &Arc<ChangedTable>,
     rows: Vec<Row>,
     target: ConflictTarget,
+    is_ahead: bool,
+    writes: &mut StatementWrites<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Vec<UpsertOutcome>> {
     let (host, mut found) = (context.host()?, Vec::<Row>::new());
-    host.run(
-        &PendingWrites::upsert(host.statement(), table, rows.clone(), target),
-        &[],
-        &mut found,
-    )?;
-    assert_eq!(found.len(), rows.len(), "each row has an outcome");
+    let step = PendingWrites::upsert(host.statement(), table, rows.clone(), target, is_ahead);
+    host.run(&step, &[], &mut found)?;
+    assert!(is_ahead || found.len() == rows.len(), "each row has an outcome");
+    writes.read_after = Some(host.completed_statements()?);
     let outcome = |(row, found): (Row, Row)| UpsertOutcome {
         row,
         existing: (!found.is_empty()).then_some(found),

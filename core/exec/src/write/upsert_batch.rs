@@ -49,7 +49,7 @@ impl<'p> TableWriter<'p> {
             let target = writer.routed.map_or(Ok(target), |leaf| leaf_target(leaf, target))?;
             let table = writer.hosted.expect("only a hosted table inserts ahead");
             assert!(writer.inserted_ahead.is_empty(), "the previous batch has been used");
-            writer.inserted_ahead = upsert(table, rows, target, context)?.into();
+            writer.inserted_ahead = upsert(table, rows, target, true, writes, context)?.into();
         }
         Ok(())
     }

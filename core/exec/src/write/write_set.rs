@@ -281,6 +281,19 @@ impl<'p> WriteSet<'p> {
         Ok(None)
     }
 
+    /// Returns whether [`WriteSet::insert_unless_conflict`] would fail with 23505.
+    pub fn violates_other_key(
+        &self,
+        row: &[Datum],
+        target: ConflictTarget,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        Ok(target.arbiter.is_some()
+            && unique_keys(self.rules.table).count() > 1
+            && self.conflict(target.arbiter, row, context)?.is_none()
+            && self.conflict(None, row, context)?.is_some())
+    }
+
     /// Inserts `row`, or returns the row that it conflicts with in `target`.
     ///
     /// # Errors

@@ -19,12 +19,13 @@ use basalt_catalog::catalog::relation_kind_name;
 use basalt_expr::Expr;
 use basalt_parser::{lock_clauses, object_name};
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::logical::{Join, JoinKind, LockedTable, Scan};
+use basalt_plan::logical::{Join, JoinKind, LockedTable, OwnChanges, Scan};
 use basalt_plan::partition::Routing;
 use basalt_plan::{Logical, RowLock, RowLocking, WaitPolicy};
 use sqlparser::ast::{LockClause, LockType, NonBlock};
 
 use super::Binder;
+use super::SubqueryBody;
 use super::query::QueryModifiers;
 use super::scope::Scope;
 
@@ -132,8 +133,14 @@ impl Binder<'_> {
     /// which each is derived.
     pub(super) fn lock_rows(&self, mut plan: Logical) -> SqlResult<Logical> {
         let width = plan.width();
-        let tables = expose(&mut plan, self.context.catalog)?;
+        let mut tables = expose(&mut plan, self.context.catalog)?;
         if !tables.is_empty() {
+            let follows_changes = self.subqueries.iter().any(|subquery| {
+                matches!(subquery.body, SubqueryBody::Dml { is_referenced: true, .. })
+            });
+            let own_changes =
+                if follows_changes { OwnChanges::All } else { OwnChanges::OfOtherStatements };
+            tables.iter_mut().for_each(|locked| locked.own_changes = own_changes);
             plan = Logical::LockRows { input: Box::new(plan), tables };
         }
         if plan.width() > width {

@@ -64,6 +64,16 @@ impl Reader for DistributedReader<'_> {
         self.read_row(table, &RowKey::unchecked(table.id, bucket, key))
     }
 
+    fn is_written_after(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        command_id: u64,
+    ) -> SqlResult<bool> {
+        Ok(self.row(table, &RowKey::own_write(table.id, bucket, key, command_id))?.is_some())
+    }
+
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
         self.fiber.wait(self.executor.existing_keys(self.cache, table, probe))
     }
@@ -100,6 +110,9 @@ impl Reader for DistributedReader<'_> {
             Prefetch::Row(bucket, key) => queue_row(RowKey::checked(table.id, bucket, key)),
             Prefetch::UnvalidatedRow(bucket, key) => {
                 queue_row(RowKey::unchecked(table.id, bucket, key));
+            }
+            Prefetch::OwnWrite(bucket, key, command_id) => {
+                queue_row(RowKey::own_write(table.id, bucket, key, command_id));
             }
             Prefetch::Range(request, position) => {
                 let key = PageKey::new(request, position);

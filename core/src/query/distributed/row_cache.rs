@@ -329,7 +329,13 @@ impl RemoteRowCache {
         let (table, kind) = match read {
             QueuedRead::Row(row) => {
                 self.rows.borrow_mut().get_mut(row)?.request().then_some(())?;
-                (row.table, LookupKind::Key { bucket: row.bucket, key: row.key.clone() })
+                let (bucket, key) = (row.bucket, row.key.clone());
+                match row.written_after {
+                    Some(command_id) => {
+                        (row.table, LookupKind::OwnWrite { bucket, key, command_id })
+                    }
+                    None => (row.table, LookupKind::Key { bucket, key }),
+                }
             }
             QueuedRead::Page(page) => {
                 self.pages.borrow_mut().get_mut(&**page)?.slot.request().then_some(())?;
@@ -511,11 +517,17 @@ pub struct RowKey {
     key: Vec<u8>,
     /// Whether the read bypasses the read set, because the row will be locked.
     pub is_unchecked: bool,
+    /// The `command_id` if the read is a [`LookupKind::OwnWrite`].
+    written_after: Option<u64>,
 }
 
 impl RowKey {
     pub fn checked(table: TableId, bucket: BucketId, key: &[u8]) -> RowKey {
-        RowKey { table, bucket, key: key.to_vec(), is_unchecked: false }
+        RowKey { table, bucket, key: key.to_vec(), is_unchecked: false, written_after: None }
+    }
+
+    pub fn own_write(table: TableId, bucket: BucketId, key: &[u8], command_id: u64) -> RowKey {
+        RowKey { written_after: Some(command_id), ..RowKey::checked(table, bucket, key) }
     }
 
     pub fn unchecked(table: TableId, bucket: BucketId, key: &[u8]) -> RowKey {

@@ -109,6 +109,7 @@ pub(super) fn enforce_keys_early<'p>(
         (context.memory.used() - writes.key_bytes, FinalStages::default());
     context.drive(|context| stages.enforce_foreign_keys(plan, writes, context))?;
     (writes.sets, writes.events.keys, writes.key_bytes) = (own_sets, KeyQueue::default(), 0);
+    writes.read_after = None;
     context.memory.shrink_to(kept_bytes);
     Ok(())
 }
@@ -128,6 +129,7 @@ impl<'p> KeyStage<'p> {
         };
         if context.hosted.is_some() {
             let children = context.fetch(&writes.prepared.key_statement(task))?.into_iter();
+            writes.read_after = Some(context.host()?.completed_statements()?);
             return Ok(KeyStage { search: None, children, action });
         }
         let search = Some(KeyTaskExec::new(plan, task));
