@@ -7,18 +7,16 @@ use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::{EvalContext, partition_hash};
-use basalt_plan::Physical;
 use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
+use basalt_plan::{Physical, RowLock};
 use basalt_types::bucket::bucket_of;
 use basalt_types::{Datum, SqlType};
 
 use crate::operator::{ExecNode, Row, open};
 use crate::write::row_rules::{RowLocation, RowRules};
-use crate::{ExecContext, RowSink, constraint_errors, key_encoding, next_batch, prefetch};
-
-/// The first bytes of the key of a value's lock, which is that of a row that does not exist. If such a
-/// row does exist, its writers merely share the lock.
-const LOCK_PREFIX: [u8; 2] = [0xff, 0xff];
+use crate::{
+    ExecContext, RowSink, constraint_errors, exclusion_locks, key_encoding, next_batch, prefetch,
+};
 
 /// An executing [`Step::Exclude`](basalt_plan::hosted::Step::Exclude). It passes over the rows twice,
 /// first only to announce their reads.
@@ -70,12 +68,9 @@ impl<'p> ExclusionExec<'p> {
             } else if let Some((bucket, key)) = self.locks.pop_first() {
                 // The read makes the lock's replica set check that it owns the bucket.
                 context.reader.has_row(&self.plan.table, bucket, &key)?;
-                context.reader.lock_row(
-                    &self.plan.table,
-                    bucket,
-                    &key,
-                    basalt_plan::RowLock::Update.into(),
-                )?;
+                let is_group = key == exclusion_locks::group_of(&key);
+                let mode = if is_group { RowLock::Update } else { RowLock::Exclusion };
+                context.reader.lock_row(&self.plan.table, bucket, &key, mode.into())?;
             } else if self.action != ExclusionAction::Lock && self.done < 2 * rows.len() {
                 // Like PostgreSQL, blame the later of two new rows.
                 self.begin_search(&rows[2 * rows.len() - 1 - self.done], context)?;
@@ -90,7 +85,7 @@ impl<'p> ExclusionExec<'p> {
     fn announce(&mut self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
         let Some(values) = self.plan.values(row) else { return Ok(()) };
         if self.action == ExclusionAction::Lock {
-            let (bucket, key) = self.lock_of(row, &values)?;
+            let Some((bucket, key)) = self.lock_of(row, &values)? else { return Ok(()) };
             prefetch::announce(context, |context| {
                 context.reader.has_row(&self.plan.table, bucket, &key)
             });
@@ -108,9 +103,10 @@ impl<'p> ExclusionExec<'p> {
         Ok(())
     }
 
-    /// Returns the lock for the `values` of `row`, which depends only on the equal columns. It is in
-    /// the row's own bucket if they determine that.
-    fn lock_of(&self, row: &[Datum], values: &[Datum]) -> SqlResult<RowLocation> {
+    /// Returns the [lock](exclusion_locks) for the `values` of `row`, or `None` if they cannot
+    /// conflict. Its bucket depends only on the equal columns, and is the row's own if they determine
+    /// that.
+    fn lock_of(&self, row: &[Datum], values: &[Datum]) -> SqlResult<Option<RowLocation>> {
         let (table, index) = (&self.plan.table, self.plan.definition());
         let count = index.exclusion.as_ref().map_or(0, |exclusion| exclusion.equal_columns());
         let (equal, mut encoded) = (&index.declared_columns()[..count], Vec::new());
@@ -130,7 +126,16 @@ impl<'p> ExclusionExec<'p> {
                 bucket_of(&[(SqlType::Int8, &Datum::Int8(hash.cast_signed()))], table.buckets())?
             }
         };
-        Ok((bucket, [&LOCK_PREFIX[..], &index.id.0.to_be_bytes(), &hash.to_be_bytes()].concat()))
+        let mut key = exclusion_locks::group(index.id, hash);
+        let elements = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements);
+        for element in elements.filter(|element| !element.is_equality()) {
+            let at = usize::from(element.position);
+            let ty = table.columns[usize::from(index.declared_columns()[at].column)].ty;
+            if !exclusion_locks::push_extent(&element.operator, ty, &values[at], &mut key)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some((bucket, key)))
     }
 
     fn begin_search(&mut self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
@@ -175,7 +180,7 @@ impl<'p> ExclusionExec<'p> {
                     &self.plan.table,
                     location.0,
                     &location.1,
-                    basalt_plan::RowLock::Instant,
+                    RowLock::Instant,
                 );
                 return Poll::Ready(Err(violation(self.plan, row, &other)));
             }

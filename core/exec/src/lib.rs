@@ -60,6 +60,7 @@ mod count_star;
 mod distinct;
 mod exchange;
 mod exclusion;
+pub mod exclusion_locks;
 mod external_sort;
 mod gate;
 pub mod global_index;

@@ -1,16 +1,17 @@
 //! Plans for enforcing [exclusion constraints and deferrable keys](basalt_types::exclusion).
 //!
 //! A [hosted](crate::hosted) statement first writes its rows. It then locks their values in the
-//! columns that the constraint compares for equality, and searches for conflicts on a new snapshot:
+//! constraint's columns, and searches for conflicts on a new snapshot:
 //!
 //! ```text
-//!   A: writes (room 1, 9-11)   locks room 1   finds nothing            COMMIT
-//!   B: writes (room 1, 10-12)        waits for room 1 ───────────────────────► finds A's row
+//!   A: writes (room 1, 9-11)   locks 9-11 in room 1   finds nothing    COMMIT
+//!   B: writes (room 1, 10-12)        waits for that lock ────────────────────► finds A's row
 //! ```
 //!
-//! Two conflicting rows have equal values in those columns, so their writers take the same lock,
-//! wherever the rows are stored. It is held until the transaction ends, and the second writer thus
-//! sees the outcome of the first. No read has to be validated, so this also holds at READ COMMITTED.
+//! Two conflicting rows have equal values in the columns that are compared with `=`. Those determine
+//! the replica set of the locks, wherever the rows are stored. A lock is held until the transaction
+//! ends, and the second writer thus sees the outcome of the first. No read has to be validated, so
+//! this also holds at READ COMMITTED.
 
 use std::sync::Arc;
 

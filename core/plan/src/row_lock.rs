@@ -23,9 +23,12 @@ pub enum RowLock {
     /// Taken by `FOR UPDATE`, by a delete, and by an update of a key that a foreign key could
     /// reference.
     Update,
+    /// Taken on the values of an exclusion constraint. It also conflicts with the locks on other
+    /// values that the constraint may not allow together with them.
+    Exclusion,
 }
 
-wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4, Instant = 5 });
+wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4, Instant = 5, Exclusion = 6 });
 
 impl RowLock {
     /// Returns the locking clause that takes this lock.
@@ -34,7 +37,7 @@ impl RowLock {
             RowLock::Instant | RowLock::KeyShare => "FOR KEY SHARE",
             RowLock::Share => "FOR SHARE",
             RowLock::NoKeyUpdate => "FOR NO KEY UPDATE",
-            RowLock::Update => "FOR UPDATE",
+            RowLock::Update | RowLock::Exclusion => "FOR UPDATE",
         }
     }
 
@@ -43,7 +46,7 @@ impl RowLock {
         match self.max(other) {
             RowLock::Instant | RowLock::KeyShare | RowLock::Share => false,
             RowLock::NoKeyUpdate => self.min(other) != RowLock::KeyShare,
-            RowLock::Update => true,
+            RowLock::Update | RowLock::Exclusion => true,
         }
     }
 }

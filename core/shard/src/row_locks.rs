@@ -24,6 +24,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity::RequestedRowLock;
 use basalt_exec::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
+use basalt_exec::exclusion_locks::{group_of, may_conflict};
 use basalt_plan::{RowLock, WaitPolicy};
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::inline_key::Key;
@@ -32,6 +33,9 @@ use basalt_types::RowWrite;
 
 /// The maximum number of an ended transaction's locks that are released in one turn.
 const RELEASES_PER_TURN: usize = 10_000;
+/// The number of locks in one group of an exclusion constraint after which a transaction locks the
+/// whole group. Each request examines all locks of its group.
+const GROUP_LOCKS_MAX: usize = 128;
 
 /// The identity of a lockable row, which need not exist, or of a value in a
 /// [pseudo-bucket](basalt_exec::constraint_locks).
@@ -243,9 +247,45 @@ impl RowLocks {
         if self.rows.is_empty() || is_only_holder && self.releasing.is_empty() {
             return None;
         }
-        requests.into_iter().find(|LockRequest { key, mode, .. }| {
-            self.rows.get(key).is_some_and(|lock| !lock.is_available(transaction, *mode))
+        requests.into_iter().find_map(|request| {
+            if request.mode == RowLock::Exclusion {
+                return self.excluding_lock(&request.key, transaction);
+            }
+            let lock = self.rows.get(&request.key)?;
+            (!lock.is_available(transaction, request.mode)).then_some(request)
         })
+    }
+
+    /// Returns the locks in the [group](basalt_exec::exclusion_locks) of `key`.
+    fn group_locks(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
+        let group = (key.0, key.1, Key::new(group_of(key.2.as_slice())));
+        self.rows.range(group.clone()..).take_while(move |((table, bucket, other), _)| {
+            (*table, *bucket) == (group.0, group.1)
+                && other.as_slice().starts_with(group.2.as_slice())
+        })
+    }
+
+    /// Returns the request with which to wait for a lock that keeps `transaction` from taking `key`
+    /// in [`RowLock::Exclusion`] mode, if there is one.
+    fn excluding_lock(
+        &self,
+        key: &LockKey,
+        transaction: Option<TransactionId>,
+    ) -> Option<LockRequest> {
+        let (held, _) = self.group_locks(key).find(|(held, lock)| {
+            !lock.is_available(transaction, RowLock::Instant)
+                && may_conflict(held.2.as_slice(), key.2.as_slice())
+        })?;
+        Some(LockRequest::new(held.clone(), RowLock::Instant))
+    }
+
+    /// Replaces `key` with that of its group if `transaction` has many locks there. The group's lock
+    /// only keeps out later requests, so it need not wait for the other holders.
+    fn escalate(&self, key: &mut LockKey, transaction: TransactionId) {
+        let own = self.group_locks(key).filter(|(_, lock)| lock.mode_of(transaction).is_some());
+        if own.count() >= GROUP_LOCKS_MAX {
+            key.2 = Key::new(group_of(key.2.as_slice()));
+        }
     }
 
     /// Returns the request that a failed statement must wait for before its error is final, if any.
@@ -303,16 +343,24 @@ impl RowLocks {
         are_written: bool,
     ) -> Option<LockRequest> {
         self.finish_release(locker.id);
-        for request in requests {
+        for mut request in requests {
             if request.mode == RowLock::Instant && !self.rows.contains_key(&request.key) {
                 continue;
             }
+            let is_exclusion = request.mode == RowLock::Exclusion;
+            if is_exclusion {
+                if let Some(blocked) = self.excluding_lock(&request.key, Some(locker.id)) {
+                    return Some(blocked);
+                }
+                self.escalate(&mut request.key, locker.id);
+            }
             self.work.add(WorkKind::Lock, 1);
             let lock = self.rows.entry(request.key.clone()).or_default();
-            if !lock.is_available(Some(locker.id), request.mode) {
+            // Equal values of an exclusion constraint need not conflict, as with `<>`.
+            if !is_exclusion && !lock.is_available(Some(locker.id), request.mode) {
                 return Some(request);
             }
-            lock.is_written |= are_written;
+            lock.is_written |= are_written || is_exclusion;
             if lock.grant(Grant { id: locker.id, mode: request.mode }) {
                 self.held.entry(locker.id).or_default().push((locker.statement, request));
             }

@@ -275,7 +275,7 @@ fn locking_command(prepared: &Prepared) -> Option<&'static str> {
         RowLock::Instant | RowLock::KeyShare => "SELECT FOR KEY SHARE",
         RowLock::Share => "SELECT FOR SHARE",
         RowLock::NoKeyUpdate => "SELECT FOR NO KEY UPDATE",
-        RowLock::Update => "SELECT FOR UPDATE",
+        RowLock::Update | RowLock::Exclusion => "SELECT FOR UPDATE",
     })
 }
 

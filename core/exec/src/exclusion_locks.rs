@@ -1,0 +1,180 @@
+//! The locks on the values of an [exclusion constraint](basalt_plan::exclusion).
+//!
+//! A lock has the key of a row that does not exist. The key starts with a *group*, which identifies
+//! the constraint and the values of the columns that it compares with `=`. One *extent* follows for
+//! each other column:
+//!
+//! ```text
+//!   EXCLUDE (room WITH =, during WITH &&)     group of room 1 │ overlaps [9, 11)
+//!                                             group of room 1 │ overlaps [11, 13)    no conflict
+//!                                             group of room 1                        conflicts with both
+//! ```
+//!
+//! Two locks in one group [conflict](may_conflict) unless some pair of extents shows that their rows
+//! cannot. Extents have a fixed size, so a long value gives one that is wider than necessary.
+
+use basalt_base::{IndexId, SqlResult};
+use basalt_types::range::{self, Bound};
+use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
+
+use crate::key_encoding::group_key;
+
+/// The first bytes of every key. If a row has such a key, its writers merely share the lock.
+const KEY_PREFIX: [u8; 2] = [0xff, 0xff];
+/// The size of a group: the prefix, the index ID and the hash of the equal columns.
+const GROUP_BYTES: usize = KEY_PREFIX.len() + 4 + 8;
+/// The number of leading bytes of a bound's encoded value that an extent keeps.
+const VALUE_BYTES: usize = 24;
+/// The size of a bound: its value, and its position relative to that value.
+const BOUND_BYTES: usize = VALUE_BYTES + 1;
+/// The size of an extent: one of the tags below, and two bounds or one value.
+const EXTENT_BYTES: usize = 1 + 2 * BOUND_BYTES;
+
+const UNKNOWN: u8 = 0;
+const OVERLAPS: u8 = 1;
+const IS_ADJACENT: u8 = 2;
+const DIFFERS: u8 = 3;
+
+const BEFORE_VALUE: u8 = 0;
+const AT_VALUE: u8 = 1;
+const AFTER_VALUE: u8 = 2;
+
+/// Returns the key of the whole group in which the equal columns of `index` have this `hash`.
+pub(crate) fn group(index: IndexId, hash: u64) -> Vec<u8> {
+    [&KEY_PREFIX[..], &index.0.to_be_bytes(), &hash.to_be_bytes()].concat()
+}
+
+/// Returns the key of the whole group that `key` belongs to.
+pub fn group_of(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(GROUP_BYTES)]
+}
+
+/// Appends the extent of a non-null `value` of type `ty` that is compared with `operator`. Returns
+/// `false` if the value cannot conflict with any, because it is an empty range.
+pub(crate) fn push_extent(
+    operator: &str,
+    ty: SqlType,
+    value: &Datum,
+    key: &mut Vec<u8>,
+) -> SqlResult<bool> {
+    let end = key.len() + EXTENT_BYTES;
+    match (operator, value, ty.subtype()) {
+        ("&&" | "-|-", Datum::Ranges(ranges), Some(subtype)) => {
+            let Some(hull) = range::hull(ranges) else { return Ok(false) };
+            key.push(if operator == "&&" { OVERLAPS } else { IS_ADJACENT });
+            push_bound(subtype, &hull.lower, Side::Lower, key)?;
+            push_bound(subtype, &hull.upper, Side::Upper, key)?;
+        }
+        ("<>", _, _) => {
+            let mut encoded = Vec::new();
+            group_key(ty, value, &mut encoded)?;
+            if encoded.len() < 2 * BOUND_BYTES {
+                key.extend([DIFFERS, encoded.len() as u8]);
+                key.extend(encoded);
+            }
+        }
+        _ => {}
+    }
+    key.resize(end, UNKNOWN);
+    Ok(true)
+}
+
+#[derive(Clone, Copy)]
+enum Side {
+    Lower,
+    Upper,
+}
+
+fn push_bound(subtype: SqlType, bound: &Bound, side: Side, key: &mut Vec<u8>) -> SqlResult<()> {
+    let (infinity, inward, outward) = match side {
+        Side::Lower => (u8::MIN, AFTER_VALUE, BEFORE_VALUE),
+        Side::Upper => (u8::MAX, BEFORE_VALUE, AFTER_VALUE),
+    };
+    let Some(value) = &bound.value else {
+        key.extend([infinity; BOUND_BYTES]);
+        return Ok(());
+    };
+    let end = key.len() + VALUE_BYTES;
+    memcomparable::encode(subtype, value, KeyOrder::ASCENDING, key)?;
+    let position = match (key.len() > end, bound.is_inclusive) {
+        (true, _) => outward,
+        (false, true) => AT_VALUE,
+        (false, false) => inward,
+    };
+    key.resize(end, 0);
+    key.push(position);
+    Ok(())
+}
+
+/// Returns whether the rows for two keys in one group may violate their constraint together.
+pub fn may_conflict(first: &[u8], second: &[u8]) -> bool {
+    let extents = |key| <[u8]>::chunks_exact(key, EXTENT_BYTES);
+    let [first, second] = [first, second].map(|key| extents(&key[group_of(key).len()..]));
+    first.zip(second).all(|(first, second)| {
+        let [(first_lower, first_upper), (second_lower, second_upper)] =
+            [first, second].map(|extent| extent[1..].split_at(BOUND_BYTES));
+        let touch = |upper: &[u8], lower: &[u8]| upper[..VALUE_BYTES] == lower[..VALUE_BYTES];
+        match (first[0], second[0]) {
+            (OVERLAPS, OVERLAPS) => first_lower <= second_upper && second_lower <= first_upper,
+            (IS_ADJACENT, IS_ADJACENT) => {
+                touch(first_upper, second_lower) || touch(second_upper, first_lower)
+            }
+            (DIFFERS, DIFFERS) => first != second,
+            _ => true,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_types::range::{Bounds, RangeRelation};
+    use basalt_types::{Numeric, SqlType};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Returns ranges of small numbers, which are too long for an extent if `is_long` is set.
+    fn ranges(is_long: bool) -> impl Strategy<Value = Vec<Bounds>> {
+        let bound = move || {
+            (proptest::option::weighted(0.9, 0..6), any::<bool>()).prop_map(
+                move |(digit, holds)| {
+                    let head = if is_long { "1".repeat(4 * VALUE_BYTES) } else { String::new() };
+                    let number = |digit| Numeric::parse(&format!("{head}{digit}")).unwrap();
+                    Bound::new(digit.map(|digit| Datum::Numeric(number(digit))), holds)
+                },
+            )
+        };
+        (bound(), bound()).prop_filter_map("the bounds are inverted", |(lower, upper)| {
+            Some(vec![Bounds::new(lower, upper).ok()??])
+        })
+    }
+
+    fn locks_conflict(operator: &str, pair: [&[Bounds]; 2]) -> bool {
+        let [first, second] = pair.map(|ranges| {
+            let (mut key, value) = (group(IndexId(1), 2), range::to_datum(ranges.to_vec()));
+            assert!(push_extent(operator, SqlType::NumRange, &value, &mut key).unwrap());
+            assert!(may_conflict(&key, group_of(&key)));
+            key
+        });
+        may_conflict(&first, &second)
+    }
+
+    proptest! {
+        #[test]
+        fn short_ranges_conflict_only_if_they_overlap(a in ranges(false), b in ranges(false)) {
+            let overlap = range::has_relation(&a, &b, RangeRelation::Overlaps);
+            assert_eq!(locks_conflict("&&", [&a, &b]), overlap);
+            assert_eq!(locks_conflict("<>", [&a, &b]), a != b);
+        }
+
+        #[test]
+        fn no_conflict_is_missed(
+            (a, b) in any::<bool>().prop_flat_map(|is_long| (ranges(is_long), ranges(is_long))),
+        ) {
+            let relations = [("&&", RangeRelation::Overlaps), ("-|-", RangeRelation::Adjacent)];
+            for (operator, relation) in relations {
+                assert!(locks_conflict(operator, [&a, &b]) || !range::has_relation(&a, &b, relation));
+            }
+        }
+    }
+}
