@@ -157,6 +157,9 @@ impl Subtree {
             strongest_lock: self.plan.strongest_lock(),
             ..TableAccess::default()
         };
+        if access.uses_sequences {
+            access.advanced_sequences.clone_from(&whole.advanced_sequences);
+        }
         for scan in &scans {
             access.read(scan.relation.id());
             catalog

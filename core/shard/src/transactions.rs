@@ -58,6 +58,7 @@ mod shared_snapshot;
 mod snapshot_switch;
 mod spill;
 mod spill_state;
+mod table_uses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
@@ -72,6 +73,7 @@ use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck, Memory};
 use basalt_runtime::{Mono, WorkMeter};
 use basalt_storage::{AsOf, GcPin, Store};
 use basalt_types::RowWrite;
+use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use itertools::Itertools;
@@ -227,6 +229,7 @@ struct OpenTransaction {
     /// The [`Store::incompatible_since`] value of each table at its first use. A different value
     /// now means that the table was changed incompatibly.
     table_versions: BTreeMap<TableId, Option<u64>>,
+    table_uses: table_uses::TableUses,
     /// The store's table change counter when the latest attempt began.
     attempt_table_changes: u64,
     draft: DraftView,
@@ -307,6 +310,7 @@ impl OpenTransaction {
             is_rolling_back: false,
             rollback_target: None,
             table_versions: BTreeMap::new(),
+            table_uses: Default::default(),
             attempt_table_changes: shard.store.table_changes(),
             draft: DraftView::default(),
             copies_checked_at: LogIndex(0),
@@ -759,6 +763,7 @@ impl Transactions {
             (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
         if open.attempt != progress.attempt {
             open.attempt_table_changes = shard.store.table_changes();
+            open.table_uses.roll_back(progress);
         }
         open.attempt = progress.attempt;
         self.table_locks.release_rolled_back(progress);
@@ -788,6 +793,10 @@ impl Transactions {
         for table in tables.filter(|table| !open.draft.is_private(*table)) {
             newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));
             open.table_versions.entry(table).or_insert_with(|| incompatible_since(&table));
+            // `table_versions` lasts only for one statement at this level.
+            if open.is_read_committed {
+                open.table_uses.add(table, TableLockMode::Read, progress);
+            }
         }
         let moves = shard.ledger.changes();
         if open.is_pinned {

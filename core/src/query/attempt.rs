@@ -136,6 +136,9 @@ impl<'a> StatementAttempt<'a> {
             Some(progress) => Some(state.begin_statement(progress, prepared.access.tables())?),
             None => None,
         };
+        if let Some(progress) = transaction_progress {
+            state.transactions.use_sequences(progress, &prepared.access.advanced_sequences);
+        }
         state.check_local_global_writes(&prepared.access, transaction_progress)?;
         let constraint_modes = transaction_progress
             .map_or_else(ConstraintModes::default, |progress| {

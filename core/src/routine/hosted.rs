@@ -430,6 +430,7 @@ impl Callbacks<'_, '_> {
             has_lasting_effects,
             notifies,
             exports_snapshot,
+            advanced_sequences: self.prepared.access.advanced_sequences.clone(),
             is_volatile: true,
             ..TableAccess::default()
         };

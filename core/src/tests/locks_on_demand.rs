@@ -106,6 +106,25 @@ fn an_update_does_not_overtake_the_waiter_that_it_must_wait_for() {
 }
 
 #[test]
+fn alter_sequence_waits_for_the_transactions_that_have_used_it() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    run_case(
+        &mut cluster,
+        "c: create table ticket (id serial primary key) => CREATE
+         a: begin; insert into ticket select from generate_series(1, 9) => INSERT
+         b: alter sequence ticket_id_seq restart with 100 => ...
+         a: select '<' || max(nextval('ticket_id_seq')) || '>' from job where id < 9 => <17>
+         a: commit => COMMIT
+         b => ALTER SEQUENCE
+         a: begin; select '<' || nextval('ticket_id_seq') || '>' => <100>
+         b: alter sequence ticket_id_seq restart => ...
+         a: commit => COMMIT
+         b => ALTER SEQUENCE",
+    );
+}
+
+#[test]
 fn a_waiter_does_not_wait_for_the_next_row_with_a_deleted_key() {
     let mut cluster = Cluster::one_replica_set();
     cluster.run(SETUP);

@@ -124,6 +124,15 @@ impl Transactions {
         Ok(open.draft.has_discarded_writes)
     }
 
+    /// Makes a change of `sequences` wait for the transaction, whose statement advances them.
+    pub fn use_sequences(&mut self, progress: TransactionProgress, sequences: &[TableId]) {
+        for sequence in sequences {
+            if let Some(open) = self.open.get_mut(&progress.id) {
+                open.table_uses.add(*sequence, TableLockMode::RowExclusive, progress);
+            }
+        }
+    }
+
     /// Returns the transactions, other than `id`, that would hold a lock on `table` in PostgreSQL
     /// that conflicts with `mode`, because they have written, locked or read its rows.
     pub fn implicit_holders(
@@ -136,11 +145,15 @@ impl Transactions {
             // An installed definition also creates a table in the write buffer.
             let is_only_installed =
                 open.draft.contains(table) && open.writes.table_keys(table) == 0;
-            let held = if open.writes.table(table).is_some() && !is_only_installed {
+            let held = if open.writes.table(table).is_some() && !is_only_installed
+                || open.table_uses.contains(table, TableLockMode::RowExclusive)
+            {
                 TableLockMode::RowExclusive
             } else if self.locks.holds_row_of(**other, table) {
                 TableLockMode::RowShare
-            } else if open.table_versions.contains_key(&table) {
+            } else if open.table_versions.contains_key(&table)
+                || open.table_uses.contains(table, TableLockMode::Read)
+            {
                 TableLockMode::Read
             } else {
                 return false;

@@ -81,6 +81,7 @@ impl Transactions {
             // `last_statement` may have locked rows on this leader without writing any.
             self.locks.release_above(progress.id, progress.completed_statements);
             self.table_locks.release_rolled_back(progress);
+            open.table_uses.roll_back(progress);
             if open.is_read_committed {
                 let had_global_snapshot = open.has_global_snapshot();
                 open.switch_snapshot(progress.snapshot);
