@@ -59,6 +59,7 @@ CHANGES = [
     "UPDATE item SET raw = (SELECT string_agg(sha256(g::text::bytea), '') "
     "FROM generate_series(1, 500) g) WHERE id = 1",
     "UPDATE item SET name = 'first' WHERE id = 1",
+    "UPDATE item SET tags[0] = 'before the first' WHERE id % 2 = 0",
     "DELETE FROM item WHERE id % 7 = 0",
     "UPDATE keyless SET note = 'y' WHERE n = 1",
     "DELETE FROM keyless WHERE n = 2",

@@ -296,6 +296,11 @@ fn nested_changes_script() {
 }
 
 #[test]
+fn array_bounds_script() {
+    check_on_one_and_three_sets("array_bounds.txt", include_str!("scripts/array_bounds.txt"));
+}
+
+#[test]
 fn own_writes_script() {
     let script = include_str!("scripts/own_writes.txt");
     check_on_one_and_three_sets("own_writes.txt", script);

@@ -1,13 +1,13 @@
 //! Array values with up to six dimensions.
 //!
-//! An array is stored as its elements in row-major order, plus the length of each dimension:
+//! An array is stored as its elements in row-major order, plus the length and the first subscript of
+//! each dimension:
 //!
 //! ```text
-//!   {{1,2,3},{4,5,6}}     lengths 2, 3     elements 1 2 3 4 5 6
-//!   {}                    no lengths       no elements
+//!   {{1,2,3},{4,5,6}}     lengths 2, 3     lower bounds 1, 1     elements 1 2 3 4 5 6
+//!   [0:1]={7,8}           length 2         lower bound 0         elements 7 8
+//!   {}                    no dimensions                          no elements
 //! ```
-//! Subscripts always start at 1. PostgreSQL also allows other lower bounds, which are rejected on
-//! input.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -19,31 +19,126 @@ use super::Datum;
 /// The maximum number of array dimensions (PostgreSQL's `MAXDIM`).
 pub const DIMENSIONS_MAX: usize = 6;
 
-/// The length of each dimension of an array, outermost first. An empty array has no dimensions.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+/// The length and lower bound of each dimension of an array, outermost first. Dereferences to the
+/// lengths. An empty array has no dimensions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArrayDims {
-    // The field order matters, because the derived `Ord` breaks ties between arrays with equal
-    // elements.
     count: usize,
+    /// The entries after the first `count` are 0 for the lengths, and 1 for the bounds.
     lengths: [usize; DIMENSIONS_MAX],
+    lower_bounds: [i32; DIMENSIONS_MAX],
+}
+
+impl Default for ArrayDims {
+    fn default() -> ArrayDims {
+        ArrayDims { count: 0, lengths: [0; DIMENSIONS_MAX], lower_bounds: [1; DIMENSIONS_MAX] }
+    }
 }
 
 impl ArrayDims {
-    /// Creates dimensions from their lengths. If any length is zero, the result has no dimensions.
+    /// Creates dimensions whose subscripts start at 1. If any length is zero, the result has no
+    /// dimensions.
     ///
     /// Errors: 54000 if there are too many dimensions or elements.
     pub fn new(lengths: &[usize]) -> SqlResult<ArrayDims> {
-        let mut of = [0; DIMENSIONS_MAX];
-        let Some(offset) = of.get_mut(..lengths.len()) else {
+        let mut dims = ArrayDims { count: lengths.len(), ..ArrayDims::default() };
+        let Some(used) = dims.lengths.get_mut(..lengths.len()) else {
             return Err(too_many_dimensions(lengths.len()));
         };
-        offset.copy_from_slice(lengths);
+        used.copy_from_slice(lengths);
         if lengths.contains(&0) {
             return Ok(ArrayDims::default());
         }
         let elements = lengths.iter().try_fold(1usize, |all, length| all.checked_mul(*length));
         check_element_count(elements.unwrap_or(usize::MAX))?;
-        Ok(ArrayDims { count: lengths.len(), lengths: of })
+        Ok(dims)
+    }
+
+    /// Returns these dimensions with the given lower `bounds`. Surplus bounds are ignored.
+    ///
+    /// Errors: 54000 if a subscript would not fit in 32 bits.
+    pub fn starting_at(mut self, bounds: &[i32]) -> SqlResult<ArrayDims> {
+        for (dimension, bound) in bounds.iter().enumerate().take(self.count) {
+            if bound.checked_add(self.lengths[dimension] as i32).is_none() {
+                let message = format!("array lower bound is too large: {bound}");
+                return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+            }
+            self.lower_bounds[dimension] = *bound;
+        }
+        Ok(self)
+    }
+
+    pub fn lower_bounds(&self) -> &[i32] {
+        &self.lower_bounds[..self.count]
+    }
+
+    /// Returns whether the subscripts of all dimensions start at 1.
+    pub fn starts_at_one(&self) -> bool {
+        self.lower_bounds == [1; DIMENSIONS_MAX]
+    }
+
+    /// Returns the first and last subscript of the zero-based `dimension`, if it exists.
+    pub fn bounds(&self, dimension: usize) -> Option<(i32, i32)> {
+        let first = *self.lower_bounds().get(dimension)?;
+        Some((first, first + (self.lengths[dimension] as i32 - 1)))
+    }
+
+    /// Returns a value that breaks the tie between two arrays with equal elements, as their keys do.
+    pub fn sort_key(self) -> impl Ord {
+        (self.count, self.lengths, !self.starts_at_one(), self.lower_bounds)
+    }
+
+    /// Returns the bounds in the form `[0:1][1:3]`.
+    pub fn bounds_text(&self) -> String {
+        let all = (0..self.count).filter_map(|dimension| self.bounds(dimension));
+        all.map(|(first, last)| format!("[{first}:{last}]")).collect()
+    }
+
+    /// Returns the dimensions without the first `count`.
+    pub fn inner(&self, count: usize) -> ArrayDims {
+        let mut inner = ArrayDims { count: self.count.saturating_sub(count), ..Default::default() };
+        let kept = self.count - inner.count..self.count;
+        inner.lengths[..inner.count].copy_from_slice(&self.lengths[kept.clone()]);
+        inner.lower_bounds[..inner.count].copy_from_slice(&self.lower_bounds[kept]);
+        inner
+    }
+
+    /// Returns these dimensions inside an additional one with `length` entries from `first` on.
+    fn nested_in(&self, length: usize, first: i32) -> SqlResult<ArrayDims> {
+        ArrayDims::new(&[&[length], &self[..]].concat())?
+            .starting_at(&[&[first], self.lower_bounds()].concat())
+    }
+
+    /// Returns the dimensions of an array and of its assigned slice after [`Array::with_slice`].
+    fn after_assignment(
+        &self,
+        bounds: &[(Option<i32>, Option<i32>)],
+    ) -> SqlResult<(ArrayDims, ArrayDims)> {
+        let (mut grown, mut part) = (Vec::new(), Vec::new());
+        for dimension in 0..self.count.max(bounds.len()) {
+            let (first, last) = bounds.get(dimension).copied().unwrap_or_default();
+            let known = self.bounds(dimension).or(first.zip(last));
+            let (lower, upper) = known.expect("a new dimension has both bounds");
+            let (first, last) = (first.unwrap_or(lower), last.unwrap_or(upper));
+            if first > last {
+                return Err(subscript_error("upper bound cannot be less than lower bound"));
+            }
+            if self.count > 1 && (first < lower || last > upper) {
+                return Err(subscript_error("array subscript out of range"));
+            }
+            grown.push((first.min(lower), last.max(upper)));
+            part.push((first, last));
+        }
+        Ok((ArrayDims::from_bounds(&grown)?, ArrayDims::from_bounds(&part)?))
+    }
+
+    /// Creates dimensions from their first and last subscripts, none of which may be inverted.
+    ///
+    /// Errors: as [`ArrayDims::new`] and [`ArrayDims::starting_at`].
+    pub fn from_bounds(bounds: &[(i32, i32)]) -> SqlResult<ArrayDims> {
+        let (lengths, lower_bounds): (Vec<usize>, Vec<i32>) =
+            bounds.iter().map(|(first, last)| (last.abs_diff(*first) as usize + 1, *first)).unzip();
+        ArrayDims::new(&lengths)?.starting_at(&lower_bounds)
     }
 
     /// Returns the total number of elements.
@@ -93,13 +188,13 @@ pub struct Array(ArrayRepr);
 
 #[derive(Clone, Debug, PartialEq)]
 enum ArrayRepr {
-    /// An empty or one-dimensional array.
+    /// An empty array, or a one-dimensional one whose subscripts start at 1.
     List(Arc<[Datum]>),
-    Nested(Arc<MultiDimArray>),
+    Shaped(Arc<ShapedArray>),
 }
 
 #[derive(Debug, PartialEq)]
-struct MultiDimArray {
+struct ShapedArray {
     lengths: ArrayDims,
     elements: Box<[Datum]>,
 }
@@ -110,7 +205,7 @@ impl Deref for Array {
     fn deref(&self) -> &[Datum] {
         match &self.0 {
             ArrayRepr::List(elements) => elements,
-            ArrayRepr::Nested(nested) => &nested.elements,
+            ArrayRepr::Shaped(shaped) => &shaped.elements,
         }
     }
 }
@@ -145,8 +240,8 @@ impl Array {
     pub fn new(lengths: ArrayDims, elements: Vec<Datum>) -> Array {
         assert_eq!(lengths.element_count(), elements.len(), "elements of an array of {lengths:?}");
         match lengths.len() {
-            0 | 1 => Array(ArrayRepr::List(elements.into())),
-            _ => Array(ArrayRepr::Nested(Arc::new(MultiDimArray {
+            0 | 1 if lengths.starts_at_one() => Array(ArrayRepr::List(elements.into())),
+            _ => Array(ArrayRepr::Shaped(Arc::new(ShapedArray {
                 lengths,
                 elements: elements.into(),
             }))),
@@ -157,17 +252,39 @@ impl Array {
         match &self.0 {
             ArrayRepr::List(elements) if elements.is_empty() => ArrayDims::default(),
             ArrayRepr::List(elements) => {
-                let mut lengths = [0; DIMENSIONS_MAX];
-                lengths[0] = elements.len();
-                ArrayDims { count: 1, lengths }
+                let mut dims = ArrayDims { count: 1, ..ArrayDims::default() };
+                dims.lengths[0] = elements.len();
+                dims
             }
-            ArrayRepr::Nested(nested) => nested.lengths,
+            ArrayRepr::Shaped(shaped) => shaped.lengths,
         }
     }
 
     /// Returns whether the array has more than one dimension.
     pub fn is_multidimensional(&self) -> bool {
-        matches!(self.0, ArrayRepr::Nested(_))
+        matches!(&self.0, ArrayRepr::Shaped(shaped) if shaped.lengths.len() > 1)
+    }
+
+    /// Returns whether the elements alone determine the array, because it has at most one dimension,
+    /// whose subscripts start at 1.
+    pub fn is_list(&self) -> bool {
+        matches!(self.0, ArrayRepr::List(_))
+    }
+
+    /// Returns the first subscript of the outermost dimension, or 1 for an empty array.
+    pub fn first_subscript(&self) -> i32 {
+        match &self.0 {
+            ArrayRepr::List(_) => 1,
+            ArrayRepr::Shaped(shaped) => shaped.lengths.lower_bounds[0],
+        }
+    }
+
+    /// Returns a one-dimensional array of `elements` with the first subscript of this one.
+    ///
+    /// Errors: 54000 if the result is too large.
+    pub fn with_elements(&self, elements: Vec<Datum>) -> SqlResult<Array> {
+        let lengths = ArrayDims::new(&[elements.len()])?.starting_at(&[self.first_subscript()])?;
+        Ok(Array::new(lengths, elements))
     }
 
     /// Applies `transform` to each element and returns an array of the same shape.
@@ -176,7 +293,7 @@ impl Array {
         Ok(Array::new(self.lengths(), elements))
     }
 
-    /// Returns the element at the one-based `subscripts`, or `None` if a subscript is out of range
+    /// Returns the element at `subscripts`, or `None` if a subscript is out of range
     /// or their number differs from the number of dimensions.
     pub fn get_at(&self, subscripts: &[i32]) -> Option<&Datum> {
         let lengths = self.lengths();
@@ -185,7 +302,8 @@ impl Array {
         }
         let mut at = 0;
         for (dimension, subscript) in subscripts.iter().enumerate() {
-            let index = usize::try_from(i64::from(*subscript) - 1).ok()?;
+            let index =
+                usize::try_from(subscript.checked_sub(lengths.lower_bounds[dimension])?).ok()?;
             if index >= lengths[dimension] {
                 return None;
             }
@@ -194,30 +312,26 @@ impl Array {
         self.get(at)
     }
 
-    /// Returns the array slice `a[first:last]...`. `bounds` holds inclusive, one-based bounds for
+    /// Returns the array slice `a[first:last]...`. `bounds` holds inclusive bounds for
     /// the leading dimensions and is clamped to the array. The remaining dimensions are included in
-    /// full. The result is empty if the bounds select no element.
+    /// full. The result is empty if the bounds select no element, and its subscripts start at 1.
     pub fn slice(&self, bounds: &[(i32, i32)]) -> Array {
-        let mut lengths = self.lengths();
-        if bounds.len() > lengths.len() {
-            return Array::from([]);
-        }
-        let mut starts = [0; DIMENSIONS_MAX];
+        let (whole, mut starts) = (self.lengths(), [0; DIMENSIONS_MAX]);
+        let mut lengths = ArrayDims { lower_bounds: [1; DIMENSIONS_MAX], ..whole };
         for (dimension, (first, last)) in bounds.iter().enumerate() {
-            let first = usize::try_from(i64::from(*first) - 1).unwrap_or(0);
-            let last = usize::try_from(*last).unwrap_or(0).min(lengths[dimension]);
-            if first >= last {
+            let Some((lower, upper)) = whole.bounds(dimension) else { return Array::from([]) };
+            let (first, last) = (lower.max(*first), upper.min(*last));
+            if first > last {
                 return Array::from([]);
             }
-            starts[dimension] = first;
-            lengths.lengths[dimension] = last - first;
+            starts[dimension] = first.abs_diff(lower) as usize;
+            lengths.lengths[dimension] = last.abs_diff(first) as usize + 1;
         }
-        let whole = self.lengths();
         let elements = slice_offsets(&whole, &starts, &lengths).map(|offset| self[offset].clone());
         Array::new(lengths, elements.collect())
     }
 
-    /// Returns a copy with the element at the one-based `subscripts` replaced. A one-dimensional
+    /// Returns a copy with the element at `subscripts` replaced. A one-dimensional
     /// array is extended with NULLs as needed.
     ///
     /// Errors: 2202E if the number of subscripts is wrong or a subscript of a multidimensional
@@ -230,7 +344,7 @@ impl Array {
         self.with_slice(&bounds, &[element])
     }
 
-    /// Returns a copy with the slice at the inclusive, one-based `bounds` replaced by `values`. An
+    /// Returns a copy with the slice at the inclusive `bounds` replaced by `values`. An
     /// omitted bound defaults to the bound of its dimension, and surplus values are ignored. A
     /// one-dimensional array is extended with NULLs as needed.
     ///
@@ -250,36 +364,16 @@ impl Array {
         if !whole.is_empty() && bounds.len() > whole.len() {
             return Err(subscript_error("wrong number of array subscripts"));
         }
-        let (mut grown, mut part, mut starts) = (whole, whole, [0; DIMENSIONS_MAX]);
-        if whole.is_empty() {
-            if bounds.len() > DIMENSIONS_MAX {
-                return Err(too_many_dimensions(bounds.len()));
-            }
-            (grown.count, part.count) = (bounds.len(), bounds.len());
-        }
-        let grows = grown.len() == 1 || whole.is_empty();
-        for (dimension, (first, last)) in bounds.iter().enumerate() {
-            let length = grown.lengths[dimension] as i64;
-            let first = first.map_or(1, i64::from);
-            let last = last.map_or(length, i64::from);
-            if first > last {
-                return Err(subscript_error("upper bound cannot be less than lower bound"));
-            }
-            if !grows && (first < 1 || last > length) {
-                return Err(subscript_error("array subscript out of range"));
-            }
-            if first < 1 || whole.is_empty() && first != 1 {
-                return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
-            }
-            starts[dimension] = first as usize - 1;
-            part.lengths[dimension] = (last - first + 1) as usize;
-            grown.lengths[dimension] = length.max(last) as usize;
-        }
-        let grown = ArrayDims::new(&grown)?;
+        let (grown, part) = whole.after_assignment(bounds)?;
         let Some(values) = values.get(..part.element_count()) else {
             return Err(subscript_error("source array too small"));
         };
-        let mut elements = self.to_vec();
+        let start_of = |dims: &ArrayDims, dimension: usize| {
+            dims.lower_bounds[dimension].abs_diff(grown.lower_bounds[dimension]) as usize
+        };
+        let starts = std::array::from_fn(|dimension| start_of(&part, dimension));
+        let mut elements = vec![Datum::Null; if self.is_empty() { 0 } else { start_of(&whole, 0) }];
+        elements.extend_from_slice(self);
         elements.resize(grown.element_count(), Datum::Null);
         for (offset, value) in slice_offsets(&grown, &starts, &part).zip(values) {
             elements[offset] = value.clone();
@@ -305,17 +399,13 @@ impl Array {
         if elements.is_empty() {
             return Ok(Some(Array::from([])));
         }
-        let lengths: Vec<usize> = [count].into_iter().chain(inner.iter().copied()).collect();
-        Ok(Some(Array::new(ArrayDims::new(&lengths)?, elements)))
+        Ok(Some(Array::new(inner.nested_in(count, 1)?, elements)))
     }
 
     /// Returns the subarrays along the outermost dimension. Yields nothing unless the array is
     /// multidimensional.
     pub fn subarrays(&self) -> impl Iterator<Item = Array> {
-        let mut lengths = self.lengths();
-        lengths.lengths.rotate_left(1);
-        lengths.lengths[DIMENSIONS_MAX - 1] = 0;
-        lengths.count = lengths.count.saturating_sub(1);
+        let lengths = self.lengths().inner(1);
         let elements = if self.is_multidimensional() { &self[..] } else { &[] };
         elements
             .chunks(lengths.element_count().max(1))
@@ -332,9 +422,9 @@ impl Array {
             return Ok(if a.is_empty() { right } else { left }.clone());
         }
         let (outer, fits) = match a.len() as i32 - b.len() as i32 {
-            0 => (a[0] + b[0], a[1..] == b[1..]),
-            1 => (a[0] + 1, a[1..] == b[..]),
-            -1 => (b[0] + 1, a[..] == b[1..]),
+            0 => (a[0] + b[0], a.inner(1) == b.inner(1)),
+            1 => (a[0] + 1, a.inner(1) == b),
+            -1 => (b[0] + 1, a == b.inner(1)),
             _ => {
                 let detail = format!(
                     "Arrays of {} and {} dimensions are not compatible for concatenation.",
@@ -352,8 +442,7 @@ impl Array {
             return Err(incompatible(detail));
         }
         let deeper = if a.len() >= b.len() { a } else { b };
-        let lengths: Vec<usize> = [outer].into_iter().chain(deeper[1..].iter().copied()).collect();
-        let lengths = ArrayDims::new(&lengths)?;
+        let lengths = deeper.inner(1).nested_in(outer, deeper.lower_bounds[0])?;
         Ok(Array::new(lengths, left.iter().chain(right.iter()).cloned().collect()))
     }
 

@@ -13,7 +13,7 @@ use super::array::{ArrayDims, DIMENSIONS_MAX, check_element_count, too_many_dime
 /// Parses an array literal into its dimensions and its unquoted elements in row-major order. A
 /// `None` element is NULL.
 ///
-/// Errors: 22P02 for a malformed literal, 0A000 for a lower bound other than 1, 54000 for too many
+/// Errors: 22P02 for a malformed literal, 2202E for inverted bounds, 54000 for too many
 /// elements or dimensions.
 pub fn split(text: &str) -> SqlResult<(ArrayDims, Vec<Option<String>>)> {
     let mut body = text.trim_matches(is_blank);
@@ -32,11 +32,11 @@ pub fn split(text: &str) -> SqlResult<(ArrayDims, Vec<Option<String>>)> {
     let mut parser = Parser { text, rest: body, elements: Vec::new(), lengths: Vec::new() };
     parser.array()?;
     let lengths = ArrayDims::new(&parser.lengths)?;
-    if declared.is_some_and(|declared| declared != lengths) {
+    if declared.is_some_and(|declared| declared[..] != lengths[..]) {
         let detail = "Specified array dimensions do not match array contents.";
         return Err(malformed(text, detail));
     }
-    Ok((lengths, parser.elements))
+    Ok((declared.unwrap_or(lengths), parser.elements))
 }
 
 /// Parses the explicit bounds, such as `[1:2][3]=`, at the start of `body`. Returns the dimensions
@@ -44,7 +44,7 @@ pub fn split(text: &str) -> SqlResult<(ArrayDims, Vec<Option<String>>)> {
 fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(ArrayDims, &'t str)> {
     let detail = "\"[\" must introduce explicitly-specified array dimensions.";
     let invalid_bounds = || malformed(text, detail);
-    let (mut lengths, mut rest) = (Vec::new(), body);
+    let (mut all, mut rest) = (Vec::new(), body);
     while let Some(inner) = rest.strip_prefix('[') {
         let (bounds, after) = inner.split_once(']').ok_or_else(invalid_bounds)?;
         let (first, last) = bounds.split_once(':').unwrap_or(("1", bounds));
@@ -54,16 +54,13 @@ fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(ArrayDims, &'t str)> {
             let message = "upper bound cannot be less than lower bound";
             return Err(SqlError::new(SqlState::ArraySubscriptError, message));
         }
-        if first != 1 {
-            return Err(SqlError::unsupported("an array with subscripts that do not begin at 1"));
-        }
-        lengths.push(last as usize);
+        all.push((first, last));
         rest = after.trim_start_matches(is_blank);
     }
     let contents = rest
         .strip_prefix('=')
         .ok_or_else(|| malformed(text, "Missing \"=\" after array dimensions."))?;
-    Ok((ArrayDims::new(&lengths)?, contents.trim_start_matches(is_blank)))
+    Ok((ArrayDims::from_bounds(&all)?, contents.trim_start_matches(is_blank)))
 }
 
 /// Appends the already formatted text of an array element to `out`, quoted if necessary. Appends

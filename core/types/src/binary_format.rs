@@ -508,8 +508,8 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
 }
 
 /// Appends `array`, whose elements have the type `element`, to `out` in PostgreSQL's binary format.
-/// `element_codec` encodes each non-NULL element, and `first` is the lower bound to write for every
-/// dimension.
+/// `element_codec` encodes each non-NULL element, and `first` is the lower bound to write in place of
+/// 1, because the subscripts of a vector type start at 0.
 fn encode_array(
     element: SqlType,
     element_codec: fn(SqlType, &Datum, &mut Vec<u8>) -> SqlResult<()>,
@@ -523,9 +523,9 @@ fn encode_array(
     word(lengths.len() as u32);
     word(u32::from(has_nulls));
     word(element.info().oid);
-    for length in lengths.iter() {
+    for (length, bound) in lengths.iter().zip(lengths.lower_bounds()) {
         word(u32::try_from(*length).map_err(|_| too_long())?);
-        word(first);
+        word(if *bound == 1 { first } else { bound.cast_unsigned() });
     }
     for value in array.iter() {
         let at = out.len();
@@ -562,7 +562,8 @@ impl<'a> WordReader<'a> {
 }
 
 /// Decodes an array of the element type `element` from PostgreSQL's binary format. `element_codec`
-/// decodes each non-NULL element. Every dimension must have the lower bound `first`.
+/// decodes each non-NULL element. `first` is as for [`encode_array`], and a vector type must have that
+/// lower bound.
 fn decode_array(
     element: SqlType,
     element_codec: fn(SqlType, &[u8]) -> SqlResult<Datum>,
@@ -578,13 +579,16 @@ fn decode_array(
     }
     let dimensions = usize::try_from(dimensions).map_err(|_| wrong_length())?;
     let mut lengths = vec![0; dimensions.min(DIMENSIONS_MAX + 1)];
-    for length in &mut lengths {
+    let mut lower_bounds = [1; DIMENSIONS_MAX + 1];
+    for (length, bound) in lengths.iter_mut().zip(&mut lower_bounds) {
         *length = usize::try_from(words.word()?).map_err(|_| wrong_length())?;
-        if words.word()? != first {
-            return Err(SqlError::unsupported("an array with these bounds"));
+        match words.word()? {
+            given if first == 1 => *bound = given,
+            given if given == first => {}
+            _ => return Err(SqlError::unsupported("a vector with these bounds")),
         }
     }
-    let lengths = ArrayDims::new(&lengths)?;
+    let lengths = ArrayDims::new(&lengths)?.starting_at(&lower_bounds)?;
     let count = lengths.element_count();
     // Each element occupies at least four bytes, which bounds the allocation below.
     if count > words.0.len() / 4 {

@@ -128,7 +128,7 @@ fn compare_arrays(element: SqlType, a: &Array, b: &Array) -> Ordering {
             return order;
         }
     }
-    a.len().cmp(&b.len()).then_with(|| a.lengths().cmp(&b.lengths()))
+    a.len().cmp(&b.len()).then_with(|| a.lengths().sort_key().cmp(&b.lengths().sort_key()))
 }
 
 fn compare_records(a: &Record, b: &Record) -> Ordering {

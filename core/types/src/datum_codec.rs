@@ -111,8 +111,12 @@ impl Wire for Datum {
                 w.str(name);
             }
             Datum::Array(array) => {
-                w.u8(20);
-                w.list(&array.lengths(), |w, length| w.varint(*length as u64));
+                let lengths = array.lengths();
+                w.u8(if lengths.starts_at_one() { 20 } else { 23 });
+                w.list(&lengths, |w, length| w.varint(*length as u64));
+                if !lengths.starts_at_one() {
+                    lengths.lower_bounds().iter().for_each(|bound| w.i32(*bound));
+                }
                 array.iter().for_each(|element| element.write(w));
             }
             Datum::Record(record) => {
@@ -160,7 +164,7 @@ impl Wire for Datum {
             }
             18 => Datum::Oid(r.u32()?),
             19 => Datum::Object { oid: r.u32()?, name: text(r)? },
-            20 => Datum::Array(array(r)?),
+            tag @ (20 | 23) => Datum::Array(array(r, tag == 23)?),
             21 => {
                 let ty = CompositeType::read(r)?;
                 let fields = ty.def().fields.iter().map(|_| Datum::read(r));
@@ -183,9 +187,13 @@ fn text(r: &mut Reader) -> CodecResult<Arc<str>> {
     }
 }
 
-fn array(r: &mut Reader) -> CodecResult<Array> {
+fn array(r: &mut Reader, has_bounds: bool) -> CodecResult<Array> {
     let lengths = r.list(|r| r.varint_as::<usize>())?;
-    let Ok(lengths) = ArrayDims::new(&lengths) else { return r.invalid("array is too large") };
+    let bounds = lengths.iter().filter(|_| has_bounds).map(|_| r.i32());
+    let bounds = bounds.collect::<CodecResult<Vec<i32>>>()?;
+    let Ok(lengths) = ArrayDims::new(&lengths).and_then(|dims| dims.starting_at(&bounds)) else {
+        return r.invalid("array is too large");
+    };
     let count = lengths.element_count();
     if count > r.remaining() {
         return r.invalid("array elements are truncated");
@@ -233,6 +241,7 @@ mod tests {
             Datum::Array(vec![Datum::Int4(1), Datum::Null].into()),
             Datum::Array(Vec::new().into()),
             Datum::Array(Array::new(nested, vec![Datum::text("a"), Datum::Null])),
+            Datum::Array(Array::new(nested.starting_at(&[0, -3]).unwrap(), vec![Datum::Null; 2])),
         ];
         let mut w = Writer::new();
         values.write(&mut w);

@@ -24,7 +24,8 @@
 //! | ranges, multiranges | `01` and both bounds per range, then `00` |
 //! | rows | `00 body` per field or `01` for NULL, then `02`; trailing NULLs are omitted |
 //! | arrays | `01 body` per element or `02` for NULL, then `00` |
-//! | ... multidimensional | then `03`, the number of dimensions, and each length as 4 big-endian bytes |
+//! | ... multidimensional, or with a lower bound other than 1 | then `03`, the number of dimensions, and each length as 4 big-endian bytes |
+//! | ... with such a bound | then `03`, and each lower bound as an int4 |
 //!
 //! Equal values have identical encodings, so decoding returns an equal value but not necessarily
 //! the original one: -0 becomes 0, `1.50` becomes `1.5`, `char(n)` loses its padding, and 30 days
@@ -67,7 +68,7 @@ const ESCAPED_ZERO: u8 = 0xFF;
 const TEXT_END: u8 = 0x01;
 
 const ARRAY_END: u8 = 0x00;
-/// The marker byte that precedes the dimension lengths at the end of an encoded multidimensional
+/// The marker byte that precedes the dimension lengths or lower bounds at the end of an encoded
 /// array. It is greater than every byte that can start the next key column, so the two cannot be
 /// confused.
 const DIMENSIONS: u8 = 0x03;
@@ -247,10 +248,15 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
                 encode(element, value, KeyOrder::ASCENDING, out)?;
             }
             out.push(ARRAY_END);
-            if array.is_multidimensional() {
+            if !array.is_list() {
                 let lengths = array.lengths();
                 out.extend([DIMENSIONS, lengths.len() as u8]);
                 lengths.iter().for_each(|length| out.extend((*length as u32).to_be_bytes()));
+                if !lengths.starts_at_one() {
+                    out.push(DIMENSIONS);
+                    let bounds = lengths.lower_bounds().iter();
+                    bounds.for_each(|bound| out.extend((bound ^ i32::MIN).to_be_bytes()));
+                }
             }
         }
         _ if !is_orderable(ty) => return Err(not_orderable(ty)),
@@ -545,7 +551,11 @@ fn decode_lengths(elements: usize, input: &mut KeyReader) -> SqlResult<ArrayDims
     for _ in 0..input.byte()? {
         lengths.push(u32::from_be_bytes(input.take()?) as usize);
     }
-    let lengths = ArrayDims::new(&lengths)?;
+    let mut bounds = Vec::new();
+    for _ in 0..if input.accept(DIMENSIONS) { lengths.len() } else { 0 } {
+        bounds.push(i32::from_be_bytes(input.take()?) ^ i32::MIN);
+    }
+    let lengths = ArrayDims::new(&lengths)?.starting_at(&bounds)?;
     if lengths.element_count() != elements {
         return Err(corrupt("array dimensions in key do not match element count"));
     }

@@ -437,6 +437,9 @@ fn write_array(ty: SqlType, array: &Array, style: &FormatSettings, out: &mut Vec
     if array.is_empty() {
         return out.extend_from_slice(b"{}");
     }
+    if !array.is_list() && !array.lengths().starts_at_one() {
+        out.extend(array.lengths().bounds_text().bytes().chain([b'=']));
+    }
     let element = ty.element().unwrap_or(SqlType::Text);
     let mut text = Vec::new();
     for (at, (opens, value, closes)) in array.bracketed().enumerate() {

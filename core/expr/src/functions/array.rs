@@ -41,12 +41,13 @@ pub(super) static ROWS: &[Function] = &[
         .non_strict(),
     row(747, "array_dims", &[ANY_ARRAY], TEXT, |a, _| {
         let lengths = array(a, 0)?.lengths();
-        let bounds: String = lengths.iter().map(|length| format!("[1:{length}]")).collect();
-        Ok(if lengths.is_empty() { Datum::Null } else { Datum::text(bounds) })
+        Ok(if lengths.is_empty() { Datum::Null } else { Datum::text(lengths.bounds_text()) })
     }),
-    row(2176, "array_length", &[ANY_ARRAY, INT4], INT4, |a, _| bound(a, |length| length)),
-    row(2092, "array_upper", &[ANY_ARRAY, INT4], INT4, |a, _| bound(a, |length| length)),
-    row(2091, "array_lower", &[ANY_ARRAY, INT4], INT4, |a, _| bound(a, |_| 1)),
+    row(2176, "array_length", &[ANY_ARRAY, INT4], INT4, |a, _| {
+        of_bounds(a, |first, last| last - first + 1)
+    }),
+    row(2092, "array_upper", &[ANY_ARRAY, INT4], INT4, |a, _| of_bounds(a, |_, last| last)),
+    row(2091, "array_lower", &[ANY_ARRAY, INT4], INT4, |a, _| of_bounds(a, |first, _| first)),
     row(748, "array_ndims", &[ANY_ARRAY], INT4, |a, _| match array(a, 0)?.lengths().len() {
         0 => Ok(Datum::Null),
         dimensions => count(dimensions),
@@ -85,7 +86,7 @@ pub(super) static ROWS: &[Function] = &[
         let retained = one_dimensional_elements(a, "removing elements from")?
             .iter()
             .filter(|one| !is_not_distinct(one, &a[1]));
-        Ok(Datum::Array(retained.cloned().collect()))
+        array(a, 0)?.with_elements(retained.cloned().collect()).map(Datum::Array)
     })
     .non_strict(),
     row(3168, "array_replace", &[ANY_ARRAY, ANY, ANY], SAME_ARRAY, |a, _| {
@@ -102,7 +103,7 @@ pub(super) static ROWS: &[Function] = &[
         if a[0].is_null() {
             return Ok(Datum::Null);
         }
-        Ok(Datum::Array(matching_subscripts(a)?.collect::<SqlResult<_>>()?))
+        Ok(Datum::Array(matching_subscripts(a)?.map(Datum::Int4).collect()))
     })
     .non_strict(),
     row(6172, "trim_array", &[ANY_ARRAY, INT4], SAME_ARRAY, |a, _| trim_array(a)),
@@ -221,8 +222,8 @@ fn array_fill(args: &[Datum]) -> SqlResult<Datum> {
 
 /// Validates the dimensions of a new array.
 ///
-/// Errors: 54000 if a dimension is negative or too long, even if another one is empty; 0A000 if a
-/// lower bound is not 1.
+/// Errors: 54000 if a dimension is negative or too long, even if another one is empty, or if a
+/// lower bound is too large.
 fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<ArrayDims> {
     let fits = |number: i64| i32::try_from(number).is_ok();
     let mut product = 1;
@@ -239,10 +240,7 @@ fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<ArrayDims
         let message = format!("array lower bound is too large: {bound}");
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
     }
-    if checked.element_count() > 0 && lower_bounds.iter().any(|bound| *bound != 1) {
-        return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
-    }
-    Ok(checked)
+    checked.starting_at(&lower_bounds.iter().map(|bound| *bound as i32).collect::<Vec<_>>())
 }
 
 /// Implements `width_bucket(operand, thresholds)`: returns the number of sorted thresholds that are
@@ -265,18 +263,17 @@ fn width_bucket(args: &[Datum]) -> SqlResult<Datum> {
 /// Returns the one-dimensional array `list` with `element` appended, or prepended if `in_front` is
 /// set. A NULL array counts as empty.
 fn push_element(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datum> {
-    let list: &[Datum] = match list {
+    let list = match list {
         Datum::Array(list) if list.is_multidimensional() => {
             let message = "argument must be empty or one-dimensional array";
             return Err(SqlError::new(SqlState::DataException, message));
         }
         Datum::Array(list) => list,
-        _ => &[],
+        _ => &Array::from([]),
     };
-    check_element_count(list.len() + 1)?;
     let one = std::slice::from_ref(element);
-    let (left, right) = if in_front { (one, list) } else { (list, one) };
-    Ok(Datum::Array(left.iter().chain(right).cloned().collect()))
+    let (left, right) = if in_front { (one, &list[..]) } else { (&list[..], one) };
+    list.with_elements([left, right].concat()).map(Datum::Array)
 }
 
 /// Concatenates two arrays. A NULL array counts as empty, but the result is NULL if both are NULL.
@@ -306,12 +303,13 @@ fn one_dimensional_elements<'a>(args: &'a [Datum], operation: &str) -> SqlResult
     Ok(array)
 }
 
-/// Returns the 1-based subscripts at which the array `args[0]` holds the value `args[1]`. NULL
+/// Returns the subscripts at which the array `args[0]` holds the value `args[1]`. NULL
 /// matches NULL.
-fn matching_subscripts(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
+fn matching_subscripts(args: &[Datum]) -> SqlResult<impl Iterator<Item = i32>> {
     let all = one_dimensional_elements(args, "searching for elements in")?;
     let found = all.iter().enumerate().filter(|(_, one)| is_not_distinct(one, &args[1]));
-    Ok(found.map(|(at, _)| count(at + 1)))
+    let first = array(args, 0)?.first_subscript();
+    Ok(found.map(move |(at, _)| first + at as i32))
 }
 
 /// Implements `array_position`: returns the first subscript of the second argument, starting the
@@ -325,14 +323,11 @@ fn position(args: &[Datum]) -> SqlResult<Datum> {
             let message = "initial position must not be null";
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
         }
-        Some(Datum::Null) | None => 1,
+        Some(Datum::Null) | None => i64::MIN,
         Some(_) => integer(args, 2)?,
     };
-    let is_at_or_after_start = |subscript: &SqlResult<Datum>| match subscript {
-        Ok(Datum::Int4(subscript)) => i64::from(*subscript) >= first,
-        _ => true,
-    };
-    matching_subscripts(args)?.find(is_at_or_after_start).unwrap_or(Ok(Datum::Null))
+    let found = matching_subscripts(args)?.find(|subscript| i64::from(*subscript) >= first);
+    Ok(found.map_or(Datum::Null, Datum::Int4))
 }
 
 /// Implements `trim_array`: removes the last `n` elements.
@@ -340,7 +335,11 @@ fn trim_array(args: &[Datum]) -> SqlResult<Datum> {
     let (all, n) = (array(args, 0)?, integer(args, 1)?);
     let length = all.lengths().first().copied().unwrap_or(0);
     match usize::try_from(n).ok().and_then(|n| length.checked_sub(n)) {
-        Some(retained) => Ok(Datum::Array(all.slice(&[(1, retained as i32)]))),
+        Some(0) => Ok(Datum::Array(Array::from([]))),
+        Some(retained) => {
+            let first = all.first_subscript();
+            Ok(Datum::Array(all.slice(&[(first, first + retained as i32 - 1)])))
+        }
         None => {
             let message = format!("number of elements to trim must be between 0 and {length}");
             Err(SqlError::new(SqlState::ArraySubscriptError, message))
@@ -419,27 +418,27 @@ fn series(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
 }
 
 fn subscripts(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
-    let length = dimension_length(args)?.unwrap_or(0);
-    let mut numbers = (1..=length).map(count).collect::<SqlResult<Vec<Datum>>>()?;
+    let (first, last) = dimension_bounds(args)?.unwrap_or((1, 0));
+    let mut numbers: Vec<Datum> = (first..=last).map(Datum::Int4).collect();
     if args.get(2) == Some(&Datum::Bool(true)) {
         numbers.reverse();
     }
     Ok(Datum::Array(numbers.into()))
 }
 
-/// Returns the length of the array `args[0]` in dimension `args[1]`, counting from 1, or `None` if
-/// there is no such dimension.
-fn dimension_length(args: &[Datum]) -> SqlResult<Option<usize>> {
+/// Returns the first and last subscript of the array `args[0]` in dimension `args[1]`, counting from
+/// 1, or `None` if there is no such dimension.
+fn dimension_bounds(args: &[Datum]) -> SqlResult<Option<(i32, i32)>> {
     let dimension = usize::try_from(integer(args, 1)? - 1).ok();
     let lengths = array(args, 0)?.lengths();
-    Ok(dimension.and_then(|dimension| lengths.get(dimension).copied()))
+    Ok(dimension.and_then(|dimension| lengths.bounds(dimension)))
 }
 
-/// Returns the lower or upper bound of an array dimension, which `from_length` computes from the
-/// dimension's length. `args` holds the array and the dimension number. The result is NULL if the
-/// dimension does not exist.
-fn bound(args: &[Datum], from_length: fn(usize) -> usize) -> SqlResult<Datum> {
-    dimension_length(args)?.map_or(Ok(Datum::Null), |length| count(from_length(length)))
+/// Applies `result` to the [bounds](dimension_bounds) of a dimension. Returns NULL if the dimension
+/// does not exist.
+fn of_bounds(args: &[Datum], result: fn(i32, i32) -> i32) -> SqlResult<Datum> {
+    let bounds = dimension_bounds(args)?;
+    Ok(bounds.map_or(Datum::Null, |(first, last)| Datum::Int4(result(first, last))))
 }
 
 fn to_text(args: &[Datum], style: &FormatSettings) -> SqlResult<Datum> {

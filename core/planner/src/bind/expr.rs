@@ -772,7 +772,8 @@ impl Binder<'_> {
                 }
                 None => Ok(open(unbounded)),
             };
-            first.push(bound(lower, 1)?);
+            let is_index = matches!(access, AccessExpr::Subscript(Subscript::Index { .. }));
+            first.push(bound(lower, if is_index { 1 } else { i32::MIN })?);
             last.push(bound(upper, i32::MAX)?);
         }
         let bounds = [first, last].map(|elements| Expr::Array { elements, ty: SqlType::Int4Array });

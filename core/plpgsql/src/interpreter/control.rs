@@ -307,7 +307,7 @@ impl Interpreter<'_> {
         let value = self.evaluate(array)?;
         let (array, element) = self.check_foreach(&value, targets, slice)?;
         let (lengths, ty) = (array.lengths(), if slice == 0 { element } else { value.ty() });
-        let inner = basalt_types::array::ArrayDims::new(&lengths[lengths.len() - slice..])?;
+        let inner = lengths.inner(lengths.len() - slice);
         for items in array.chunks(if slice == 0 { 1 } else { inner.element_count() }) {
             let item = match slice {
                 0 => items[0].clone(),
