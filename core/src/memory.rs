@@ -44,6 +44,8 @@ const PRESSURE_LOG_DIVISOR: u64 = 32;
 /// The number of rows with obsolete versions above which a write waits for garbage collection.
 /// Constant updates always leave a few.
 const GARBAGE_ROWS: usize = 1_000;
+/// The share of the memory limit, in percent, above which no deferred key directory grows.
+const DIRECTORY_MEMORY_PERCENT: u64 = 80;
 
 impl State {
     /// Returns the accounted memory of rows, logs and statements, in bytes. Uncommitted writes
@@ -120,6 +122,13 @@ impl State {
         }
         self.memory_use()
             .admit(MemoryRequest { bytes: SESSION_BYTES, demand: MemoryDemand::Delete })
+    }
+
+    /// Continues the key directories that scans have asked for, while memory is not short.
+    pub fn build_directories(&mut self) {
+        let has_memory = self.shard.as_ref().is_some_and(|shard| shard.store.wants_directories())
+            && self.memory_use().held < self.config.limits.memory / 100 * DIRECTORY_MEMORY_PERCENT;
+        self.shard.iter_mut().for_each(|shard| shard.build_directories(has_memory));
     }
 
     /// Returns whether a write was recently refused for lack of memory.

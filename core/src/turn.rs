@@ -98,6 +98,7 @@ impl State {
     /// builds, and aborting stale transactions and intents.
     pub fn run_maintenance(&mut self) {
         self.shard.iter_mut().for_each(ShardReplica::run_maintenance);
+        self.build_directories();
         self.expire_transactions();
         self.expire_streams();
         self.expire_held_writes();

@@ -716,13 +716,13 @@ impl<'s> ScanBatch<'s, '_> {
     ) -> bool {
         basalt_runtime::sometimes!("statement: scans all buckets in key order");
         let backwards = self.position.backwards;
-        let rows = in_direction(shard.store.scan_ordered(table, range, self.snapshot), backwards);
+        let rows = shard.store.scan_ordered(table, range, self.snapshot, backwards);
         let rows = rows.map(|(bucket, key, seen)| {
             (bucket, key, if shard.ledger.owns(bucket) { seen } else { VisibleVersion::NONE })
         });
         let own = self.reader.overlay.filter(|own| own.writes.bucket_count(table) > 0);
-        let own = own.map(|own| own.writes.scan_ordered(table, range, own.writes_ts));
-        let own = in_direction(own.into_iter().flatten(), backwards);
+        let own = own.map(|own| own.writes.scan_ordered(table, range, own.writes_ts, backwards));
+        let own = own.into_iter().flatten();
         let own = own.map(|(bucket, key, seen)| (bucket, key, seen.into_overlay()));
         self.add_all(OverlayMerge::new(rows, own, backwards))
     }

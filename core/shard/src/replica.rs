@@ -119,6 +119,8 @@ pub struct ShardReplica {
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
     has_garbage: bool,
+    /// Whether a key directory is being built.
+    is_listing_keys: bool,
     uncommitted: UncommittedEntries,
     /// Committed entries that have not been applied yet.
     backlog: VecDeque<Entry>,
@@ -270,6 +272,7 @@ impl ShardReplica {
             last_tick: Timestamp(0),
             index_rows,
             has_garbage: false,
+            is_listing_keys: false,
             uncommitted: UncommittedEntries::default(),
             backlog: VecDeque::new(),
             replay_target,
@@ -736,12 +739,21 @@ impl ShardReplica {
         self.build_indexes(if one { 1 } else { self.index_rows });
     }
 
+    /// Builds one turn's share of the key directories that scans have asked for, unless `has_memory`
+    /// is false. Those scans are only slower without them.
+    pub fn build_directories(&mut self, has_memory: bool) {
+        if has_memory {
+            self.store.build_directories(TURN_ROWS);
+        }
+        self.is_listing_keys = has_memory && self.store.wants_directories();
+    }
+
     /// Returns whether [`ShardReplica::run_maintenance`] should run again without delay.
     pub fn needs_maintenance(&self) -> bool {
         // A small `index_rows` imitates a large table, so such a build only advances in turns that
         // occur anyway.
         let is_build_urgent = self.is_building_indexes() && self.index_rows >= SLICE_ROWS;
-        self.has_garbage || is_build_urgent
+        self.has_garbage || self.is_listing_keys || is_build_urgent
     }
 
     /// Replaces the replica's state with a snapshot taken at log `index` and `term`. `store` holds

@@ -789,6 +789,7 @@ impl Transactions {
         } else {
             return Err(conflict("a table that it used was changed"));
         }
+        open.writes.build_directories(TURN_ROWS);
         let mut newest_table = 0;
         for table in tables.filter(|table| !open.draft.is_private(*table)) {
             newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));

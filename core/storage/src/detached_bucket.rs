@@ -10,6 +10,7 @@ use std::rc::Rc;
 use basalt_base::{BucketId, IndexId};
 
 use crate::inline_key::Key;
+use crate::key_directory::BackfillProgress;
 use crate::mvcc_tree::MvccTree;
 
 /// A bucket's tree that is no longer part of its table.
@@ -41,8 +42,8 @@ pub struct ReferencingIndexes {
     pub complete: Vec<IndexId>,
     /// The index whose backfill was within the bucket, and the last key that it had reached.
     pub partial: Option<(IndexId, Key)>,
-    /// Whether the table's key directory lists the rows.
-    pub has_directory: bool,
+    /// The rows that the table's key directory lists.
+    pub directory: BackfillProgress,
 }
 
 impl ReferencingIndexes {

@@ -28,6 +28,10 @@ impl IndexTree {
         self.entries.bytes() + self.queued_bytes
     }
 
+    pub fn is_empty(&self) -> bool {
+        !self.has_queued() && self.entries.range(ALL_KEYS).next().is_none()
+    }
+
     /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
         let queued = self.queue.iter().map(|(key, _)| queued_bytes(key));

@@ -71,6 +71,7 @@ impl Store {
         if !self.advance_applied(log_index) {
             return false;
         }
+        self.defer_directories(writes);
         self.add_intent_runs(sorted_runs(writes).map(|run| (log_index, run)));
         true
     }

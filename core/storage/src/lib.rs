@@ -46,6 +46,7 @@ mod dropped_buckets;
 mod index_tree;
 pub mod inline_key;
 mod intents;
+mod key_directory;
 #[cfg(any(test, feature = "testing"))]
 pub mod model_disk;
 mod mvcc_tree;

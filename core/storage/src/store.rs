@@ -26,6 +26,7 @@
 //! The store's contents are identical on all replicas, except for uncollected garbage.
 
 mod garbage;
+mod ordered_scan;
 mod runs;
 mod statistics;
 
@@ -235,6 +236,8 @@ pub struct Store {
     cold_growth: u64,
     /// A guard that snapshot scans hold until they have read these buffers.
     eviction_block: Rc<()>,
+    /// The tables whose deferred key directories a scan has asked for.
+    wanted_directories: std::cell::RefCell<BTreeSet<TableId>>,
     work: WorkMeter,
 }
 
@@ -757,23 +760,6 @@ impl Store {
         })
     }
 
-    /// Scans the primary key range `range` of `table` in key order, and returns each key with its
-    /// bucket and the version visible at `at`. Keys that are deleted or only written later have
-    /// `row` set to `None`.
-    ///
-    /// # Panics
-    /// If the table exists but has no key directory.
-    pub fn scan_ordered<'a>(
-        &'a self,
-        table: TableId,
-        range: KeyRange<'_>,
-        at: Timestamp,
-    ) -> impl DoubleEndedIterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
-        let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
-        let keys = self.in_memory(table).map(|table| table.directory_scan(range, at, commit));
-        keys.into_iter().flatten()
-    }
-
     /// Scans a secondary index in key order. Entries whose `seen.row` is `None` do not match at
     /// `at`, but are returned so that the caller can track the versions it observed.
     pub fn index_scan<'a>(
@@ -822,6 +808,7 @@ impl Store {
         if !self.advance_applied(log_index) {
             return false;
         }
+        self.defer_directories(writes);
         for run in sorted_runs(writes) {
             match run {
                 [write] => self.put(log_index, ts, write),
@@ -1005,7 +992,7 @@ impl Store {
         {
             // Requeue the uncovered tombstone, because garbage collection may have passed it while
             // a newer version covered it.
-            let written_key = WrittenKey { ts, log_index, table: id, bucket, key };
+            let written_key = WrittenKey { ts, log_index, table: id, bucket, key, needs_gc: true };
             self.queued_bytes += written_key.bytes();
             self.superseded.insert_sorted(written_key, |other| other.log_index < log_index);
         }

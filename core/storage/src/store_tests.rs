@@ -293,6 +293,7 @@ impl StoreAndModel {
         self.watermark = self.rng.range(self.watermark, self.clock);
         let budget = self.rng.below(6).pow(2) as usize;
         self.store.gc(Timestamp(self.watermark), budget);
+        self.store.build_directories(budget.clamp(1, 3));
         let old = Timestamp(self.watermark);
         assert!(self.store.check_readable(old).is_ok());
     }
@@ -414,14 +415,14 @@ impl StoreAndModel {
         in_key_order.sort_by_key(|(bucket, key, _)| (*key, *bucket));
         let merged: Vec<_> = self
             .store
-            .scan_ordered(id, ALL_KEYS, at)
+            .scan_ordered(id, ALL_KEYS, at, false)
             .filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)))
             .collect();
         assert_eq!(merged, in_key_order);
         let (low, high) = (key(3), key(9));
         in_key_order.retain(|(_, key, _)| *key > low[..].into() && *key <= high[..].into());
         let range = (Bound::Excluded(&low[..]), Bound::Included(&high[..]));
-        let backward = self.store.scan_ordered(id, range, at).rev();
+        let backward = self.store.scan_ordered(id, range, at, true);
         let backward = backward.filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)));
         assert!(backward.eq(in_key_order.into_iter().rev()), "table {id} at {at}");
         self.check_ranges(id, at, &expected);

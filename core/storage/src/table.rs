@@ -1,14 +1,5 @@
-//! One table on a shard: a primary tree per bucket, and the table's secondary indexes.
-//!
-//! Hashing scatters adjacent primary keys over the buckets. The *key directory* lists the keys of
-//! all buckets in order, so that a short key range costs one lookup per row and not one per bucket:
-//!
-//! ```text
-//!   directory    1 → bucket 7    2 → bucket 3    3 → bucket 7    4 → bucket 5    …
-//!   trees        bucket 3: 2 9 …        bucket 5: 4 6 …        bucket 7: 1 3 …
-//! ```
-//! A key has one reference for each tree that contains it, including those of dropped buckets, so
-//! an update of a row does not change the directory.
+//! One table on a shard: a primary tree per bucket, the [key directory](crate::key_directory) and the
+//! table's secondary indexes.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +18,8 @@ use super::version::{AsOf, Version, VersionRef};
 use crate::bucket_trees::SparseBuckets;
 use crate::cold::{ColdTable, SpilledWrites};
 use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
-use crate::index_tree::IndexTree;
 use crate::inline_key::{Key, KeyRef};
+use crate::key_directory::{BackfillProgress, KeyDirectory};
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 
@@ -52,14 +43,6 @@ pub struct IndexHit<'a> {
     /// The version of the indexed row that is visible to the scan. Its `row` is `None` if the row
     /// is deleted, or if this index entry belongs to another version with different indexed values.
     pub seen: VisibleVersion<'a>,
-}
-
-/// The progress of an index backfill, which proceeds in bucket and key order.
-#[derive(Debug)]
-enum BackfillProgress {
-    NotStarted,
-    UpTo(BucketId, Key),
-    Complete,
 }
 
 /// The number of sorted entries that can be inserted into an index for the cost of scanning a row.
@@ -88,11 +71,7 @@ impl IndexBackfill {
 
     /// Returns whether the backfill has passed this row, so that its versions are indexed.
     pub fn covers(&self, bucket: BucketId, key: &[u8]) -> bool {
-        match &self.progress {
-            BackfillProgress::NotStarted => false,
-            BackfillProgress::UpTo(last, last_key) => (bucket, key) <= (*last, last_key.as_slice()),
-            BackfillProgress::Complete => true,
-        }
+        self.progress.covers(bucket, key)
     }
 }
 
@@ -107,7 +86,7 @@ pub struct Table {
     /// The primary tree of each bucket, created on its first write.
     buckets: SparseBuckets<MvccTree>,
     /// The key directory, if the definition calls for one.
-    directory: Option<IndexTree>,
+    directory: Option<KeyDirectory>,
     indexes: Vec<SecondaryIndex>,
     backfill: Option<IndexBackfill>,
     /// The progress of adding the rows of a snapshot to the inverted indexes.
@@ -160,7 +139,9 @@ impl Table {
         let indexes = def.indexes.iter().map(|index| SecondaryIndex::new(&def, index)).collect();
         Table {
             layout,
-            directory: def.has_key_directory().then(IndexTree::default),
+            directory: def
+                .has_key_directory()
+                .then(|| KeyDirectory::new(BackfillProgress::Complete)),
             indexes,
             backfill: None,
             term_load: BackfillProgress::Complete,
@@ -237,38 +218,58 @@ impl Table {
 
     /// Returns the bytes of the rows and indexes.
     pub fn bytes(&self) -> u64 {
-        let directory = self.directory.as_ref().map_or(0, IndexTree::bytes);
+        let directory = self.directory.as_ref().map_or(0, |directory| directory.entries.bytes());
         self.row_bytes + directory + self.all_indexes().map(SecondaryIndex::bytes).sum::<u64>()
     }
 
-    pub(crate) fn directory(&self) -> Option<&IndexTree> {
+    pub(crate) fn directory(&self) -> Option<&KeyDirectory> {
         self.directory.as_ref()
     }
 
-    /// Builds the key directory synchronously if only a changed definition calls for one. That is a
-    /// precaution, because a new primary key, distribution or engine comes with new storage.
+    /// Adds a deferred key directory if only a changed definition calls for one. That is a precaution,
+    /// because a new primary key, distribution or engine comes with new storage.
     fn match_directory(&mut self) {
         if self.directory.is_none() && self.def.has_key_directory() {
-            let mut directory = IndexTree::default();
-            for (bucket, key, _) in self.rows_from(BucketId(0), Bound::Unbounded) {
-                let key = key.to_key();
-                directory.add(key.as_slice(), bucket, key.as_slice());
-            }
-            self.directory = Some(directory);
+            self.directory = Some(KeyDirectory::new(BackfillProgress::NotStarted));
         }
+    }
+
+    /// Calls [`KeyDirectory::defer`] before a bulk load.
+    pub(crate) fn defer_directory(&mut self) {
+        self.directory.iter_mut().for_each(KeyDirectory::defer);
+    }
+
+    /// Lists up to `budget` more keys in a deferred directory, and returns how many. They are fewer
+    /// only if the directory is complete.
+    pub(crate) fn build_directory(&mut self, budget: usize) -> usize {
+        let Some(mut directory) = self.directory.take() else { return 0 };
+        let (before, mut listed) = (directory.progress.clone(), 0);
+        if let Some((first, after)) = before.position() {
+            let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_slice()));
+            for (bucket, key, _) in self.rows_from(first, from).take(budget) {
+                let key = key.to_key();
+                directory.entries.add(key.as_slice(), bucket, key.as_slice());
+                (directory.progress, listed) = (BackfillProgress::UpTo(bucket, key), listed + 1);
+            }
+        }
+        if listed < budget {
+            directory.progress = BackfillProgress::Complete;
+        }
+        self.directory = Some(directory);
+        listed
     }
 
     /// Adds a key that is new in the tree of `bucket` to the key directory.
     fn list_key(&mut self, bucket: BucketId, key: &[u8]) {
         if let Some(directory) = &mut self.directory {
-            directory.add(key, bucket, key);
+            directory.add(bucket, key);
         }
     }
 
-    /// Removes a key that has left its tree from the key directory.
-    fn unlist_key(&mut self, key: &[u8]) {
+    /// Removes a key that has left the tree of `bucket` from the key directory.
+    fn unlist_key(&mut self, bucket: BucketId, key: &[u8]) {
         if let Some(directory) = &mut self.directory {
-            directory.remove(key);
+            directory.remove(bucket, key);
         }
     }
 
@@ -281,11 +282,35 @@ impl Table {
         commit: Option<AsOf>,
     ) -> impl DoubleEndedIterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
         let directory = self.directory.as_ref().expect("the table has a key directory");
-        directory.range(range).map(move |(key, entry)| {
+        directory.is_used.set(true);
+        directory.entries.range(range).map(move |(key, entry)| {
             // The keys of a dropped bucket are returned too, so that they count as work.
             let chain = self.chain(entry.bucket, key.to_key().as_slice());
             let seen = chain.map(|chain| visible_version(chain, at, commit));
             (entry.bucket, key, seen.unwrap_or(VisibleVersion::NONE))
+        })
+    }
+
+    /// Returns the parts of `range` that a deferred key directory lacks, by bucket.
+    pub(crate) fn unlisted_ranges<'k>(
+        &'k self,
+        range: KeyRange<'k>,
+    ) -> impl Iterator<Item = (BucketId, KeyRange<'k>)> {
+        let position = self.directory.as_ref().and_then(|directory| directory.progress.position());
+        position.into_iter().flat_map(move |(first, after)| {
+            self.buckets_from(first).map(move |(bucket, _)| {
+                let after = after.filter(|_| bucket == first).map(Key::as_slice);
+                let start = match (after, range.0) {
+                    (Some(after), Bound::Included(start) | Bound::Excluded(start))
+                        if start > after =>
+                    {
+                        range.0
+                    }
+                    (Some(after), _) => Bound::Excluded(after),
+                    (None, start) => start,
+                };
+                (bucket, (start, range.1))
+            })
         })
     }
 
@@ -556,7 +581,7 @@ impl Table {
             }
         });
         self.row_bytes = self.row_bytes + tree.bytes() - before;
-        deleted.into_iter().for_each(|key| self.unlist_key(key));
+        deleted.into_iter().for_each(|key| self.unlist_key(bucket, key));
     }
 
     /// Bulk-loads snapshot rows with one version each, which must sort after the bucket's existing
@@ -567,7 +592,8 @@ impl Table {
         self.digests.get_mut().mark_changed(bucket);
         self.indexes.iter_mut().for_each(|index| index.load(&self.layout, bucket, rows));
         if let Some(directory) = &mut self.directory {
-            rows.iter().for_each(|(key, _)| directory.queue(key, bucket, key));
+            let listed = rows.iter().filter(|(key, _)| directory.progress.covers(bucket, key));
+            listed.for_each(|(key, _)| directory.entries.queue(key, bucket, key));
         }
         if self.indexes.iter().any(|index| !index.def().is_tree()) {
             self.term_load = BackfillProgress::NotStarted;
@@ -582,7 +608,8 @@ impl Table {
     pub fn fill_loaded(&mut self, budget: usize) -> usize {
         let fill = |filled, index: &mut SecondaryIndex| filled + index.fill_loaded(budget - filled);
         let terms = self.load_terms(budget);
-        let keys = self.directory.as_mut().map_or(0, |directory| directory.fill(budget - terms));
+        let keys =
+            self.directory.as_mut().map_or(0, |directory| directory.entries.fill(budget - terms));
         self.indexes.iter_mut().fold(terms + keys, fill)
     }
 
@@ -649,7 +676,7 @@ impl Table {
         let taken = take(tree, key);
         self.row_bytes = self.row_bytes + tree.bytes() - before;
         if tree.len() < keys {
-            self.unlist_key(key);
+            self.unlist_key(bucket, key);
         }
         taken.iter().for_each(|version| self.unindex_version(bucket, key.into(), version.get()));
     }
@@ -661,8 +688,9 @@ impl Table {
         self.cold.iter_mut().for_each(|cold| cold.drop_bucket(bucket));
         let tree = Rc::from(self.buckets.take(bucket)?);
         let complete = self.indexes.iter().map(|index| index.def().id).collect();
-        let has_directory = self.directory.is_some();
-        let mut indexes = ReferencingIndexes { complete, partial: None, has_directory };
+        let directory = self.directory.as_ref();
+        let directory = directory.map_or(BackfillProgress::NotStarted, |of| of.progress.clone());
+        let mut indexes = ReferencingIndexes { complete, partial: None, directory };
         if let Some(IndexBackfill { index, progress }) = &self.backfill {
             match progress {
                 BackfillProgress::NotStarted => {}
@@ -679,7 +707,7 @@ impl Table {
     /// Frees and unindexes up to `budget` rows of a detached bucket, and returns how many. No
     /// snapshot scan may need the bucket.
     pub fn sweep_detached(&mut self, detached: &mut DetachedBucket, budget: usize) -> usize {
-        let DetachedBucket { tree, indexes, .. } = detached;
+        let DetachedBucket { tree, indexes, bucket } = detached;
         let tree = Rc::get_mut(tree).expect("no snapshot scan needs the rows");
         let before = tree.bytes();
         let mut sweep_last = || {
@@ -694,8 +722,10 @@ impl Table {
                     }
                 }
             })?;
-            if indexes.has_directory {
-                self.unlist_key(last?.as_slice());
+            if let (Some(directory), Some(key)) = (&mut self.directory, last)
+                && indexes.directory.covers(*bucket, key.as_slice())
+            {
+                directory.entries.remove(key.as_slice());
             }
             Some(())
         };
@@ -707,7 +737,8 @@ impl Table {
     /// Frees up to `budget` index entries or rows of a dropped table, and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
         self.indexes.extend(self.backfill.take().map(|backfill| backfill.index));
-        let mut swept = self.directory.as_mut().map_or(0, |directory| directory.sweep(budget));
+        let mut swept =
+            self.directory.as_mut().map_or(0, |directory| directory.entries.sweep(budget));
         while swept < budget
             && let Some(index) = self.indexes.last_mut()
         {

@@ -9,7 +9,7 @@ use basalt_base::{BucketId, TableId, Timestamp};
 use super::secondary::SecondaryIndex;
 use super::store::Store;
 use super::table::Table;
-use crate::index_tree::IndexTree;
+use crate::key_directory::KeyDirectory;
 use crate::mvcc_tree::MvccTree;
 use crate::ordered_map::ALL_KEYS;
 
@@ -101,17 +101,18 @@ impl Store {
         table.directory().map_or(Ok(()), |directory| self.check_directory(table, directory))
     }
 
-    fn check_directory(&self, table: &Table, directory: &IndexTree) -> Result<(), String> {
+    fn check_directory(&self, table: &Table, directory: &KeyDirectory) -> Result<(), String> {
         let detached = self.dropped_bucket_rows(table.def().id);
-        let detached = detached.filter(|rows| rows.indexes.has_directory);
+        let detached = detached.map(|rows| (rows.bucket, &*rows.tree, &rows.indexes.directory));
+        let stored = table.buckets().map(|(bucket, tree)| (bucket, tree, &directory.progress));
         let mut expected = BTreeMap::new();
-        for (bucket, tree) in table.buckets().chain(detached.map(|rows| (rows.bucket, &*rows.tree)))
-        {
-            for (key, _) in tree.range(ALL_KEYS) {
-                expected.entry(key.to_key()).or_insert((bucket, 0)).1 += 1;
+        for (bucket, tree, progress) in stored.chain(detached) {
+            let keys = tree.range(ALL_KEYS).map(|(key, _)| key.to_key());
+            for key in keys.filter(|key| progress.covers(bucket, key.as_slice())) {
+                expected.entry(key).or_insert((bucket, 0)).1 += 1;
             }
         }
-        let listed = directory.all_entries().into_iter();
+        let listed = directory.entries.all_entries().into_iter();
         if listed.map(|(key, entry)| (key, (entry.bucket, entry.versions))).eq(expected) {
             return Ok(());
         }
@@ -166,6 +167,6 @@ fn indexes(table: &Table) -> impl Iterator<Item = &SecondaryIndex> {
 
 /// Recomputes the bytes of a table's indexes and key directory.
 fn index_bytes(table: &Table) -> u64 {
-    let directory = table.directory().map(IndexTree::recount_bytes);
+    let directory = table.directory().map(|directory| directory.entries.recount_bytes());
     indexes(table).map(SecondaryIndex::recount_bytes).chain(directory).sum()
 }
