@@ -483,8 +483,9 @@ fn convert_number(value: &Datum, to: SqlType) -> SqlResult<Option<Datum>> {
             SqlType::Int8 => Some(Datum::Int8(i64::from(*v))),
             _ => None,
         },
-        Datum::Float4(v) => convert_float(f64::from(*v), to, Numeric::from_f32(*v))?,
-        Datum::Float8(v) => convert_float(*v, to, Numeric::from_f64(*v))?,
+        Datum::Float4(v) if to == SqlType::Numeric => Some(Datum::Numeric(Numeric::from_f32(*v))),
+        Datum::Float4(v) => convert_float(f64::from(*v), to)?,
+        Datum::Float8(v) => convert_float(*v, to)?,
         Datum::Numeric(v) => convert_numeric(v, to)?,
         _ => None,
     };
@@ -530,14 +531,14 @@ fn float_to_integer(value: f64, ty: SqlType) -> SqlResult<i64> {
     Ok(rounded as i64)
 }
 
-fn convert_float(value: f64, to: SqlType, exact: Numeric) -> SqlResult<Option<Datum>> {
+fn convert_float(value: f64, to: SqlType) -> SqlResult<Option<Datum>> {
     Ok(Some(match to {
         SqlType::Int2 => Datum::Int2(narrow(float_to_integer(value, to)?, to)?),
         SqlType::Int4 => Datum::Int4(narrow(float_to_integer(value, to)?, to)?),
         SqlType::Int8 => Datum::Int8(float_to_integer(value, to)?),
         SqlType::Float4 => Datum::Float4(narrow_float(value)?),
         SqlType::Float8 => Datum::Float8(value),
-        SqlType::Numeric => Datum::Numeric(exact),
+        SqlType::Numeric => Datum::Numeric(Numeric::from_f64(value)),
         _ => return Ok(None),
     }))
 }

@@ -12,11 +12,17 @@ const INLINE_BYTES: usize = 22;
 /// Compares two keys bytewise. A loop is faster than a call of `memcmp` for short keys.
 #[inline]
 pub fn compare(a: &[u8], b: &[u8]) -> Ordering {
-    if a.len().min(b.len()) > 8 {
+    let (mut first, mut second) = (a, b);
+    if a.len() > 8 && b.len() > 8 {
         return a.cmp(b);
     }
-    let difference = a.iter().zip(b).find(|(a, b)| a != b);
-    difference.map_or(a.len().cmp(&b.len()), |(a, b)| a.cmp(b))
+    while let ([a, first_rest @ ..], [b, second_rest @ ..]) = (first, second) {
+        if *a != *b {
+            return if *a < *b { Ordering::Less } else { Ordering::Greater };
+        }
+        (first, second) = (first_rest, second_rest);
+    }
+    a.len().cmp(&b.len())
 }
 
 /// Returns the zero-padded bytes of an inline key as two numbers that preserve their order.
@@ -154,7 +160,9 @@ impl<'a> KeyRef<'a> {
 
     #[inline]
     pub fn append_to(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.shared);
+        if !self.shared.is_empty() {
+            out.extend_from_slice(self.shared);
+        }
         out.extend_from_slice(self.rest);
     }
 
@@ -162,11 +170,10 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn skip(self, bytes: usize) -> KeyRef<'a> {
         let (shared, rest) = (self.shared, self.rest);
-        let in_rest = bytes.saturating_sub(shared.len());
-        KeyRef {
-            shared: &shared[bytes.min(shared.len())..],
-            rest: &rest[in_rest.min(rest.len())..],
+        if bytes < shared.len() {
+            return KeyRef { shared: &shared[bytes..], rest };
         }
+        KeyRef { shared: &[], rest: rest.get(bytes - shared.len()..).unwrap_or_default() }
     }
 
     /// Returns the first `bytes` bytes of the key.
@@ -203,11 +210,17 @@ impl Ord for KeyRef<'_> {
         if ours > theirs {
             return other.cmp(self).reverse();
         }
+        if theirs == 0 {
+            return compare(self.rest, other.rest);
+        }
         // Divide this key where the other one is divided.
         let (middle, rest) = self.rest.split_at(self.rest.len().min(theirs - ours));
-        compare(self.shared, &other.shared[..ours])
-            .then_with(|| compare(middle, &other.shared[ours..]))
-            .then_with(|| compare(rest, other.rest))
+        let (first, second) = other.shared.split_at(ours);
+        let mut order = if ours == 0 { Ordering::Equal } else { compare(self.shared, first) };
+        if order.is_eq() {
+            order = compare(middle, second);
+        }
+        if order.is_eq() { compare(rest, other.rest) } else { order }
     }
 }
 
@@ -219,7 +232,7 @@ impl PartialOrd for KeyRef<'_> {
 
 impl PartialEq for KeyRef<'_> {
     fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
+        self.len() == other.len() && self.cmp(other).is_eq()
     }
 }
 

@@ -251,7 +251,8 @@ impl Store {
         let WrittenKey { table, bucket, .. } = run[0];
         let keys: Vec<&[u8]> = run.iter().map(|touched| touched.key.as_slice()).collect();
         let needs_gc = self.change(table, |rows| rows.resolve_run(bucket, &keys, commit));
-        for (touched, needs_gc) in run.drain(..).zip(needs_gc.unwrap_or_default()) {
+        for (mut touched, needs_gc) in run.drain(..).zip(needs_gc.unwrap_or_default()) {
+            touched.needs_gc = needs_gc;
             // As in `put`, remember the key only if garbage collection or read validation needs it.
             if needs_gc || self.tracks_write_history() {
                 self.queued_bytes += touched.bytes();

@@ -68,12 +68,14 @@ pub(super) struct WrittenKey {
     pub table: TableId,
     pub bucket: BucketId,
     pub key: Key,
+    /// Whether the write may have left garbage. Otherwise only read validation needs the key.
+    pub needs_gc: bool,
 }
 
 impl WrittenKey {
     pub fn new(log_index: LogIndex, ts: Timestamp, write: &RowWrite) -> WrittenKey {
         let &RowWrite { table, bucket, ref key, .. } = write;
-        WrittenKey { log_index, ts, table, bucket, key: Key::new(key) }
+        WrittenKey { log_index, ts, table, bucket, key: Key::new(key), needs_gc: true }
     }
 
     /// Returns whether `next` is a later key of the same tree, so that it continues a sorted run.
@@ -855,7 +857,7 @@ impl Store {
     fn queue_written(&mut self, written: AsOf, write: &RowWrite, needs_gc: bool) {
         let (AsOf { ts, log_index }, id, bucket) = (written, write.table, write.bucket);
         self.changes.record(id, bucket, &write.key, || write.row.as_ref().map_or(0, Bytes::len));
-        let written_key = WrittenKey::new(log_index, ts, write);
+        let written_key = WrittenKey { needs_gc, ..WrittenKey::new(log_index, ts, write) };
         // An insert creates no garbage, but an open transaction may need it for read validation.
         if needs_gc || self.tracks_write_history() {
             self.queued_bytes += written_key.bytes();

@@ -203,6 +203,17 @@ impl RowLayout {
         width: usize,
         out: &mut Vec<u8>,
     ) -> SqlResult<()> {
+        match (self.types[column], value) {
+            (SqlType::Int4, Datum::Int4(value)) => {
+                out[slot..slot + 4].copy_from_slice(&value.to_be_bytes());
+                return Ok(());
+            }
+            (SqlType::Int8, Datum::Int8(value)) => {
+                out[slot..slot + 8].copy_from_slice(&value.to_be_bytes());
+                return Ok(());
+            }
+            _ => {}
+        }
         let end = out.len();
         binary_format::encode(self.types[column], value, out)?;
         let written = out.len() - end;

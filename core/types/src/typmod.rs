@@ -55,13 +55,18 @@ pub fn apply(ty: SqlType, typmod: i32, value: Datum, explicit: bool) -> SqlResul
 
 fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResult<Arc<str>> {
     let Some(length) = usize::try_from(typmod - 4).ok() else { return Ok(text) };
+    if ty == SqlType::Varchar && text.len() <= length {
+        return Ok(text);
+    }
     let mut ends = text.char_indices().skip(length);
     let Some((end, _)) = ends.next() else {
         let missing = length - text.chars().count();
         if ty == SqlType::Varchar || missing == 0 {
             return Ok(text);
         }
-        return Ok(format!("{text}{}", " ".repeat(missing)).into());
+        let mut padded = vec![b' '; text.len() + missing];
+        padded[..text.len()].copy_from_slice(text.as_bytes());
+        return Ok(str::from_utf8(&padded).expect("spaces follow a string").into());
     };
     let (prefix, excess) = text.split_at(end);
     if !explicit && excess.bytes().any(|b| b != b' ') {

@@ -277,7 +277,11 @@ impl Leaf {
 
     /// Returns the number of leading bytes that `key` has in common with the prefix.
     fn shared_with(&self, key: &[u8]) -> usize {
-        self.prefix().iter().zip(key).take_while(|(a, b)| a == b).count()
+        let prefix = self.prefix();
+        if key.starts_with(prefix) {
+            return prefix.len();
+        }
+        prefix.iter().zip(key).take_while(|(a, b)| a == b).count()
     }
 
     fn has_room(&self, key: &[u8], entry: IndexEntry) -> bool {
@@ -326,14 +330,15 @@ impl Leaf {
         if order.is_ne() {
             return Err(if order.is_lt() { 0 } else { self.len() });
         }
-        let (mut low, mut high) = (0, self.len());
+        // Keys often ascend, so the last entry comes first.
+        let (mut low, mut high, mut middle) = (0, self.len(), self.len().saturating_sub(1));
         while low < high {
-            let middle = low.midpoint(high);
             match compare(self.split_entry(entries, middle).1, rest) {
                 std::cmp::Ordering::Less => low = middle + 1,
                 std::cmp::Ordering::Greater => high = middle,
                 std::cmp::Ordering::Equal => return Ok(middle),
             }
+            middle = (low + high) / 2;
         }
         Err(low)
     }

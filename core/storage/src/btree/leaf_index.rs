@@ -57,6 +57,10 @@ impl<L> LeafIndex<L> {
                 Some(&mut list.get_mut(at)?.1)
             }
             LeafIndex::Map(map) => {
+                // Ascending inserts go to the last leaf.
+                if compare(map.last_key_value()?.0.as_slice(), key).is_le() {
+                    return map.last_entry().map(btree_map::OccupiedEntry::into_mut);
+                }
                 let (_, leaf) = map.range_mut::<[u8], _>((Unbounded, Included(key))).next_back()?;
                 Some(leaf)
             }

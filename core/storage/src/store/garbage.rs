@@ -131,6 +131,9 @@ impl Store {
         self.queued_bytes -= run.iter().map(WrittenKey::bytes).sum::<u64>();
         self.readable_from = self.readable_from.max(horizon.ts);
         let table = self.replaced.get(&table).copied().unwrap_or(table);
+        if !run.iter().any(|written| written.needs_gc) && !self.is_cold(table) {
+            return;
+        }
         let keys = run.iter().map(|written| written.key.as_slice());
         self.change(table, |table| match run {
             [only] => table.prune(bucket, only.key.as_slice(), horizon),
