@@ -4,6 +4,7 @@
 //! row identifies its leaf, and the row is converted to that leaf's columns when it is written or
 //! locked. Reads need no routing, because the optimizer replaces a scan with those of the leaves.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
@@ -56,6 +57,8 @@ pub struct Leaf {
     columns: Vec<ColumnSource>,
     /// The unique keys of the routed table that this one has copies of, each with its copy.
     keys: Vec<(Arbiter, Arbiter)>,
+    /// Whether a row of the routed table is also a row of this one, with the same key.
+    pub has_same_columns: bool,
 }
 
 /// The value of a partitioned table's column in a row of one of its partitions.
@@ -141,13 +144,15 @@ impl Routing {
     ) -> SqlResult<Result<usize, Unrouted<'_>>> {
         let mut level = &self.top;
         loop {
-            let key = level.keys.iter().map(|key| key.eval(&row, eval));
-            let key = key.collect::<SqlResult<Vec<Datum>>>()?;
+            let key = match level.keys[..] {
+                [Expr::Column { index, .. }] => Cow::Borrowed(&row[index..=index]),
+                _ => level.keys.iter().map(|key| key.eval(&row, eval)).collect::<SqlResult<_>>()?,
+            };
             let found = level.table.partitioning.find(&level.types, &key, || partition_hash(&key));
             match found.map(|at| &level.below[at]) {
                 Some(Branch::Leaf(at)) => return Ok(Ok(*at)),
                 Some(Branch::Level(below)) => level = below,
-                None => return Ok(Err(Unrouted { table: &level.table, key })),
+                None => return Ok(Err(Unrouted { table: &level.table, key: key.into_owned() })),
             }
         }
     }
@@ -171,6 +176,9 @@ impl Routing {
 impl Leaf {
     /// Converts a row of the routed table to this leaf's columns.
     pub fn own_row(&self, row: &[Datum]) -> Vec<Datum> {
+        if self.has_same_columns {
+            return row[..self.columns.len()].to_vec();
+        }
         let mut own = vec![Datum::Null; self.table.columns.len()];
         for (source, value) in self.columns.iter().zip(row) {
             if let ColumnSource::Column(at) = source {
@@ -256,10 +264,17 @@ impl RoutingBuilder<'_> {
 
     fn leaf(&mut self, table: TableRef, keys: &[(Arbiter, u32)]) -> SqlResult<usize> {
         let own = |(key, oid): &(Arbiter, u32)| Some((*key, arbiter_with_oid(&table, *oid)?));
+        let columns = column_sources(self.routed, &table);
+        let is_in_place = (0..).zip(&columns).all(|(at, of)| *of == ColumnSource::Column(at));
+        let has_hidden_key =
+            table.primary_key.iter().any(|at| table.columns[usize::from(*at)].hidden);
         self.leaves.push(Leaf {
+            has_same_columns: is_in_place
+                && columns.len() == table.columns.len()
+                && !has_hidden_key,
             layout: layout_of(&table),
             checks: RowCheckStep::for_table(&table)?,
-            columns: column_sources(self.routed, &table),
+            columns,
             keys: keys.iter().filter_map(own).collect(),
             table,
         });

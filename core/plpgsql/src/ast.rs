@@ -45,6 +45,8 @@ pub struct Program {
     pub(crate) result: Option<Slot>,
     /// The first of the [`TRIGGER_VARIABLES`], in a trigger function.
     pub(crate) trigger: Option<Slot>,
+    /// Whether the body may name one of those whose names start with `tg_`.
+    pub(crate) describes_trigger: bool,
     pub(crate) found: Slot,
     pub(crate) body: Block,
     pub(crate) options: Options,

@@ -275,9 +275,15 @@ impl Partitioning {
 }
 
 fn find_range(partitions: &[Partition], types: &[SqlType], key: &[Datum]) -> Option<usize> {
-    let key: Vec<RangeLimit> =
-        key.iter().map(|of| RangeLimit::Value(BoundValue(of.clone()))).collect();
-    let is_reached = |limits: &[RangeLimit]| RangeLimit::compare(types, limits, &key).is_le();
+    let is_reached = |limits: &[RangeLimit]| {
+        let mut orders =
+            types.iter().zip(limits).zip(key).map(|((ty, limit), value)| match limit {
+                RangeLimit::Min => Ordering::Less,
+                RangeLimit::Value(limit) => compare(*ty, &limit.0, value),
+                RangeLimit::Max => Ordering::Greater,
+            });
+        orders.find(|order| order.is_ne()) != Some(Ordering::Greater)
+    };
     let at = partitions.partition_point(
         |partition| matches!(&partition.bound, PartitionBound::Range { to, .. } if is_reached(to)),
     );

@@ -207,8 +207,13 @@ impl DeferredTrigger {
 
 /// Returns the values of the visible columns in a `row` of `table`.
 pub fn visible(table: &TableDef, row: &[Datum]) -> Vec<Datum> {
-    let columns = table.columns.iter().zip(row);
-    columns.filter(|(column, _)| !column.hidden).map(|(_, value)| value.clone()).collect()
+    let mut values = Vec::with_capacity(row.len());
+    for (column, value) in table.columns.iter().zip(row) {
+        if !column.hidden {
+            values.push(value.clone());
+        }
+    }
+    values
 }
 
 /// The changes of one table that a hosted statement has made and not yet written.

@@ -109,6 +109,23 @@ impl<'p> TableWriter<'p> {
         Ok(LeafRow { leaf, row: partitions.routing.leaves[leaf].new_row(row, &context.eval)? })
     }
 
+    /// Like [`TableWriter::place`], but may leave `row` empty instead of copying it.
+    fn take_placed(
+        &self,
+        partitions: &ChangedPartitions,
+        row: &mut Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<LeafRow> {
+        let position = self.route(partitions, row, context)?;
+        let leaf = &partitions.routing.leaves[position];
+        let row = if leaf.has_same_columns {
+            std::mem::take(row)
+        } else {
+            leaf.new_row(row, &context.eval)?
+        };
+        Ok(LeafRow { leaf: position, row })
+    }
+
     /// Implements [`TableWriter::change`].
     pub(super) fn change_routed(
         &mut self,
@@ -119,14 +136,14 @@ impl<'p> TableWriter<'p> {
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
         let before = old.map(|row| stored(partitions, row, context)).transpose()?;
-        let changed = match (before, new.as_deref()) {
+        let changed = match (before, new.as_deref_mut()) {
             (Some(old), Some(new)) => self.update_routed(partitions, &old, new, writes, context)?,
             (Some(old), None) => {
                 let leaf = self.leaf(partitions, old.leaf, writes);
                 leaf.change(Some(&old.row), None, writes, context)?.then_some(old)
             }
             (None, Some(new)) => {
-                let mut new = self.place(partitions, new, context)?;
+                let mut new = self.take_placed(partitions, new, context)?;
                 let leaf = self.leaf(partitions, new.leaf, writes);
                 leaf.change(None, Some(&mut new.row), writes, context)?.then_some(new)
             }
@@ -134,7 +151,8 @@ impl<'p> TableWriter<'p> {
         };
         let Some(LeafRow { leaf, row }) = changed else { return Ok(false) };
         if let Some(new) = new.as_deref_mut() {
-            *new = partitions.routing.leaves[leaf].routed_row(&row);
+            let leaf = &partitions.routing.leaves[leaf];
+            *new = if leaf.has_same_columns { row } else { leaf.routed_row(&row) };
         }
         // The partitioned table's own transition tables have the changes of all leaves.
         self.record(Change::new(old, new.map(|row| &row[..])), writes, context)?;
@@ -156,9 +174,10 @@ impl<'p> TableWriter<'p> {
         if !leaf.fire_before(Some(&old.row), Some(&mut row), writes, context)? {
             return Ok(None);
         }
-        let routed = source.routed_row(&row);
-        if self.route(partitions, &routed, context)? != old.leaf {
-            return self.move_row(partitions, old, &routed, writes, context);
+        let converted = (!source.has_same_columns).then(|| source.routed_row(&row));
+        let routed = converted.as_ref().unwrap_or(&row);
+        if self.route(partitions, routed, context)? != old.leaf {
+            return self.move_row(partitions, old, routed, writes, context);
         }
         let leaf = self.leaf(partitions, old.leaf, writes);
         leaf.complete(&mut row, CheckedRow::Updated, context)?;

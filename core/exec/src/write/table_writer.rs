@@ -231,7 +231,7 @@ impl<'p> TableWriter<'p> {
     }
 
     /// Inserts, updates or deletes a row, and leaves the version that was written in `new`. Returns
-    /// false if a trigger has suppressed the change.
+    /// false if a trigger has suppressed the change, and the row of an insert is then unspecified.
     pub fn change(
         &mut self,
         old: Option<&[Datum]>,

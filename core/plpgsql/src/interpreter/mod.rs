@@ -211,6 +211,10 @@ impl<'a> Interpreter<'a> {
                 None => Value::null(SqlType::Composite(row_type)),
             };
         }
+        (self.transition_tables, self.row_type) = (call.transition_tables, Some(row_type));
+        if !self.program.describes_trigger {
+            return;
+        }
         let arguments = trigger.arguments.iter().map(|argument| Datum::text(argument.as_str()));
         let table_name = Datum::text(table.name.as_str());
         let scalars = [
@@ -232,7 +236,6 @@ impl<'a> Interpreter<'a> {
         for (slot, datum) in (first + 2..).zip(scalars) {
             self.values[slot] = Value::Plain(self.types[slot].ty, datum);
         }
-        (self.transition_tables, self.row_type) = (call.transition_tables, Some(row_type));
     }
 
     fn run_body(&mut self) -> SqlResult<()> {

@@ -135,7 +135,19 @@ impl<'a> Parser<'a> {
         let name = if is_sql || def.oid == 0 { def.name.clone() } else { def.signature() };
         let Parser { variables, outputs, options, .. } = self;
         let name = name.into();
-        Ok(Program { name, variables, inputs, outputs, result, trigger, found, body, options })
+        let describes_trigger = trigger.is_some() && def.query.to_ascii_lowercase().contains("tg_");
+        Ok(Program {
+            name,
+            variables,
+            inputs,
+            outputs,
+            result,
+            trigger,
+            describes_trigger,
+            found,
+            body,
+            options,
+        })
     }
 
     /// Declares the routine's parameters, and returns those that receive arguments.
