@@ -50,6 +50,12 @@ def milliseconds(*command):
     return (time.perf_counter() - started) * 1000
 
 
+def write_rows(file, rows):
+    """Writes the input of `COPY FROM` for a table of two integers and a string."""
+    file.writelines(f"{id}\t{id * 7919 % 100_000}\t{'x' * 100}\n" for id in range(rows))
+    file.flush()
+
+
 def initialize(url, rows):
     return milliseconds("pgbench", "-i", "-q", "-s", str(max(1, rows // ROWS_PER_SCALE)), url)
 
@@ -170,8 +176,7 @@ def main():
     binaries["basalt"] = BINARY
     results = {name: collections.defaultdict(list) for name in binaries}
     with tempfile.NamedTemporaryFile("w") as data:
-        data.writelines(f"{id}\t{id * 7919 % 100_000}\t{'x' * 100}\n" for id in range(args.rows))
-        data.flush()
+        write_rows(data, args.rows)
         for _ in range(args.rounds):
             for name, binary in binaries.items():
                 for work, value in measure(binary, args, data.name).items():

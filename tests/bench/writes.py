@@ -3,16 +3,19 @@
     cargo build --profile dist -p basalt-server
     tests/python -m tests.bench.writes [--rows 100000] [--binary PATH]
 
-Prints the milliseconds of the best round for `INSERT ... SELECT` and for an `UPDATE` of all rows.
+The first table gives the CPU time of `INSERT ... SELECT` and of an `UPDATE` of all rows. The second
+gives the elapsed time of `COPY FROM` and of `pgbench -i`, with ten times as many rows. Each figure
+is the best round, in milliseconds. Needs pgbench, postgres, initdb and psql on PATH.
 """
 
 import argparse
 import pathlib
+import tempfile
 import time
 
 import psycopg
 
-from tests.bench import servers
+from tests.bench import servers, targets
 
 COLUMNS = "id int PRIMARY KEY, u int, parent int, n int, pad text"
 TABLES = {
@@ -35,6 +38,8 @@ STATEMENTS = [
 ]
 # Work that follows the reply, such as garbage collection, counts too.
 SETTLE_SECONDS = 0.5
+# The largest acceptable ratios to PostgreSQL.
+CPU_TARGET, COPY_TARGET, INITIALIZE_TARGET = 0.7, 0.6, 1.5
 
 
 def measure(server, definition, rows):
@@ -50,6 +55,30 @@ def measure(server, definition, rows):
             time.sleep(SETTLE_SECONDS)
             costs.append((server.cpu_seconds() - before) * 1000)
     return costs
+
+
+def measure_loads(server, data, rows):
+    """Returns the elapsed milliseconds of `COPY FROM` the file `data` and of `pgbench -i`."""
+    server.psql("DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, n int, pad text);")
+    targets.wait_until_idle([server.process.pid])
+    copy = server.milliseconds(f"\\copy t FROM '{data}'")
+    server.psql("DROP TABLE t;")
+    targets.wait_until_idle([server.process.pid])
+    initialize = targets.initialize(server.url(), rows)
+    server.psql("DROP TABLE pgbench_accounts;")
+    targets.wait_until_idle([server.process.pid])
+    return copy, initialize
+
+
+def compare(both, rounds, work, *arguments):
+    """Returns Basalt's and PostgreSQL's least value of each figure that `work` returns."""
+    results = [[work(server, *arguments) for server in both] for _ in range(rounds)]
+    return list(zip(*(map(min, zip(*figures)) for figures in zip(*results))))
+
+
+def format_cells(basalt, postgres, target):
+    verdict = "" if basalt <= target * postgres else f" (over {target})"
+    return f"{basalt:.0f} | {postgres:.0f} | {basalt / postgres:.2f}{verdict}"
 
 
 def main():
@@ -70,13 +99,17 @@ def main():
             server.psql(SETUP)
         print("| Table | `INSERT` | PostgreSQL | Ratio | `UPDATE` | PostgreSQL | Ratio |")
         for name, definition in TABLES.items():
-            rounds = [
-                [measure(server, definition, args.rows) for server in both]
-                for _ in range(args.rounds)
-            ]
-            basalt, postgres = (map(min, zip(*costs)) for costs in zip(*rounds))
-            cells = (f"{a:.0f} | {b:.0f} | {a / b:.2f}" for a, b in zip(basalt, postgres))
+            costs = compare(both, args.rounds, measure, definition, args.rows)
+            cells = (format_cells(*pair, CPU_TARGET) for pair in costs)
             print(f"| {name} | {' | '.join(cells)} |", flush=True)
+        rows = 10 * args.rows
+        with tempfile.NamedTemporaryFile("w") as data:
+            targets.write_rows(data, rows)
+            copy, initialize = compare(both, args.rounds, measure_loads, data.name, rows)
+        scale = max(1, rows // targets.ROWS_PER_SCALE)
+        print("\n| Load | Basalt | PostgreSQL | Ratio |")
+        print(f"| `COPY FROM` | {format_cells(*copy, COPY_TARGET)} |")
+        print(f"| `pgbench -i -s {scale}` | {format_cells(*initialize, INITIALIZE_TARGET)} |")
 
 
 if __name__ == "__main__":
