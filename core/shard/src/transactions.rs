@@ -47,49 +47,52 @@
 mod bucket_users;
 mod conflict_detail;
 mod draft_view;
+mod errors;
 mod follower;
 mod global_writes;
+mod liveness;
 mod locking;
 mod overlay;
 mod read_committed;
+mod recording;
 mod retained_snapshots;
 mod rollback;
 mod shared_snapshot;
 mod snapshot_switch;
 mod spill;
 mod spill_state;
+mod statements;
 mod table_uses;
+mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
-    TransactionId, TransactionProgress,
+    InstanceId, LogIndex, SqlResult, TableId, Term, Timestamp, TransactionId, TransactionProgress,
 };
 use basalt_cluster::activity::LockHolder;
-use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck, Memory};
+use basalt_exec::{ConstraintModes, DeferredFkCheck, Memory};
 use basalt_runtime::{Mono, WorkMeter};
 use basalt_storage::{AsOf, GcPin, Store};
 use basalt_types::RowWrite;
-use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use itertools::Itertools;
 
-use super::row_locks::{LockKey, RowLocks};
 use crate::reader::{BATCH_BITS, Dependency, writes_ts_after};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
+use crate::row_locks::{LockKey, RowLocks};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
+use errors::conflict;
+pub use errors::{read_conflict, transaction_lost, with_conflict_of};
+pub use liveness::IDLE_PROBE_INTERVAL;
 pub use spill_state::{SpillLimits, SpillTask};
 
-/// A transaction is aborted if more than this many row writes follow its snapshot.
-const SNAPSHOT_LAG_MAX: usize = 1_000_000;
-
 /// The number of row writes after a transaction's snapshot beyond which the transaction is aborted
-/// when memory is low. Replaces [`SNAPSHOT_LAG_MAX`].
+/// when memory is low. Replaces `SNAPSHOT_LAG_MAX`.
 const SNAPSHOT_LAG_LOW_MEMORY_MAX: usize = 10_000;
 
 /// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
@@ -97,17 +100,6 @@ const REDEFINED_ROWS_MAX: u64 = 5_000;
 
 /// The approximate memory cost of one row lock in bytes.
 const LOCK_BYTES: usize = 160;
-
-/// The idle time after which the leader asks whether a transaction that blocks others is still
-/// open. Replaces the longer [`IDLE_PROBE_INTERVAL`].
-const BLOCKER_PROBE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The idle time after which the leader asks a transaction's instance whether the transaction is
-/// still open, because the message that ended it may have been lost.
-pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The number of unanswered liveness probes after which a transaction is considered abandoned.
-const UNANSWERED_MAX: u32 = 2;
 
 /// The open transactions on this leader, and the ids of the transactions started by this instance's
 /// clients.
@@ -535,49 +527,9 @@ impl Transactions {
         self.begun.contains(&id.number)
     }
 
-    /// Returns the idle transactions that are due for a liveness probe at `now`, and restarts their
-    /// idle timers. Transactions started by this instance, `local`, are never probed.
-    pub fn due_for_probe(&mut self, local: InstanceId, now: Mono) -> Vec<TransactionId> {
-        let others = self.open.iter_mut().filter(|(id, _)| id.instance != local);
-        // The wait-for graph is expensive to build, and only silent transactions need it.
-        let others = others.filter(|(_, open)| open.last_contact + BLOCKER_PROBE_INTERVAL <= now);
-        let blocking = std::cell::LazyCell::new(|| {
-            let mut blocking = self.locks.blocking();
-            blocking.extend(self.table_locks.blocking());
-            blocking
-        });
-        let interval =
-            |id| if blocking.contains(id) { BLOCKER_PROBE_INTERVAL } else { IDLE_PROBE_INTERVAL };
-        let silent = others.filter(|(id, open)| open.last_contact + interval(id) <= now);
-        silent.map(|(id, open)| (open.last_contact = now, *id).1).collect()
-    }
-
-    /// Records that a liveness probe confirmed that the transaction is still open.
-    pub fn confirm_alive(&mut self, id: TransactionId) {
-        if let Some(open) = self.open.get_mut(&id) {
-            open.unanswered = 0;
-        }
-    }
-
-    /// Records an unanswered liveness probe and returns whether the transaction should be aborted.
-    /// An abandoned transaction would otherwise pin its snapshot forever.
-    pub fn record_failed_probe(&mut self, id: TransactionId) -> bool {
-        let Some(open) = self.open.get_mut(&id) else { return false };
-        open.unanswered += 1;
-        open.unanswered >= UNANSWERED_MAX
-    }
-
     /// Returns a transaction's buffered writes, or `None` if it is not open on this leader.
     pub fn writes_of(&self, id: TransactionId) -> Option<&Store> {
         self.open.get(&id).map(|open| &open.writes)
-    }
-
-    /// Returns whether this replica set owns all buckets that the transaction has written to.
-    pub fn owns_written_buckets(&self, shard: &ShardReplica, id: TransactionId) -> bool {
-        let Some(writes) = self.writes_of(id) else { return true };
-        let mut buckets =
-            writes.tables().flat_map(|table| writes.buckets_from(table.id, BucketId(0)));
-        buckets.all(|bucket| shard.ledger.owns(bucket))
     }
 
     /// Returns a transaction's read sets, each with its snapshot timestamp.
@@ -647,38 +599,6 @@ impl Transactions {
         old.into_iter().for_each(|id| self.close(id));
     }
 
-    /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot. A
-    /// lower limit applies if `is_short_of_memory` is set. A transaction that is still in its first
-    /// statement is exempt, like an autocommit statement, because a retry would be no faster.
-    ///
-    /// A transaction at READ COMMITTED only loses the snapshot of its current statement, and only if
-    /// memory is short.
-    pub fn abort_oldest_if_lagging(&mut self, shard: &ShardReplica, is_short_of_memory: bool) {
-        if is_short_of_memory {
-            let open = self.open.values_mut().filter(|open| open.is_read_committed);
-            open.for_each(|open| open.revoke_snapshot_if_lagging(shard));
-        }
-        let open = self.open.iter().filter(|(_, open)| !open.is_new() && !open.is_read_committed);
-        let last = open.min_by_key(|(_, open)| open.snapshot_ts);
-        let Some((id, open)) = last else { return };
-        let lag_max = match is_short_of_memory {
-            // Only affect some transactions, because a statement queued on a hot row would
-            // otherwise be aborted on every attempt.
-            _ if basalt_runtime::buggify!("transactions: tiny snapshot lag limit")
-                && id.number % 3 == 0 =>
-            {
-                16
-            }
-            true => SNAPSHOT_LAG_LOW_MEMORY_MAX,
-            false => SNAPSHOT_LAG_MAX,
-        };
-        if shard.store.writes_after(open.snapshot_ts) > lag_max {
-            basalt_runtime::sometimes!("transaction: aborted because its snapshot is too old");
-            let id = *id;
-            self.close(id);
-        }
-    }
-
     /// Returns the transactions that hold row locks, with the tables they have written to.
     pub fn lock_holders(&self) -> Vec<LockHolder> {
         let holding = self.open.iter().filter(|(id, _)| self.locks.held_by(**id) > 0);
@@ -719,373 +639,13 @@ impl Transactions {
         self.begun.len()
     }
 
-    /// Starts a statement that uses `tables` in the transaction that `progress` identifies, and
-    /// returns the snapshot timestamp to read at. The snapshot is refreshed if possible. If the
-    /// transaction is not yet open on this leader, opens it with the reservation that `memory`
-    /// creates.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001` if the transaction cannot continue.
-    pub fn begin_statement(
-        &mut self,
-        shard: &mut ShardReplica,
-        progress: TransactionProgress,
-        tables: impl Iterator<Item = TableId>,
-        now: Mono,
-        memory: impl FnOnce() -> Memory,
-    ) -> SqlResult<Timestamp> {
-        let (id, term) = (progress.id, shard.leader_term());
-        if term.is_none() && !self.is_served_by_follower(shard, id) {
-            return Err(transaction_lost());
-        }
-        if self.open.get(&id).is_some_and(|open| open.term != term) {
-            self.close(id);
-        }
-        self.complete_rollback(id);
-        let newest = shard.newest_timestamp();
-        let open = match self.open.get_mut(&id) {
-            Some(open) => open,
-            None if progress.first_answered.is_some() => return Err(transaction_lost()),
-            None => {
-                self.open.entry(id).or_insert(OpenTransaction::new(shard, progress, now, memory()))
-            }
-        };
-        if progress.attempt < open.attempt || !open.is_complete(progress) {
-            return Err(transaction_lost());
-        }
-        if progress.first_answered.is_none() && term.is_some() {
-            open.started_by = progress.attempt;
-        }
-        let (first_void, end_void) = progress.void_attempts;
-        // A single attempt can also run twice, because it may buffer some writes and then have to
-        // wait.
-        let is_retry =
-            (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
-        if open.attempt != progress.attempt {
-            open.attempt_table_changes = shard.store.table_changes();
-            open.table_uses.roll_back(progress);
-        }
-        open.attempt = progress.attempt;
-        self.table_locks.release_rolled_back(progress);
-        (open.last_contact, open.unanswered) = (now, 0);
-        open.is_read_committed = progress.is_read_committed;
-        open.continue_at(shard, &self.locks, progress)?;
-        // A statement that is retried, because a row changed before it got the lock, keeps its
-        // locks. Otherwise other transactions could starve it.
-        let keeps_locks = !open.roll_back_to(progress.last_statement) || is_retry;
-        self.locks.release_above(id, progress.completed_statements + u64::from(keeps_locks));
-        let has_read = !open.reads.is_empty() || !open.latest.reads.is_empty();
-        if progress.completed_statements == 0 && !has_read && !open.is_read_committed {
-            // The client has not seen any result yet.
-            open.table_versions.clear();
-        }
-        let incompatible_since = |table: &TableId| shard.store.incompatible_since(*table);
-        let is_changed = open
-            .table_versions
-            .iter()
-            .any(|(table, version)| incompatible_since(table) != *version);
-        if !is_changed {
-            open.refresh_table_definitions(&shard.store)?;
-        } else {
-            return Err(conflict("a table that it used was changed"));
-        }
-        open.writes.build_directories(TURN_ROWS);
-        let mut newest_table = 0;
-        for table in tables.filter(|table| !open.draft.is_private(*table)) {
-            newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));
-            open.table_versions.entry(table).or_insert_with(|| incompatible_since(&table));
-            // `table_versions` lasts only for one statement at this level.
-            if open.is_read_committed {
-                open.table_uses.add(table, TableLockMode::Read, progress);
-            }
-        }
-        let moves = shard.ledger.changes();
-        if open.is_pinned {
-            // It does not matter whether this replica set has had later writes, because another one
-            // may have had some that precede the table change and are not in the snapshot.
-            if newest_table > open.table_changes {
-                return Err(conflict(
-                    "a table was created or rewritten after this transaction's snapshot",
-                ));
-            }
-            return if open.bucket_changes == moves {
-                Ok(open.snapshot_ts)
-            } else {
-                Err(read_conflict())
-            };
-        }
-        let mut validity = ReadValidity::Valid;
-        if open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none() {
-            validity = open.validity(shard);
-            if validity == ReadValidity::Valid {
-                open.advance_snapshot(shard);
-            }
-        }
-        let needs_newest = open.had_prepared || open.draft.pins_buckets;
-        if open.bucket_changes != moves || needs_newest && validity != ReadValidity::Valid {
-            // The old snapshot is unusable, because it lacks migrated rows, prepared writes, or the
-            // rows that a table lock or a schema change must cover.
-            return Err(match validity {
-                ReadValidity::StatementOutdated => SqlError::statement_outdated(),
-                _ => open.explain_conflict(shard, progress.id),
-            });
-        }
-        if newest_table > open.table_changes && open.snapshot_ts < newest {
-            return Err(conflict(
-                "a table was created or rewritten after this transaction's snapshot",
-            ));
-        }
-        Ok(open.snapshot_ts)
-    }
-
-    /// Refreshes the transaction's snapshot to the latest timestamp and pins it there, as part of a
-    /// global snapshot. If the transaction is not yet open on this leader, opens it with the
-    /// reservation that `memory` creates.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001` if the transaction cannot continue or its snapshot cannot be refreshed.
-    pub fn pin_snapshot(
-        &mut self,
-        shard: &mut ShardReplica,
-        progress: TransactionProgress,
-        now: Mono,
-        memory: impl FnOnce() -> Memory,
-    ) -> SqlResult<()> {
-        let is_late = |open: &OpenTransaction| progress.attempt < open.attempt;
-        if shard.leader_term().is_none() || self.open.get(&progress.id).is_some_and(is_late) {
-            return Err(transaction_lost());
-        }
-        self.complete_rollback(progress.id);
-        if progress.first_answered.is_none() {
-            // The client never saw the reads of earlier attempts, and they could prevent the
-            // refresh.
-            self.open.remove(&progress.id);
-        } else if let Some(open) = self.open.get_mut(&progress.id) {
-            open.is_pinned = false;
-        }
-        let newest = shard.clock.last();
-        let at = self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
-        if at < newest {
-            return Err(read_conflict());
-        }
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        open.is_pinned = true;
-        Ok(())
-    }
-
-    /// Returns whether a request that carries `progress` belongs to the latest statement attempt
-    /// that this leader has seen for the transaction. Returns `false` if the transaction is not
-    /// open.
-    pub fn is_latest_attempt(&self, progress: TransactionProgress) -> bool {
-        let open = self.open.get(&progress.id);
-        open.is_some_and(|open| open.attempt == progress.attempt)
-    }
-
-    /// Returns whether `table` was redefined since the latest attempt of the transaction `id` began
-    /// on this leader, so that the attempt's writes may follow an outdated definition.
-    pub fn is_redefined_during_attempt(
-        &self,
-        store: &Store,
-        id: TransactionId,
-        table: TableId,
-    ) -> bool {
-        let since = self.open.get(&id).map(|open| open.attempt_table_changes);
-        since.is_some_and(|since| store.definition_epoch(table).is_none_or(|epoch| epoch > since))
-    }
-
     /// Returns whether the transaction is open on this leader.
     pub fn contains(&self, id: TransactionId) -> bool {
         self.open.contains_key(&id)
     }
 
-    /// Returns whether the transaction may still write, that is, whether its read set is valid.
-    pub fn may_write(&mut self, shard: &ShardReplica, id: TransactionId) -> bool {
-        self.validity(shard, id) == ReadValidity::Valid
-    }
-
-    /// Validates the transaction's read set. An unknown transaction counts as invalidated.
-    pub fn validity(&mut self, shard: &ShardReplica, id: TransactionId) -> ReadValidity {
-        self.open.get_mut(&id).map_or(ReadValidity::Invalidated, |open| open.validity(shard))
-    }
-
-    /// Moves the snapshot of a transaction that was just validated to the newest commit, so that
-    /// the next validation examines only later writes. A global snapshot does not move.
-    pub fn advance_snapshot(&mut self, shard: &mut ShardReplica, id: TransactionId) {
-        if let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_pinned) {
-            open.advance_snapshot(shard);
-        }
-    }
-
-    /// Returns whether prepared writes overlap the reads of the current statement but not those of
-    /// earlier ones. A retry of the statement then waits for their outcome and may succeed.
-    pub fn is_only_statement_in_doubt(&self, shard: &ShardReplica, id: TransactionId) -> bool {
-        self.open.get(&id).is_some_and(|open| {
-            let is_in_doubt = |reads| {
-                shard
-                    .conflicting_prepared(Some(id), std::iter::once((reads, open.snapshot_ts)))
-                    .is_some()
-            };
-            is_in_doubt(&open.latest.reads) && !is_in_doubt(&open.reads)
-        })
-    }
-
-    /// Records the reads of a statement that another instance coordinates. They are kept apart from
-    /// the read set, so that they can be discarded if the attempt is retried.
-    ///
-    /// # Errors
-    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
-    pub fn record_reads(
-        &mut self,
-        shard: &ShardReplica,
-        progress: TransactionProgress,
-        reads: ReadSet,
-    ) -> SqlResult<()> {
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        // At READ COMMITTED, reads from a global snapshot are never validated.
-        if !(open.is_read_committed && open.is_pinned) {
-            open.latest.reads.absorb(reads);
-        }
-        self.record_batch(shard, progress, 0, &[])
-    }
-
-    /// Records a statement's reads, writes and deferred foreign key checks in the transaction that
-    /// `progress` identifies. `writes` is `None` if the statement failed.
-    ///
-    /// # Errors
-    /// SQLSTATE `53200` if memory is exhausted, `40001` if the transaction is no longer open, or
-    /// `54000` for too many deferred checks.
-    pub fn record(
-        &mut self,
-        shard: &ShardReplica,
-        progress: TransactionProgress,
-        reads: ReadSet,
-        writes: Option<&[RowWrite]>,
-        deferred_checks: Vec<DeferredFkCheck>,
-    ) -> SqlResult<()> {
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        if !open.is_read_committed || open.retained.is_active() && !open.is_pinned {
-            open.reads.absorb(reads);
-        }
-        if open.deferred_checks.len() + deferred_checks.len() > DEFERRED_CHECKS_MAX {
-            return Err(too_many_deferred_checks());
-        }
-        let number = progress.completed_statements + 1;
-        open.deferred_checks.extend(deferred_checks.into_iter().map(|check| (number, check)));
-        self.record_batch(shard, progress, 0, writes.unwrap_or_default())?;
-        if writes.is_some() {
-            self.end_statement(progress);
-        }
-        if progress.is_read_committed {
-            self.open.entry(progress.id).and_modify(OpenTransaction::forget_statement);
-        }
-        Ok(())
-    }
-
-    /// Buffers batch number `part` of a statement's writes and locks their rows. With an empty
-    /// batch, only updates the memory reservation. [`Transactions::end_statement`] must follow the
-    /// last batch, or the next statement rolls the batches back.
-    ///
-    /// # Errors
-    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
-    pub fn record_batch(
-        &mut self,
-        shard: &ShardReplica,
-        progress: TransactionProgress,
-        part: u64,
-        writes: &[RowWrite],
-    ) -> SqlResult<()> {
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        if open.is_rolling_back {
-            // The batch is a delayed one from the attempt that is being rolled back.
-            return Err(transaction_lost());
-        }
-        let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
-        let reads = open.reads.bytes() + open.latest.reads.bytes() + open.retained.bytes();
-        let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;
-        let more = writes.iter().map(Store::write_bytes).sum::<u64>() as usize;
-        open.memory.reserve((bytes + more).saturating_sub(open.memory.used()))?;
-        if writes.is_empty() {
-            return Ok(());
-        }
-        let number = progress.completed_statements + 1;
-        if open.write_bytes_before.last().is_none_or(|(statement, _)| *statement < number) {
-            open.write_bytes_before.push((number, open.write_bytes));
-        }
-        open.write_bytes = open.write_bytes_with(writes);
-        open.has_partial_statement = true;
-        let tables = writes.iter().map(|write| write.table).dedup();
-        let tables = tables.filter_map(|table| shard.store.table(table));
-        for table in tables {
-            if open.writes.table(table.id).is_none() {
-                open.writes.create_table(table.clone());
-            }
-            // A distributed statement announces only the tables of its first batch, but the commit
-            // must lock and validate all of them.
-            if !open.draft.is_private(table.id) {
-                let version = || shard.store.incompatible_since(table.id);
-                open.table_versions.entry(table.id).or_insert_with(version);
-            }
-        }
-        let position = write_position(number, part);
-        open.writes.apply(position, Timestamp(position.0), writes);
-        open.lock_writes(&mut self.locks, &shard.store, progress, writes);
-        open.spill.note_writes(&shard.store, writes);
-        Ok(())
-    }
-
-    /// Marks the current statement as complete, so that its buffered writes are kept.
-    pub fn end_statement(&mut self, progress: TransactionProgress) {
-        if let Some(open) = self.open.get_mut(&progress.id) {
-            open.last = progress.completed_statements + 1;
-            open.has_partial_statement = false;
-        }
-    }
-
-    /// Returns the foreign key check modes for the transaction's next statement.
-    pub fn constraint_modes(&self, id: TransactionId) -> ConstraintModes {
-        let last = self.open.get(&id).and_then(|open| open.constraint_modes.last());
-        last.map_or_else(
-            || ConstraintModes::all(ConstraintMode::AsDeclared),
-            |(_, modes)| modes.clone(),
-        )
-    }
-
-    /// Implements `SET CONSTRAINTS`: sets the foreign key check modes from the next statement on.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001` if the transaction is no longer open.
-    pub fn set_constraint_modes(
-        &mut self,
-        progress: TransactionProgress,
-        modes: ConstraintModes,
-    ) -> SqlResult<()> {
-        let open = self.open.get_mut(&progress.id).ok_or_else(transaction_lost)?;
-        open.constraint_modes.push((progress.completed_statements + 1, modes));
-        Ok(())
-    }
-
-    /// Returns the transaction's deferred foreign key checks, each with its statement number.
-    pub fn deferred_checks(&self, id: TransactionId) -> &[(u64, DeferredFkCheck)] {
-        self.open.get(&id).map_or(&[], |open| &open.deferred_checks)
-    }
-
     pub fn has_written(&self, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| open.writes.tables().next().is_some())
-    }
-
-    /// Checks that this leader has the complete transaction and that its row locks are still
-    /// effective.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001` if the transaction was lost or a locked row has moved to another replica
-    /// set.
-    pub fn check_intact(
-        &mut self,
-        shard: &ShardReplica,
-        progress: TransactionProgress,
-    ) -> SqlResult<()> {
-        let moves = self.resume(shard, progress)?.bucket_changes;
-        check_not_moved(shard, &self.locks, progress, moves)
     }
 
     /// Returns the transaction's state after applying the rollbacks implied by `progress`. Fails
@@ -1105,66 +665,6 @@ impl Transactions {
         open.continue_at(shard, &self.locks, progress)?;
         Ok(open)
     }
-
-    /// Performs commit-time validation and returns the buffered writes.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001` if the transaction was lost, a table it used has changed, or its read set
-    /// conflicts with a committed or prepared write.
-    pub fn validate(
-        &mut self,
-        shard: &ShardReplica,
-        progress: TransactionProgress,
-    ) -> SqlResult<&Store> {
-        let open = self.resume(shard, progress)?;
-        let changed = |(table, version): (&TableId, &Option<u64>)| {
-            shard.store.incompatible_since(*table) != *version
-        };
-        if open.table_versions.iter().any(changed) {
-            return Err(conflict("a table that it used was changed"));
-        }
-        open.check_copies(shard)?;
-        open.check_unlocked_tables(shard)?;
-        let reads =
-            [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
-        if shard.conflicting_prepared(Some(progress.id), reads).is_some() {
-            return Err(open.explain_conflict(shard, progress.id));
-        }
-        if !basalt_runtime::canary!(CommitUnvalidated)
-            && open.validity(shard) != ReadValidity::Valid
-        {
-            basalt_runtime::sometimes!("transaction: commit validation fails");
-            return Err(open.explain_conflict(shard, progress.id));
-        }
-        Ok(&open.writes)
-    }
-}
-
-impl ShardReplica {
-    /// Checks that this replica set owns the buckets of `writes` and that no prepared transaction
-    /// other than `id` writes the same keys. Fails with SQLSTATE `40001` otherwise.
-    pub fn check_writes(&self, writes: &[RowWrite], id: TransactionId) -> SqlResult<()> {
-        let is_owned = writes.iter().all(|write| self.ledger.owns(write.bucket));
-        match self.ledger.conflicting_writer(writes, Some(id)) {
-            None if is_owned => Ok(()),
-            _ => Err(self.write_conflict(writes, id)),
-        }
-    }
-
-    /// Removes deletes of rows that do not exist in the store, which remain when a transaction
-    /// inserts a row and deletes it again. Deletes in buckets that are not owned are kept for
-    /// [`ShardReplica::check_writes`] to reject, because their rows may exist at the new owner.
-    pub fn without_noop_deletes(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
-        let stored = |write: &RowWrite| {
-            self.store.cached_row(write.table, write.bucket, &write.key, Timestamp::MAX)
-        };
-        writes.retain(|write| {
-            write.row.is_some()
-                || !self.ledger.owns(write.bucket)
-                || !matches!(stored(write), Ok(None))
-        });
-        writes
-    }
 }
 
 /// Checks that no row that the transaction's completed statements have locked has migrated since
@@ -1182,48 +682,7 @@ fn check_not_moved(
     Ok(())
 }
 
-/// Returns the serialization failure (`40001`) for an invalidated read set.
-pub fn read_conflict() -> SqlError {
-    conflict("data that it read was changed by another transaction")
-}
-
-/// Returns `error` with the conflicting row that the serialization failure `cause` names, if any.
-pub fn with_conflict_of(mut error: SqlError, cause: SqlError) -> SqlError {
-    error.fields.quoted = cause.fields.quoted;
-    error
-}
-
-fn conflict(reason: &str) -> SqlError {
-    let message = "could not serialize access due to concurrent update";
-    SqlError::new(SqlState::SerializationFailure, message)
-        .with_detail(format!("The transaction cannot commit: {reason}."))
-        .with_hint("The transaction might succeed if retried.")
-}
-
 /// A transaction with at least this many written bytes delays leadership transfers, as long
 /// as it is never idle for `LARGE_WRITER_PAUSE`.
 const LARGE_WRITE_BYTES: usize = 4 << 20;
 const LARGE_WRITER_PAUSE: Duration = Duration::from_secs(2);
-
-/// The maximum number of deferred foreign key checks per transaction, because all of them run in
-/// one turn at commit.
-const DEFERRED_CHECKS_MAX: usize = 20_000;
-
-/// Returns the error (`54000`) for exceeding [`DEFERRED_CHECKS_MAX`].
-fn too_many_deferred_checks() -> SqlError {
-    let message = format!("more than {DEFERRED_CHECKS_MAX} rows violate deferred foreign keys");
-    SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint("Write the referenced rows first, or use several transactions.")
-}
-
-/// Returns the serialization failure (`40001`) for a transaction whose state the leader no longer
-/// has.
-pub fn transaction_lost() -> SqlError {
-    basalt_runtime::sometimes!("transaction: state lost on the leader");
-    let message = "could not serialize access: the transaction was aborted";
-    SqlError::new(SqlState::SerializationFailure, message)
-        .with_detail(
-            "The leader changed or the snapshot became too old. No changes were committed.",
-        )
-        .with_hint("The transaction might succeed if retried.")
-}

@@ -1,0 +1,89 @@
+//! Ends the transactions that were abandoned by their clients or whose snapshots are too old.
+
+use std::time::Duration;
+
+use basalt_base::{InstanceId, TransactionId};
+use basalt_runtime::Mono;
+
+use super::{SNAPSHOT_LAG_LOW_MEMORY_MAX, Transactions};
+use crate::replica::ShardReplica;
+
+/// A transaction is aborted if more than this many row writes follow its snapshot.
+const SNAPSHOT_LAG_MAX: usize = 1_000_000;
+
+/// The idle time after which the leader asks whether a transaction that blocks others is still
+/// open. Replaces the longer [`IDLE_PROBE_INTERVAL`].
+const BLOCKER_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The idle time after which the leader asks a transaction's instance whether the transaction is
+/// still open, because the message that ended it may have been lost.
+pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The number of unanswered liveness probes after which a transaction is considered abandoned.
+const UNANSWERED_MAX: u32 = 2;
+
+impl Transactions {
+    /// Returns the idle transactions that are due for a liveness probe at `now`, and restarts their
+    /// idle timers. Transactions started by this instance, `local`, are never probed.
+    pub fn due_for_probe(&mut self, local: InstanceId, now: Mono) -> Vec<TransactionId> {
+        let others = self.open.iter_mut().filter(|(id, _)| id.instance != local);
+        // The wait-for graph is expensive to build, and only silent transactions need it.
+        let others = others.filter(|(_, open)| open.last_contact + BLOCKER_PROBE_INTERVAL <= now);
+        let blocking = std::cell::LazyCell::new(|| {
+            let mut blocking = self.locks.blocking();
+            blocking.extend(self.table_locks.blocking());
+            blocking
+        });
+        let interval =
+            |id| if blocking.contains(id) { BLOCKER_PROBE_INTERVAL } else { IDLE_PROBE_INTERVAL };
+        let silent = others.filter(|(id, open)| open.last_contact + interval(id) <= now);
+        silent.map(|(id, open)| (open.last_contact = now, *id).1).collect()
+    }
+
+    /// Records that a liveness probe confirmed that the transaction is still open.
+    pub fn confirm_alive(&mut self, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id) {
+            open.unanswered = 0;
+        }
+    }
+
+    /// Records an unanswered liveness probe and returns whether the transaction should be aborted.
+    /// An abandoned transaction would otherwise pin its snapshot forever.
+    pub fn record_failed_probe(&mut self, id: TransactionId) -> bool {
+        let Some(open) = self.open.get_mut(&id) else { return false };
+        open.unanswered += 1;
+        open.unanswered >= UNANSWERED_MAX
+    }
+
+    /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot. A
+    /// lower limit applies if `is_short_of_memory` is set. A transaction that is still in its first
+    /// statement is exempt, like an autocommit statement, because a retry would be no faster.
+    ///
+    /// A transaction at READ COMMITTED only loses the snapshot of its current statement, and only if
+    /// memory is short.
+    pub fn abort_oldest_if_lagging(&mut self, shard: &ShardReplica, is_short_of_memory: bool) {
+        if is_short_of_memory {
+            let open = self.open.values_mut().filter(|open| open.is_read_committed);
+            open.for_each(|open| open.revoke_snapshot_if_lagging(shard));
+        }
+        let open = self.open.iter().filter(|(_, open)| !open.is_new() && !open.is_read_committed);
+        let last = open.min_by_key(|(_, open)| open.snapshot_ts);
+        let Some((id, open)) = last else { return };
+        let lag_max = match is_short_of_memory {
+            // Only affect some transactions, because a statement queued on a hot row would
+            // otherwise be aborted on every attempt.
+            _ if basalt_runtime::buggify!("transactions: tiny snapshot lag limit")
+                && id.number % 3 == 0 =>
+            {
+                16
+            }
+            true => SNAPSHOT_LAG_LOW_MEMORY_MAX,
+            false => SNAPSHOT_LAG_MAX,
+        };
+        if shard.store.writes_after(open.snapshot_ts) > lag_max {
+            basalt_runtime::sometimes!("transaction: aborted because its snapshot is too old");
+            let id = *id;
+            self.close(id);
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Adds the reads, writes and deferred checks of a statement to its transaction.
+
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress};
+use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck};
+use basalt_storage::Store;
+use basalt_types::RowWrite;
+use itertools::Itertools;
+
+use super::{LOCK_BYTES, OpenTransaction, Transactions, transaction_lost, write_position};
+use crate::replica::ShardReplica;
+use crate::txn::ReadSet;
+
+/// The maximum number of deferred foreign key checks per transaction, because all of them run in
+/// one turn at commit.
+const DEFERRED_CHECKS_MAX: usize = 20_000;
+
+impl Transactions {
+    /// Records the reads of a statement that another instance coordinates. They are kept apart from
+    /// the read set, so that they can be discarded if the attempt is retried.
+    ///
+    /// # Errors
+    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
+    pub fn record_reads(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+        reads: ReadSet,
+    ) -> SqlResult<()> {
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
+        // At READ COMMITTED, reads from a global snapshot are never validated.
+        if !(open.is_read_committed && open.is_pinned) {
+            open.latest.reads.absorb(reads);
+        }
+        self.record_batch(shard, progress, 0, &[])
+    }
+
+    /// Records a statement's reads, writes and deferred foreign key checks in the transaction that
+    /// `progress` identifies. `writes` is `None` if the statement failed.
+    ///
+    /// # Errors
+    /// SQLSTATE `53200` if memory is exhausted, `40001` if the transaction is no longer open, or
+    /// `54000` for too many deferred checks.
+    pub fn record(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+        reads: ReadSet,
+        writes: Option<&[RowWrite]>,
+        deferred_checks: Vec<DeferredFkCheck>,
+    ) -> SqlResult<()> {
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
+        if !open.is_read_committed || open.retained.is_active() && !open.is_pinned {
+            open.reads.absorb(reads);
+        }
+        if open.deferred_checks.len() + deferred_checks.len() > DEFERRED_CHECKS_MAX {
+            return Err(too_many_deferred_checks());
+        }
+        let number = progress.completed_statements + 1;
+        open.deferred_checks.extend(deferred_checks.into_iter().map(|check| (number, check)));
+        self.record_batch(shard, progress, 0, writes.unwrap_or_default())?;
+        if writes.is_some() {
+            self.end_statement(progress);
+        }
+        if progress.is_read_committed {
+            self.open.entry(progress.id).and_modify(OpenTransaction::forget_statement);
+        }
+        Ok(())
+    }
+
+    /// Buffers batch number `part` of a statement's writes and locks their rows. With an empty
+    /// batch, only updates the memory reservation. [`Transactions::end_statement`] must follow the
+    /// last batch, or the next statement rolls the batches back.
+    ///
+    /// # Errors
+    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
+    pub fn record_batch(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+        part: u64,
+        writes: &[RowWrite],
+    ) -> SqlResult<()> {
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
+        if open.is_rolling_back {
+            // The batch is a delayed one from the attempt that is being rolled back.
+            return Err(transaction_lost());
+        }
+        let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
+        let reads = open.reads.bytes() + open.latest.reads.bytes() + open.retained.bytes();
+        let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;
+        let more = writes.iter().map(Store::write_bytes).sum::<u64>() as usize;
+        open.memory.reserve((bytes + more).saturating_sub(open.memory.used()))?;
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let number = progress.completed_statements + 1;
+        if open.write_bytes_before.last().is_none_or(|(statement, _)| *statement < number) {
+            open.write_bytes_before.push((number, open.write_bytes));
+        }
+        open.write_bytes = open.write_bytes_with(writes);
+        open.has_partial_statement = true;
+        let tables = writes.iter().map(|write| write.table).dedup();
+        let tables = tables.filter_map(|table| shard.store.table(table));
+        for table in tables {
+            if open.writes.table(table.id).is_none() {
+                open.writes.create_table(table.clone());
+            }
+            // A distributed statement announces only the tables of its first batch, but the commit
+            // must lock and validate all of them.
+            if !open.draft.is_private(table.id) {
+                let version = || shard.store.incompatible_since(table.id);
+                open.table_versions.entry(table.id).or_insert_with(version);
+            }
+        }
+        let position = write_position(number, part);
+        open.writes.apply(position, Timestamp(position.0), writes);
+        open.lock_writes(&mut self.locks, &shard.store, progress, writes);
+        open.spill.note_writes(&shard.store, writes);
+        Ok(())
+    }
+
+    /// Returns the foreign key check modes for the transaction's next statement.
+    pub fn constraint_modes(&self, id: TransactionId) -> ConstraintModes {
+        let last = self.open.get(&id).and_then(|open| open.constraint_modes.last());
+        last.map_or_else(
+            || ConstraintModes::all(ConstraintMode::AsDeclared),
+            |(_, modes)| modes.clone(),
+        )
+    }
+
+    /// Implements `SET CONSTRAINTS`: sets the foreign key check modes from the next statement on.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if the transaction is no longer open.
+    pub fn set_constraint_modes(
+        &mut self,
+        progress: TransactionProgress,
+        modes: ConstraintModes,
+    ) -> SqlResult<()> {
+        let open = self.open.get_mut(&progress.id).ok_or_else(transaction_lost)?;
+        open.constraint_modes.push((progress.completed_statements + 1, modes));
+        Ok(())
+    }
+
+    /// Returns the transaction's deferred foreign key checks, each with its statement number.
+    pub fn deferred_checks(&self, id: TransactionId) -> &[(u64, DeferredFkCheck)] {
+        self.open.get(&id).map_or(&[], |open| &open.deferred_checks)
+    }
+}
+
+/// Returns the error (`54000`) for exceeding [`DEFERRED_CHECKS_MAX`].
+fn too_many_deferred_checks() -> SqlError {
+    let message = format!("more than {DEFERRED_CHECKS_MAX} rows violate deferred foreign keys");
+    SqlError::new(SqlState::ProgramLimitExceeded, message)
+        .with_hint("Write the referenced rows first, or use several transactions.")
+}

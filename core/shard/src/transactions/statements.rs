@@ -1,0 +1,196 @@
+//! The start and the end of a transaction's statements, and the snapshots that they read.
+
+use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_exec::Memory;
+use basalt_runtime::Mono;
+use basalt_storage::Store;
+use basalt_types::lock_tag::TableLockMode;
+
+use super::{
+    OpenTransaction, ReadValidity, Transactions, conflict, read_conflict, transaction_lost,
+};
+use crate::replica::{ShardReplica, TURN_ROWS};
+
+impl Transactions {
+    /// Starts a statement that uses `tables` in the transaction that `progress` identifies, and
+    /// returns the snapshot timestamp to read at. The snapshot is refreshed if possible. If the
+    /// transaction is not yet open on this leader, opens it with the reservation that `memory`
+    /// creates.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if the transaction cannot continue.
+    pub fn begin_statement(
+        &mut self,
+        shard: &mut ShardReplica,
+        progress: TransactionProgress,
+        tables: impl Iterator<Item = TableId>,
+        now: Mono,
+        memory: impl FnOnce() -> Memory,
+    ) -> SqlResult<Timestamp> {
+        let (id, term) = (progress.id, shard.leader_term());
+        if term.is_none() && !self.is_served_by_follower(shard, id) {
+            return Err(transaction_lost());
+        }
+        if self.open.get(&id).is_some_and(|open| open.term != term) {
+            self.close(id);
+        }
+        self.complete_rollback(id);
+        let newest = shard.newest_timestamp();
+        let open = match self.open.get_mut(&id) {
+            Some(open) => open,
+            None if progress.first_answered.is_some() => return Err(transaction_lost()),
+            None => {
+                self.open.entry(id).or_insert(OpenTransaction::new(shard, progress, now, memory()))
+            }
+        };
+        if progress.attempt < open.attempt || !open.is_complete(progress) {
+            return Err(transaction_lost());
+        }
+        if progress.first_answered.is_none() && term.is_some() {
+            open.started_by = progress.attempt;
+        }
+        let (first_void, end_void) = progress.void_attempts;
+        // A single attempt can also run twice, because it may buffer some writes and then have to
+        // wait.
+        let is_retry =
+            (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
+        if open.attempt != progress.attempt {
+            open.attempt_table_changes = shard.store.table_changes();
+            open.table_uses.roll_back(progress);
+        }
+        open.attempt = progress.attempt;
+        self.table_locks.release_rolled_back(progress);
+        (open.last_contact, open.unanswered) = (now, 0);
+        open.is_read_committed = progress.is_read_committed;
+        open.continue_at(shard, &self.locks, progress)?;
+        // A statement that is retried, because a row changed before it got the lock, keeps its
+        // locks. Otherwise other transactions could starve it.
+        let keeps_locks = !open.roll_back_to(progress.last_statement) || is_retry;
+        self.locks.release_above(id, progress.completed_statements + u64::from(keeps_locks));
+        let has_read = !open.reads.is_empty() || !open.latest.reads.is_empty();
+        if progress.completed_statements == 0 && !has_read && !open.is_read_committed {
+            // The client has not seen any result yet.
+            open.table_versions.clear();
+        }
+        let incompatible_since = |table: &TableId| shard.store.incompatible_since(*table);
+        let is_changed = open
+            .table_versions
+            .iter()
+            .any(|(table, version)| incompatible_since(table) != *version);
+        if !is_changed {
+            open.refresh_table_definitions(&shard.store)?;
+        } else {
+            return Err(conflict("a table that it used was changed"));
+        }
+        open.writes.build_directories(TURN_ROWS);
+        let mut newest_table = 0;
+        for table in tables.filter(|table| !open.draft.is_private(*table)) {
+            newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));
+            open.table_versions.entry(table).or_insert_with(|| incompatible_since(&table));
+            // `table_versions` lasts only for one statement at this level.
+            if open.is_read_committed {
+                open.table_uses.add(table, TableLockMode::Read, progress);
+            }
+        }
+        let moves = shard.ledger.changes();
+        if open.is_pinned {
+            // It does not matter whether this replica set has had later writes, because another one
+            // may have had some that precede the table change and are not in the snapshot.
+            if newest_table > open.table_changes {
+                return Err(conflict(
+                    "a table was created or rewritten after this transaction's snapshot",
+                ));
+            }
+            return if open.bucket_changes == moves {
+                Ok(open.snapshot_ts)
+            } else {
+                Err(read_conflict())
+            };
+        }
+        let mut validity = ReadValidity::Valid;
+        if open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none() {
+            validity = open.validity(shard);
+            if validity == ReadValidity::Valid {
+                open.advance_snapshot(shard);
+            }
+        }
+        let needs_newest = open.had_prepared || open.draft.pins_buckets;
+        if open.bucket_changes != moves || needs_newest && validity != ReadValidity::Valid {
+            // The old snapshot is unusable, because it lacks migrated rows, prepared writes, or the
+            // rows that a table lock or a schema change must cover.
+            return Err(match validity {
+                ReadValidity::StatementOutdated => SqlError::statement_outdated(),
+                _ => open.explain_conflict(shard, progress.id),
+            });
+        }
+        if newest_table > open.table_changes && open.snapshot_ts < newest {
+            return Err(conflict(
+                "a table was created or rewritten after this transaction's snapshot",
+            ));
+        }
+        Ok(open.snapshot_ts)
+    }
+
+    /// Refreshes the transaction's snapshot to the latest timestamp and pins it there, as part of a
+    /// global snapshot. If the transaction is not yet open on this leader, opens it with the
+    /// reservation that `memory` creates.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if the transaction cannot continue or its snapshot cannot be refreshed.
+    pub fn pin_snapshot(
+        &mut self,
+        shard: &mut ShardReplica,
+        progress: TransactionProgress,
+        now: Mono,
+        memory: impl FnOnce() -> Memory,
+    ) -> SqlResult<()> {
+        let is_late = |open: &OpenTransaction| progress.attempt < open.attempt;
+        if shard.leader_term().is_none() || self.open.get(&progress.id).is_some_and(is_late) {
+            return Err(transaction_lost());
+        }
+        self.complete_rollback(progress.id);
+        if progress.first_answered.is_none() {
+            // The client never saw the reads of earlier attempts, and they could prevent the
+            // refresh.
+            self.open.remove(&progress.id);
+        } else if let Some(open) = self.open.get_mut(&progress.id) {
+            open.is_pinned = false;
+        }
+        let newest = shard.clock.last();
+        let at = self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
+        if at < newest {
+            return Err(read_conflict());
+        }
+        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
+        open.is_pinned = true;
+        Ok(())
+    }
+
+    /// Returns whether a request that carries `progress` belongs to the latest statement attempt
+    /// that this leader has seen for the transaction. Returns `false` if the transaction is not
+    /// open.
+    pub fn is_latest_attempt(&self, progress: TransactionProgress) -> bool {
+        let open = self.open.get(&progress.id);
+        open.is_some_and(|open| open.attempt == progress.attempt)
+    }
+
+    /// Returns whether `table` was redefined since the latest attempt of the transaction `id` began
+    /// on this leader, so that the attempt's writes may follow an outdated definition.
+    pub fn is_redefined_during_attempt(
+        &self,
+        store: &Store,
+        id: TransactionId,
+        table: TableId,
+    ) -> bool {
+        let since = self.open.get(&id).map(|open| open.attempt_table_changes);
+        since.is_some_and(|since| store.definition_epoch(table).is_none_or(|epoch| epoch > since))
+    }
+
+    /// Marks the current statement as complete, so that its buffered writes are kept.
+    pub fn end_statement(&mut self, progress: TransactionProgress) {
+        if let Some(open) = self.open.get_mut(&progress.id) {
+            open.last = progress.completed_statements + 1;
+            open.has_partial_statement = false;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Checks whether a transaction's reads, locks and writes still allow it to commit.
+
+use basalt_base::{BucketId, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_storage::Store;
+use basalt_types::RowWrite;
+
+use super::{ReadValidity, Transactions, check_not_moved, conflict};
+use crate::replica::ShardReplica;
+
+impl Transactions {
+    /// Returns whether this replica set owns all buckets that the transaction has written to.
+    pub fn owns_written_buckets(&self, shard: &ShardReplica, id: TransactionId) -> bool {
+        let Some(writes) = self.writes_of(id) else { return true };
+        let mut buckets =
+            writes.tables().flat_map(|table| writes.buckets_from(table.id, BucketId(0)));
+        buckets.all(|bucket| shard.ledger.owns(bucket))
+    }
+
+    /// Returns whether the transaction may still write, that is, whether its read set is valid.
+    pub fn may_write(&mut self, shard: &ShardReplica, id: TransactionId) -> bool {
+        self.validity(shard, id) == ReadValidity::Valid
+    }
+
+    /// Validates the transaction's read set. An unknown transaction counts as invalidated.
+    pub fn validity(&mut self, shard: &ShardReplica, id: TransactionId) -> ReadValidity {
+        self.open.get_mut(&id).map_or(ReadValidity::Invalidated, |open| open.validity(shard))
+    }
+
+    /// Moves the snapshot of a transaction that was just validated to the newest commit, so that
+    /// the next validation examines only later writes. A global snapshot does not move.
+    pub fn advance_snapshot(&mut self, shard: &mut ShardReplica, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_pinned) {
+            open.advance_snapshot(shard);
+        }
+    }
+
+    /// Returns whether prepared writes overlap the reads of the current statement but not those of
+    /// earlier ones. A retry of the statement then waits for their outcome and may succeed.
+    pub fn is_only_statement_in_doubt(&self, shard: &ShardReplica, id: TransactionId) -> bool {
+        self.open.get(&id).is_some_and(|open| {
+            let is_in_doubt = |reads| {
+                shard
+                    .conflicting_prepared(Some(id), std::iter::once((reads, open.snapshot_ts)))
+                    .is_some()
+            };
+            is_in_doubt(&open.latest.reads) && !is_in_doubt(&open.reads)
+        })
+    }
+
+    /// Checks that this leader has the complete transaction and that its row locks are still
+    /// effective.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if the transaction was lost or a locked row has moved to another replica
+    /// set.
+    pub fn check_intact(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+    ) -> SqlResult<()> {
+        let moves = self.resume(shard, progress)?.bucket_changes;
+        check_not_moved(shard, &self.locks, progress, moves)
+    }
+
+    /// Performs commit-time validation and returns the buffered writes.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if the transaction was lost, a table it used has changed, or its read set
+    /// conflicts with a committed or prepared write.
+    pub fn validate(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+    ) -> SqlResult<&Store> {
+        let open = self.resume(shard, progress)?;
+        let changed = |(table, version): (&TableId, &Option<u64>)| {
+            shard.store.incompatible_since(*table) != *version
+        };
+        if open.table_versions.iter().any(changed) {
+            return Err(conflict("a table that it used was changed"));
+        }
+        open.check_copies(shard)?;
+        open.check_unlocked_tables(shard)?;
+        let reads =
+            [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
+        if shard.conflicting_prepared(Some(progress.id), reads).is_some() {
+            return Err(open.explain_conflict(shard, progress.id));
+        }
+        if !basalt_runtime::canary!(CommitUnvalidated)
+            && open.validity(shard) != ReadValidity::Valid
+        {
+            basalt_runtime::sometimes!("transaction: commit validation fails");
+            return Err(open.explain_conflict(shard, progress.id));
+        }
+        Ok(&open.writes)
+    }
+}
+
+impl ShardReplica {
+    /// Checks that this replica set owns the buckets of `writes` and that no prepared transaction
+    /// other than `id` writes the same keys. Fails with SQLSTATE `40001` otherwise.
+    pub fn check_writes(&self, writes: &[RowWrite], id: TransactionId) -> SqlResult<()> {
+        let is_owned = writes.iter().all(|write| self.ledger.owns(write.bucket));
+        match self.ledger.conflicting_writer(writes, Some(id)) {
+            None if is_owned => Ok(()),
+            _ => Err(self.write_conflict(writes, id)),
+        }
+    }
+
+    /// Removes deletes of rows that do not exist in the store, which remain when a transaction
+    /// inserts a row and deletes it again. Deletes in buckets that are not owned are kept for
+    /// [`ShardReplica::check_writes`] to reject, because their rows may exist at the new owner.
+    pub fn without_noop_deletes(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
+        let stored = |write: &RowWrite| {
+            self.store.cached_row(write.table, write.bucket, &write.key, Timestamp::MAX)
+        };
+        writes.retain(|write| {
+            write.row.is_some()
+                || !self.ledger.owns(write.bucket)
+                || !matches!(stored(write), Ok(None))
+        });
+        writes
+    }
+}
