@@ -104,8 +104,8 @@ impl<'p> ExclusionExec<'p> {
     }
 
     /// Returns the [lock](exclusion_locks) for the `values` of `row`, or `None` if they cannot
-    /// conflict. Its bucket depends only on the equal columns, and is the row's own if they determine
-    /// that.
+    /// conflict. Its bucket depends only on the equal columns, and is the row's own if they
+    /// determine that.
     fn lock_of(&self, row: &[Datum], values: &[Datum]) -> SqlResult<Option<RowLocation>> {
         let (table, index) = (&self.plan.table, self.plan.definition());
         let count = index.exclusion.as_ref().map_or(0, |exclusion| exclusion.equal_columns());

@@ -10,8 +10,8 @@
 //!                                             group of room 1                        conflicts with both
 //! ```
 //!
-//! Two locks in one group [conflict](may_conflict) unless some pair of extents shows that their rows
-//! cannot. Extents have a fixed size, so a long value gives one that is wider than necessary.
+//! Two locks in one group [conflict](may_conflict) unless some pair of extents shows that their
+//! rows cannot. Extents have a fixed size, so a long value gives one that is wider than necessary.
 
 use basalt_base::{IndexId, SqlResult};
 use basalt_types::range::{self, Bound};

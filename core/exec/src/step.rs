@@ -170,8 +170,8 @@ impl<'p> WriteExec<'p> {
     }
 }
 
-/// Returns whether the `old` row is current. It is locked, so only the statement's own user code can
-/// have changed it, after the statement numbered `read_after`.
+/// Returns whether the `old` row is current. It is locked, so only the statement's own user code
+/// can have changed it, after the statement numbered `read_after`.
 fn is_unchanged(
     rules: RowRules<'_>,
     old: &[Datum],

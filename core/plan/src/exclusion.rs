@@ -8,10 +8,10 @@
 //!   B: writes (room 1, 10-12)        waits for that lock ────────────────────► finds A's row
 //! ```
 //!
-//! Two conflicting rows have equal values in the columns that are compared with `=`. Those determine
-//! the replica set of the locks, wherever the rows are stored. A lock is held until the transaction
-//! ends, and the second writer thus sees the outcome of the first. No read has to be validated, so
-//! this also holds at READ COMMITTED.
+//! Two conflicting rows have equal values in the columns that are compared with `=`. Those
+//! determine the replica set of the locks, wherever the rows are stored. A lock is held until the
+//! transaction ends, and the second writer thus sees the outcome of the first. No read has to be
+//! validated, so this also holds at READ COMMITTED.
 
 use std::sync::Arc;
 

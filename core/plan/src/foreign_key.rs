@@ -145,8 +145,8 @@ impl FkConstraint {
         if removed.new_values.is_some() { &self.on_update } else { &self.on_delete }
     }
 
-    /// Returns whether a child is always checked again when its primary key changes, because its old
-    /// location may have a check that waits for the commit or for the end of a `COPY`.
+    /// Returns whether a child is always checked again when its primary key changes, because its
+    /// old location may have a check that waits for the commit or for the end of a `COPY`.
     pub fn rechecks_moved_children(&self) -> bool {
         self.deferral != Deferral::NotDeferrable
             || self.is_validated && self.referenced_in(self.child).is_some()

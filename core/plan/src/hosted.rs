@@ -125,8 +125,8 @@ pub enum Step {
     /// statement whose writes they include.
     Write { table: Arc<ChangedTable>, changes: Vec<RowChange>, read_after: Option<u64> },
     /// Inserts `rows` whose own constraints were checked, except those with a conflict. For each,
-    /// it returns the row that it conflicts with, or a row without columns if it was inserted.
-    /// If `is_ahead` is set, it ends before a row that violates another unique key, because the action
+    /// it returns the row that it conflicts with, or a row without columns if it was inserted. If
+    /// `is_ahead` is set, it ends before a row that violates another unique key, because the action
     /// for an earlier row may fail first.
     Upsert {
         table: Arc<ChangedTable>,

@@ -28,7 +28,9 @@ pub enum RowLock {
     Exclusion,
 }
 
-wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4, Instant = 5, Exclusion = 6 });
+wire_tags!(RowLock {
+    KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4, Instant = 5, Exclusion = 6,
+});
 
 impl RowLock {
     /// Returns the locking clause that takes this lock.

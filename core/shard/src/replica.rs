@@ -739,8 +739,8 @@ impl ShardReplica {
         self.build_indexes(if one { 1 } else { self.index_rows });
     }
 
-    /// Builds one turn's share of the key directories that scans have asked for, unless `has_memory`
-    /// is false. Those scans are only slower without them.
+    /// Builds one turn's share of the key directories that scans have asked for, unless
+    /// `has_memory` is false. Those scans are only slower without them.
     pub fn build_directories(&mut self, has_memory: bool) {
         if has_memory {
             self.store.build_directories(TURN_ROWS);

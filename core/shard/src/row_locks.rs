@@ -279,8 +279,8 @@ impl RowLocks {
         Some(LockRequest::new(held.clone(), RowLock::Instant))
     }
 
-    /// Replaces `key` with that of its group if `transaction` has many locks there. The group's lock
-    /// only keeps out later requests, so it need not wait for the other holders.
+    /// Replaces `key` with that of its group if `transaction` has many locks there. The group's
+    /// lock only keeps out later requests, so it need not wait for the other holders.
     fn escalate(&self, key: &mut LockKey, transaction: TransactionId) {
         let own = self.group_locks(key).filter(|(_, lock)| lock.mode_of(transaction).is_some());
         if own.count() >= GROUP_LOCKS_MAX {
@@ -289,7 +289,8 @@ impl RowLocks {
     }
 
     /// Returns the request that a failed statement must wait for before its error is final, if any.
-    /// `requests` are those of [`Reader::lock_before_error`](basalt_exec::Reader::lock_before_error).
+    /// `requests` are those of
+    /// [`Reader::lock_before_error`](basalt_exec::Reader::lock_before_error).
     pub fn conflict_before_error(
         &self,
         mut requests: Vec<LockRequest>,
@@ -601,8 +602,8 @@ impl RowLocks {
         self.work.add(WorkKind::Lock, 1);
         let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
         // If the holder has removed the row, a waiter may no longer need the key, and would keep
-        // others from inserting it. All waiters therefore retry without the lock, and queue again in
-        // the same order if they still need it.
+        // others from inserting it. All waiters therefore retry without the lock, and queue again
+        // in the same order if they still need it.
         let may_be_removed = lock.is_written && *mode == RowLock::Update;
         lock.release(Grant { id: transaction, mode: *mode });
         for waiter in std::mem::take(&mut lock.waiting) {

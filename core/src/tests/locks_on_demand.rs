@@ -87,7 +87,8 @@ fn work_that_cannot_wait_for_a_fetch_is_an_error_if_rows_stay_unread() {
 fn an_update_does_not_overtake_the_waiter_that_it_must_wait_for() {
     let mut cluster = Cluster::one_replica_set();
     cluster.run(SETUP);
-    // The update visits the two rows in the order of their buckets, which one of the cases reverses.
+    // The update visits the two rows in the order of their buckets, which one of the cases
+    // reverses.
     for order in ["id", "id desc"] {
         let both = format!("select from job where id <= 2 order by {order}");
         let script = format!(

@@ -195,8 +195,8 @@ pub enum LookupKind {
         keys: Vec<(BucketId, Bytes)>,
         reads_table: bool,
     },
-    /// A call of [`Reader::is_written_after`](basalt_exec::Reader::is_written_after). The result has
-    /// one empty row for `true`.
+    /// A call of [`Reader::is_written_after`](basalt_exec::Reader::is_written_after). The result
+    /// has one empty row for `true`.
     OwnWrite {
         bucket: BucketId,
         key: Vec<u8>,

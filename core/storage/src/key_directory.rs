@@ -11,8 +11,9 @@
 //! an update of a row does not change the directory.
 //!
 //! Listing a key costs about as much as storing its row, and many tables are never scanned in key
-//! order. A bulk load into an empty table therefore *defers* the directory until such a scan asks for
-//! it. It is then built in the background, and scans merge the buckets that it has yet to reach.
+//! order. A bulk load into an empty table therefore *defers* the directory until such a scan asks
+//! for it. It is then built in the background, and scans merge the buckets that it has yet to
+//! reach.
 
 use std::cell::Cell;
 
@@ -40,8 +41,8 @@ impl BackfillProgress {
         }
     }
 
-    /// Returns the bucket in which the backfill continues and the last key that it has passed there,
-    /// or `None` if it is complete.
+    /// Returns the bucket in which the backfill continues and the last key that it has passed
+    /// there, or `None` if it is complete.
     pub fn position(&self) -> Option<(BucketId, Option<&Key>)> {
         match self {
             BackfillProgress::NotStarted => Some((BucketId(0), None)),

@@ -1,5 +1,5 @@
-//! One table on a shard: a primary tree per bucket, the [key directory](crate::key_directory) and the
-//! table's secondary indexes.
+//! One table on a shard: a primary tree per bucket, the [key directory](crate::key_directory) and
+//! the table's secondary indexes.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -226,8 +226,8 @@ impl Table {
         self.directory.as_ref()
     }
 
-    /// Adds a deferred key directory if only a changed definition calls for one. That is a precaution,
-    /// because a new primary key, distribution or engine comes with new storage.
+    /// Adds a deferred key directory if only a changed definition calls for one. That is a
+    /// precaution, because a new primary key, distribution or engine comes with new storage.
     fn match_directory(&mut self) {
         if self.directory.is_none() && self.def.has_key_directory() {
             self.directory = Some(KeyDirectory::new(BackfillProgress::NotStarted));

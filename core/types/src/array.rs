@@ -1,7 +1,7 @@
 //! Array values with up to six dimensions.
 //!
-//! An array is stored as its elements in row-major order, plus the length and the first subscript of
-//! each dimension:
+//! An array is stored as its elements in row-major order, plus the length and the first subscript
+//! of each dimension:
 //!
 //! ```text
 //!   {{1,2,3},{4,5,6}}     lengths 2, 3     lower bounds 1, 1     elements 1 2 3 4 5 6
@@ -83,7 +83,8 @@ impl ArrayDims {
         Some((first, first + (self.lengths[dimension] as i32 - 1)))
     }
 
-    /// Returns a value that breaks the tie between two arrays with equal elements, as their keys do.
+    /// Returns a value that breaks the tie between two arrays with equal elements, as their keys
+    /// do.
     pub fn sort_key(self) -> impl Ord {
         (self.count, self.lengths, !self.starts_at_one(), self.lower_bounds)
     }
@@ -265,8 +266,8 @@ impl Array {
         matches!(&self.0, ArrayRepr::Shaped(shaped) if shaped.lengths.len() > 1)
     }
 
-    /// Returns whether the elements alone determine the array, because it has at most one dimension,
-    /// whose subscripts start at 1.
+    /// Returns whether the elements alone determine the array, because it has at most one
+    /// dimension, whose subscripts start at 1.
     pub fn is_list(&self) -> bool {
         matches!(self.0, ArrayRepr::List(_))
     }

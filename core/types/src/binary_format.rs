@@ -508,8 +508,8 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
 }
 
 /// Appends `array`, whose elements have the type `element`, to `out` in PostgreSQL's binary format.
-/// `element_codec` encodes each non-NULL element, and `first` is the lower bound to write in place of
-/// 1, because the subscripts of a vector type start at 0.
+/// `element_codec` encodes each non-NULL element, and `first` is the lower bound to write in place
+/// of 1, because the subscripts of a vector type start at 0.
 fn encode_array(
     element: SqlType,
     element_codec: fn(SqlType, &Datum, &mut Vec<u8>) -> SqlResult<()>,
@@ -562,8 +562,8 @@ impl<'a> WordReader<'a> {
 }
 
 /// Decodes an array of the element type `element` from PostgreSQL's binary format. `element_codec`
-/// decodes each non-NULL element. `first` is as for [`encode_array`], and a vector type must have that
-/// lower bound.
+/// decodes each non-NULL element. `first` is as for [`encode_array`], and a vector type must have
+/// that lower bound.
 fn decode_array(
     element: SqlType,
     element_codec: fn(SqlType, &[u8]) -> SqlResult<Datum>,

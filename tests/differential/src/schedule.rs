@@ -350,8 +350,8 @@ impl Comparison {
     fn is_due_to_restart(&mut self) -> Result<bool> {
         let (mut history, closes_cycle) =
             (self.basalt.history.clone(), self.postgres.has_deadlock());
-        // A `NOWAIT` that has failed on both servers may have met a lock that a statement held before
-        // its restart. It only remains to abort its transaction.
+        // A `NOWAIT` that has failed on both servers may have met a lock that a statement held
+        // before its restart. It only remains to abort its transaction.
         for (found, expected) in history.iter_mut().zip(&self.postgres.history) {
             if found.label() == "55P03" && found.completion == expected.completion {
                 found.step.text = "do 'begin raise lock_not_available; end'".into();

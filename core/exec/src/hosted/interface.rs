@@ -109,9 +109,9 @@ pub trait StatementHost {
         rows: &mut dyn RowSink,
     ) -> SqlResult<()>;
 
-    /// Adds a change of `table` to the pending writes. The host writes them before
-    /// user code runs a statement that uses the table, and before it sets a savepoint. The old row was
-    /// read after the statement numbered `read_after`, or from the snapshot for `None`.
+    /// Adds a change of `table` to the pending writes. The host writes them before user code runs a
+    /// statement that uses the table, and before it sets a savepoint. The old row was read after
+    /// the statement numbered `read_after`, or from the snapshot for `None`.
     fn queue(
         &self,
         table: &Arc<ChangedTable>,

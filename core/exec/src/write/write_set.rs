@@ -168,9 +168,9 @@ impl<'p> WriteSets<'p> {
         Ok(())
     }
 
-    /// Moves a few changes to `writes`, in the order of bucket and key. The tables follow each other
-    /// in the order of their first use, so the rows of a command are locked before those of its
-    /// referential actions. Returns the number of changes, or `None` if none were left.
+    /// Moves a few changes to `writes`, in the order of bucket and key. The tables follow each
+    /// other in the order of their first use, so the rows of a command are locked before those of
+    /// its referential actions. Returns the number of changes, or `None` if none were left.
     pub fn drain_some(&mut self, writes: &mut Vec<RowWrite>) -> Option<usize> {
         loop {
             if let Some(count) = self.tables.front_mut()?.drain_some(writes) {

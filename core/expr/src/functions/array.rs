@@ -426,8 +426,8 @@ fn subscripts(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Array(numbers.into()))
 }
 
-/// Returns the first and last subscript of the array `args[0]` in dimension `args[1]`, counting from
-/// 1, or `None` if there is no such dimension.
+/// Returns the first and last subscript of the array `args[0]` in dimension `args[1]`, counting
+/// from 1, or `None` if there is no such dimension.
 fn dimension_bounds(args: &[Datum]) -> SqlResult<Option<(i32, i32)>> {
     let dimension = usize::try_from(integer(args, 1)? - 1).ok();
     let lengths = array(args, 0)?.lengths();

@@ -59,8 +59,8 @@ impl Transactions {
     /// lower limit applies if `is_short_of_memory` is set. A transaction that is still in its first
     /// statement is exempt, like an autocommit statement, because a retry would be no faster.
     ///
-    /// A transaction at READ COMMITTED only loses the snapshot of its current statement, and only if
-    /// memory is short.
+    /// A transaction at READ COMMITTED only loses the snapshot of its current statement, and only
+    /// if memory is short.
     pub fn abort_oldest_if_lagging(&mut self, shard: &ShardReplica, is_short_of_memory: bool) {
         if is_short_of_memory {
             let open = self.open.values_mut().filter(|open| open.is_read_committed);

@@ -1,5 +1,5 @@
-//! Scans in the order of the primary key, and the [key directories](crate::key_directory) that serve
-//! them.
+//! Scans in the order of the primary key, and the [key directories](crate::key_directory) that
+//! serve them.
 
 use basalt_base::{BucketId, TableId, Timestamp};
 use basalt_runtime::WorkKind;
@@ -18,9 +18,9 @@ const BULK_WRITES_MIN: usize = if cfg!(test) { 3 } else { 512 };
 type OrderedEntry<'a> = (BucketId, KeyRef<'a>, VisibleVersion<'a>);
 
 impl Store {
-    /// Scans the primary key range `range` of `table` in ascending key order, or in descending order
-    /// if `backwards` is set. Returns each key with its bucket and the version visible at `at`. Keys
-    /// that are deleted or only written later have `row` set to `None`.
+    /// Scans the primary key range `range` of `table` in ascending key order, or in descending
+    /// order if `backwards` is set. Returns each key with its bucket and the version visible at
+    /// `at`. Keys that are deleted or only written later have `row` set to `None`.
     ///
     /// # Panics
     /// If the table exists but has no key directory.

@@ -185,8 +185,8 @@ impl KeyState {
         KeyState { types, deleted, updated, cascaded, unresolved, references, written_children }
     }
 
-    /// Queues the check of a changed child. `follows_command` tells whether an earlier command of the
-    /// statement can have written it.
+    /// Queues the check of a changed child. `follows_command` tells whether an earlier command of
+    /// the statement can have written it.
     fn add_child(
         &mut self,
         key: &FkConstraint,
@@ -208,8 +208,9 @@ impl KeyState {
         let needs_check = match change.old.filter(|old| are_equal(old, new, &key.columns)) {
             None => true,
             Some(old) if rules.has_same_key(old, new) => false,
-            // A pending check of the old location would miss the row. That of an enclosing statement
-            // searches for it instead, if it can, so that most moves need not lock the parent.
+            // A pending check of the old location would miss the row. That of an enclosing
+            // statement searches for it instead, if it can, so that most moves need not lock the
+            // parent.
             Some(_) => {
                 let values = key_values(new, &key.columns);
                 key.rechecks_moved_children()

@@ -70,8 +70,8 @@ impl KeyTypes {
         Ok(Some(bytes))
     }
 
-    /// Returns the key that a child with `values` references, with its [encoding](KeyTypes::encode),
-    /// or `None` if no parent can have it.
+    /// Returns the key that a child with `values` references, with its
+    /// [encoding](KeyTypes::encode), or `None` if no parent can have it.
     pub fn parent_key(
         &self,
         values: &[Datum],
