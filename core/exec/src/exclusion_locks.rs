@@ -5,9 +5,11 @@
 //! each other column:
 //!
 //! ```text
-//!   EXCLUDE (room WITH =, during WITH &&)     group of room 1 │ overlaps [9, 11)
-//!                                             group of room 1 │ overlaps [11, 13)    no conflict
-//!                                             group of room 1                        conflicts with both
+//!   EXCLUDE (room WITH =, during WITH &&)
+//!
+//!   group of room 1 │ overlaps [9, 11)
+//!   group of room 1 │ overlaps [11, 13)    no conflict
+//!   group of room 1                        conflicts with both
 //! ```
 //!
 //! Two locks in one group [conflict](may_conflict) unless some pair of extents shows that their
