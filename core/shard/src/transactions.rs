@@ -88,7 +88,6 @@ use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
 use errors::conflict;
 pub use errors::{read_conflict, transaction_lost, with_conflict_of};
-pub use liveness::IDLE_PROBE_INTERVAL;
 pub use spill_state::{SpillLimits, SpillTask};
 
 /// The number of row writes after a transaction's snapshot beyond which the transaction is aborted
@@ -100,6 +99,10 @@ const REDEFINED_ROWS_MAX: u64 = 5_000;
 
 /// The approximate memory cost of one row lock in bytes.
 const LOCK_BYTES: usize = 160;
+
+/// The idle time after which the leader asks a transaction's instance whether the transaction is
+/// still open, because the message that ended it may have been lost.
+pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The open transactions on this leader, and the ids of the transactions started by this instance's
 /// clients.

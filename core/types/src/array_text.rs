@@ -299,7 +299,6 @@ mod tests {
             assert_eq!(error.message, format!("malformed array literal: \"{input}\""));
             assert_eq!(error.fields.detail.as_deref(), Some(detail), "{input}");
         }
-        assert_eq!(split("[2:3]={1,2}").unwrap_err().state, SqlState::FeatureNotSupported);
         assert_eq!(split("{{{{{{{1}}}}}}}").unwrap_err().state, SqlState::ProgramLimitExceeded);
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_base::{InstanceId, TransactionId};
 use basalt_runtime::Mono;
 
-use super::{SNAPSHOT_LAG_LOW_MEMORY_MAX, Transactions};
+use super::{IDLE_PROBE_INTERVAL, SNAPSHOT_LAG_LOW_MEMORY_MAX, Transactions};
 use crate::replica::ShardReplica;
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
@@ -14,10 +14,6 @@ const SNAPSHOT_LAG_MAX: usize = 1_000_000;
 /// The idle time after which the leader asks whether a transaction that blocks others is still
 /// open. Replaces the longer [`IDLE_PROBE_INTERVAL`].
 const BLOCKER_PROBE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The idle time after which the leader asks a transaction's instance whether the transaction is
-/// still open, because the message that ended it may have been lost.
-pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of unanswered liveness probes after which a transaction is considered abandoned.
 const UNANSWERED_MAX: u32 = 2;
