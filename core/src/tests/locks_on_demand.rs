@@ -95,8 +95,10 @@ fn an_update_does_not_overtake_the_waiter_that_it_must_wait_for() {
             "c: begin isolation level read committed => BEGIN
              c: select from job where id = (select id from job where id <= 2 \
                 order by {order} offset 1) for key share => SELECT 1
-             a: begin; {both} for update => ...
-             b: begin; update job set v = 1 where id <= 2 and v = 0 => ...
+             a: begin => BEGIN
+             a: {both} for update => ...
+             b: begin => BEGIN
+             b: update job set v = 1 where id <= 2 and v = 0 => ...
              c: commit => COMMIT
              a => SELECT 2
              a: commit => COMMIT
@@ -104,6 +106,24 @@ fn an_update_does_not_overtake_the_waiter_that_it_must_wait_for() {
         );
         run_case(&mut cluster, &script);
     }
+}
+
+#[test]
+fn a_delete_does_not_wait_for_the_children_of_rows_that_no_longer_qualify() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    run_case(
+        &mut cluster,
+        "c: create table step (id int primary key, job int references job \
+            on delete set null) => CREATE
+         c: insert into step select g, g from generate_series(1, 6) g => INSERT
+         c: begin isolation level read committed; select from step for update => SELECT 6
+         a: begin; update job set v = 1 where id <= 6 => UPDATE 6
+         b: delete from job where id <= 6 and v = 0 => ...
+         a: commit => COMMIT
+         b => DELETE 0
+         c: commit => COMMIT",
+    );
 }
 
 #[test]
