@@ -61,6 +61,8 @@ pub struct StatementAttempt<'a> {
     pub rows_to_lock: RefCell<Vec<LockRequest>>,
     /// Whether any of the rows that were taken from `rows_to_lock` was selected by `SKIP LOCKED`.
     pub has_claims: Cell<bool>,
+    /// The number of rows that were taken from `rows_to_lock`.
+    pub selected_rows: Cell<usize>,
     /// The locks to wait for before the statement's error is final, the most recent last.
     pub error_locks: Vec<LockRequest>,
     /// The owner of the row locks that do not block this statement.
@@ -134,6 +136,9 @@ impl<'a> StatementAttempt<'a> {
             Some(progress) => Some(state.begin_statement(progress, prepared.access.tables())?),
             None => None,
         };
+        if let Some(progress) = transaction_progress {
+            state.transactions.use_sequences(progress, &prepared.access.advanced_sequences);
+        }
         state.check_local_global_writes(&prepared.access, transaction_progress)?;
         let constraint_modes = transaction_progress
             .map_or_else(ConstraintModes::default, |progress| {
@@ -203,6 +208,7 @@ impl<'a> StatementAttempt<'a> {
             reads: RefCell::default(),
             rows_to_lock: RefCell::default(),
             has_claims: Cell::new(false),
+            selected_rows: Cell::new(0),
             error_locks: Vec::new(),
             lock_owner: None,
         })

@@ -84,6 +84,68 @@ fn work_that_cannot_wait_for_a_fetch_is_an_error_if_rows_stay_unread() {
 }
 
 #[test]
+fn an_update_does_not_overtake_the_waiter_that_it_must_wait_for() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    // The update visits the two rows in the order of their buckets, which one of the cases
+    // reverses.
+    for order in ["id", "id desc"] {
+        let both = format!("select from job where id <= 2 order by {order}");
+        let script = format!(
+            "c: begin isolation level read committed => BEGIN
+             c: select from job where id = (select id from job where id <= 2 \
+                order by {order} offset 1) for key share => SELECT 1
+             a: begin => BEGIN
+             a: {both} for update => ...
+             b: begin => BEGIN
+             b: update job set v = 1 where id <= 2 and v = 0 => ...
+             c: commit => COMMIT
+             a => SELECT 2
+             a: commit => COMMIT
+             b => UPDATE 2"
+        );
+        run_case(&mut cluster, &script);
+    }
+}
+
+#[test]
+fn a_delete_does_not_wait_for_the_children_of_rows_that_no_longer_qualify() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    run_case(
+        &mut cluster,
+        "c: create table step (id int primary key, job int references job \
+            on delete set null) => CREATE
+         c: insert into step select g, g from generate_series(1, 6) g => INSERT
+         c: begin isolation level read committed; select from step for update => SELECT 6
+         a: begin; update job set v = 1 where id <= 6 => UPDATE 6
+         b: delete from job where id <= 6 and v = 0 => ...
+         a: commit => COMMIT
+         b => DELETE 0
+         c: commit => COMMIT",
+    );
+}
+
+#[test]
+fn alter_sequence_waits_for_the_transactions_that_have_used_it() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    run_case(
+        &mut cluster,
+        "c: create table ticket (id serial primary key) => CREATE
+         a: begin; insert into ticket select from generate_series(1, 9) => INSERT
+         b: alter sequence ticket_id_seq restart with 100 => ...
+         a: select '<' || max(nextval('ticket_id_seq')) || '>' from job where id < 9 => <17>
+         a: commit => COMMIT
+         b => ALTER SEQUENCE
+         a: begin; select '<' || nextval('ticket_id_seq') || '>' => <100>
+         b: alter sequence ticket_id_seq restart => ...
+         a: commit => COMMIT
+         b => ALTER SEQUENCE",
+    );
+}
+
+#[test]
 fn a_waiter_does_not_wait_for_the_next_row_with_a_deleted_key() {
     let mut cluster = Cluster::one_replica_set();
     cluster.run(SETUP);

@@ -26,6 +26,7 @@
 //! The store's contents are identical on all replicas, except for uncollected garbage.
 
 mod garbage;
+mod ordered_scan;
 mod runs;
 mod statistics;
 
@@ -67,12 +68,14 @@ pub(super) struct WrittenKey {
     pub table: TableId,
     pub bucket: BucketId,
     pub key: Key,
+    /// Whether the write may have left garbage. Otherwise only read validation needs the key.
+    pub needs_gc: bool,
 }
 
 impl WrittenKey {
     pub fn new(log_index: LogIndex, ts: Timestamp, write: &RowWrite) -> WrittenKey {
         let &RowWrite { table, bucket, ref key, .. } = write;
-        WrittenKey { log_index, ts, table, bucket, key: Key::new(key) }
+        WrittenKey { log_index, ts, table, bucket, key: Key::new(key), needs_gc: true }
     }
 
     /// Returns whether `next` is a later key of the same tree, so that it continues a sorted run.
@@ -235,6 +238,8 @@ pub struct Store {
     cold_growth: u64,
     /// A guard that snapshot scans hold until they have read these buffers.
     eviction_block: Rc<()>,
+    /// The tables whose deferred key directories a scan has asked for.
+    wanted_directories: std::cell::RefCell<BTreeSet<TableId>>,
     work: WorkMeter,
 }
 
@@ -757,23 +762,6 @@ impl Store {
         })
     }
 
-    /// Scans the primary key range `range` of `table` in key order, and returns each key with its
-    /// bucket and the version visible at `at`. Keys that are deleted or only written later have
-    /// `row` set to `None`.
-    ///
-    /// # Panics
-    /// If the table exists but has no key directory.
-    pub fn scan_ordered<'a>(
-        &'a self,
-        table: TableId,
-        range: KeyRange<'_>,
-        at: Timestamp,
-    ) -> impl DoubleEndedIterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
-        let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
-        let keys = self.in_memory(table).map(|table| table.directory_scan(range, at, commit));
-        keys.into_iter().flatten()
-    }
-
     /// Scans a secondary index in key order. Entries whose `seen.row` is `None` do not match at
     /// `at`, but are returned so that the caller can track the versions it observed.
     pub fn index_scan<'a>(
@@ -822,6 +810,7 @@ impl Store {
         if !self.advance_applied(log_index) {
             return false;
         }
+        self.defer_directories(writes);
         for run in sorted_runs(writes) {
             match run {
                 [write] => self.put(log_index, ts, write),
@@ -868,7 +857,7 @@ impl Store {
     fn queue_written(&mut self, written: AsOf, write: &RowWrite, needs_gc: bool) {
         let (AsOf { ts, log_index }, id, bucket) = (written, write.table, write.bucket);
         self.changes.record(id, bucket, &write.key, || write.row.as_ref().map_or(0, Bytes::len));
-        let written_key = WrittenKey::new(log_index, ts, write);
+        let written_key = WrittenKey { needs_gc, ..WrittenKey::new(log_index, ts, write) };
         // An insert creates no garbage, but an open transaction may need it for read validation.
         if needs_gc || self.tracks_write_history() {
             self.queued_bytes += written_key.bytes();
@@ -1010,7 +999,7 @@ impl Store {
         {
             // Requeue the uncovered tombstone, because garbage collection may have passed it while
             // a newer version covered it.
-            let written_key = WrittenKey { ts, log_index, table: id, bucket, key };
+            let written_key = WrittenKey { ts, log_index, table: id, bucket, key, needs_gc: true };
             self.queued_bytes += written_key.bytes();
             self.superseded.insert_sorted(written_key, |other| other.log_index < log_index);
         }
