@@ -332,7 +332,7 @@ impl State {
                 let table = store.table(*table).ok_or_else(transaction_lost)?;
                 let layout = layout_of(table);
                 let row = RowRef::new(&layout, row.as_deref().unwrap_or_default())?.datums()?;
-                let (name, columns) = (&table.primary_key_name, &table.primary_key);
+                let (name, columns) = (&table.primary_key_name, table.declared_key());
                 return Err(constraint_errors::duplicated(table, name, columns, &row));
             }
         }

@@ -139,7 +139,7 @@ impl Target {
         }
         let find = |name: &str| columns.iter().position(|column| column.def.name == name);
         let primary =
-            table.primary_key.iter().map(|at| find(&table.columns[usize::from(*at)].name));
+            table.declared_key().iter().map(|at| find(&table.columns[usize::from(*at)].name));
         let primary: Vec<usize> = primary.collect::<Option<_>>().unwrap_or_default();
         let key = match remote_key {
             [] => primary.clone(),

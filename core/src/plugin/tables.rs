@@ -46,8 +46,8 @@ pub fn open(
     }
     let names: Vec<String> = columns.iter().map(|(name, _)| quote_identifier(name)).collect();
     let table = find_table(host, name, &names)?;
-    let key_columns = table.primary_key.iter().map(|at| &table.columns[usize::from(*at)]);
-    if table.primary_key.len() != key.len() || key_columns.clone().any(|column| column.hidden) {
+    let key_columns = table.declared_key().iter().map(|at| &table.columns[usize::from(*at)]);
+    if table.declared_key().len() != key.len() || key_columns.clone().any(|column| column.hidden) {
         let message =
             format!("table \"{}\" has no primary key of {} columns", table.name, key.len());
         return Err(SqlError::new(SqlState::InvalidColumnReference, message));

@@ -44,6 +44,11 @@ fn alter_distribution_script() {
     check_script("alter_distribution.txt", include_str!("scripts/alter_distribution.txt"), 2);
 }
 
+#[test]
+fn stored_key_script() {
+    check_script("stored_key.txt", include_str!("scripts/stored_key.txt"), 4);
+}
+
 /// Checks a script whose expected results, apart from the plans, come from PostgreSQL.
 #[test]
 fn constant_propagation_script() {
@@ -216,4 +221,59 @@ fn insert_with_a_serial_key_is_forwarded_to_its_owner() {
             ("reset role; select 'n' || nextval('event_id_seq')", "n11"),
         ],
     );
+}
+
+const PROJECT: &str = "
+    create table project (id int primary key, tenant int, n int) distributed by (tenant);
+    create table task (id int primary key, project int references project on delete cascade)";
+
+#[test]
+fn statements_of_one_tenant_use_one_replica_set_unless_they_write_a_key() {
+    let mut world = replica_sets(3);
+    let rows = "insert into project select g, g % 20, 0 from generate_series(1, 200) g";
+    world.expect(0, A, &[(PROJECT, "CREATE TABLE"), (rows, "INSERT 0 200")]);
+    for tenant in 1..=6 {
+        for (sql, expected, limit) in [
+            ("select from project where tenant = $", "SELECT 10", 1),
+            ("update project set n = 1 where tenant = $ and id = $", "UPDATE 1", 1),
+            ("update project set tenant = $, id = $ where tenant = $ and id = $", "UPDATE 1", 1),
+            ("update project set n = 1 where id = $", "UPDATE 1", 2),
+            ("insert into project values (1000, $)", "INSERT 0 1", 2),
+        ] {
+            let sql = sql.replace('$', &tenant.to_string());
+            assert!(participants(&mut world, &[(&sql, expected)]) <= limit, "{sql}");
+        }
+    }
+}
+
+/// Checks that a statement that waits for a row finds it after it has moved to another replica set.
+#[test]
+fn waiters_follow_a_row_to_its_new_distribution_key() {
+    let mut world = replica_sets(3);
+    world.connect(1, B);
+    let tenants: Vec<u32> = (1..=3).flat_map(|set| accounts_in(&world, set).take(1)).collect();
+    let insert = format!("insert into project values (1, {}, 0)", tenants[0]);
+    world.expect(0, A, &[(PROJECT, "CREATE TABLE"), (&insert, "INSERT 0 1")]);
+    let waiters = [
+        ("update project set n = n + 1 where id = 1", "UPDATE 1"),
+        ("select from project where id = 1 for update", "SELECT 1"),
+        ("insert into task values (1, 1)", "INSERT 0 1"),
+        ("insert into project values (1, 0) on conflict (id) do update set n = 5", "INSERT 0 1"),
+        ("insert into project values (1, 0)", "23505"),
+        ("delete from project where id = 1", "DELETE 1"),
+    ];
+    for (at, (sql, expected)) in waiters.into_iter().enumerate() {
+        let update = format!("update project set tenant = {} where id = 1", tenants[(at + 1) % 3]);
+        world.expect(0, A, &[("begin", "BEGIN"), (&update, "UPDATE 1")]);
+        world.expect(1, B, &[("begin isolation level read committed", "BEGIN")]);
+        world.query(1, B, sql);
+        world.run(Duration::from_millis(200));
+        assert_eq!(world.response(1, B), None, "{sql}");
+        world.expect(0, A, &[("commit", "COMMIT")]);
+        world.run(Duration::from_millis(200));
+        assert!(world.received(1, B, expected), "{sql}: {:?}", world.response(1, B));
+        world.expect(1, B, &[("commit", if expected == "23505" { "ROLLBACK" } else { "COMMIT" })]);
+    }
+    world.expect(0, A, &[("select from task", "SELECT 0")]);
+    assert_eq!(audit(&mut world), 1);
 }

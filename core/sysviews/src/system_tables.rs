@@ -389,12 +389,12 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let tables = view.ring.catalog.tables.iter();
     for table in tables.filter(|t| t.kind == RelationKind::Table) {
         let key: Vec<IndexColumn> = table
-            .primary_key
+            .declared_key()
             .iter()
             .map(|&column| IndexColumn { column, descending: false, nulls_first: false })
             .collect();
         rows.push(index(table, table.primary_key_id, &table.primary_key_name, &key, true));
-        for i in &table.indexes {
+        for i in table.declared_indexes() {
             rows.push(index(table, i.id, &i.name, &i.columns, i.unique));
         }
     }

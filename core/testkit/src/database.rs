@@ -514,7 +514,7 @@ impl TestDb {
         let first = self.next_id + 10;
         self.next_id += 100;
         let indexes = create.uniques.iter().zip(first..).map(|(u, id)| unique(id, u)).collect();
-        TableDef {
+        let mut table = TableDef {
             id: TableId(self.next_id),
             schema: create.schema.clone(),
             name: create.name.clone(),
@@ -538,7 +538,9 @@ impl TestDb {
             partitioning: Default::default(),
             version: CatalogVersion(self.version),
             columns,
-        }
+        };
+        table.extend_stored_key();
+        table
     }
 
     /// Builds the sorted keys and rows of an index by scanning the table.

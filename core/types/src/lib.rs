@@ -82,6 +82,7 @@ pub mod schema;
 mod schema_codec;
 pub mod sequence;
 pub mod sql_type;
+pub mod stored_key;
 pub mod stored_name;
 pub mod text_format;
 pub mod text_search;

@@ -197,7 +197,7 @@ pub enum Distribution {
     /// Every replica set stores a copy of all rows, in the bucket `BucketId::GLOBAL`.
     Global,
     /// Each row is assigned to a bucket of `tier` by hashing `columns`, which must be part of the
-    /// primary key.
+    /// [stored key](crate::stored_key).
     Sharded { columns: Vec<ColumnIndex>, tier: TierRef },
 }
 
@@ -487,8 +487,9 @@ pub struct TableDef {
     pub owner: UserId,
     pub kind: RelationKind,
     pub columns: Vec<ColumnDef>,
-    /// The primary key columns. Never empty, because a table declared without a primary key gets a
-    /// hidden one.
+    /// The columns under which rows are stored. Never empty, because a table declared without a
+    /// primary key gets a hidden one. It has every distribution column, so it can be
+    /// [longer than the declared key](crate::stored_key).
     pub primary_key: Vec<ColumnIndex>,
     /// The name of the primary key's index in the catalog. `primary_key_id` is its OID.
     pub primary_key_name: String,

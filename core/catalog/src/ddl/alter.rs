@@ -13,7 +13,7 @@ use super::drop::describe_relation;
 use super::relation_names::NameAllocator;
 use super::resolve::{
     HIDDEN_KEY_COLUMN, add_hidden_key, check_column, check_key, check_relation_name,
-    hidden_key_value, missing_distribution_column, undefined_column, undefined_table_column,
+    hidden_key_value, undefined_column, undefined_table_column,
 };
 use super::sequences::referenced_sequences;
 use super::table_builder::{ColumnValueSource, TableBuilder};
@@ -437,7 +437,7 @@ impl Resolver<'_> {
     }
 
     /// Replaces a table's hidden primary key with one on `columns`. Fails with 42P16 if the table
-    /// already has a declared primary key, or if `columns` lack a declared distribution column.
+    /// already has a declared primary key.
     pub(super) fn set_primary_key(
         &self,
         builder: &mut TableBuilder,
@@ -465,11 +465,6 @@ impl Resolver<'_> {
             Some(name) => names.claim(name)?,
             None => table.primary_key_name.clone(),
         };
-        let declared = table.declared_distribution_key();
-        if let Some(missing) = declared.iter().find(|column| !columns.contains(column)) {
-            let missing = &table.columns[usize::from(*missing)].name;
-            return Err(missing_distribution_column(&table.name, missing));
-        }
         table.primary_key = columns.to_vec();
         builder.update_default_distribution_key();
         hidden.into_iter().for_each(|column| builder.drop_column(column));
@@ -777,9 +772,13 @@ fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
     let mut deferrable = table.indexes.iter().filter(|index| index.is_deferrable_primary_key());
     let is_in_deferrable =
         deferrable.any(|index| index.columns.iter().any(|of| of.column == position));
-    if table.primary_key.contains(&position) || is_in_deferrable {
-        let key =
-            if table.has_primary_key() || is_in_deferrable { "primary" } else { "distribution" };
+    let is_primary =
+        table.has_primary_key() && table.primary_key.contains(&position) || is_in_deferrable;
+    if is_primary
+        || table.primary_key.contains(&position)
+        || table.declared_distribution_key().contains(&position)
+    {
+        let key = if is_primary { "primary" } else { "distribution" };
         let message = format!("column \"{column}\" is in a {key} key");
         return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
     }

@@ -3,7 +3,7 @@
 use basalt_base::SqlResult;
 use basalt_types::schema::{ColumnIndex, Distribution, TableDef, default_distribution_key};
 
-use super::resolve::{check_global, check_key, check_positions, missing_distribution_column};
+use super::resolve::{check_global, check_index_count, check_key, check_positions};
 use super::table_builder::TableBuilder;
 use super::{DistributionRequest, Resolver};
 
@@ -12,7 +12,7 @@ impl Resolver<'_> {
     /// may move.
     ///
     /// # Errors
-    /// `42P16` if the primary key lacks a distribution column.
+    /// `42704` for an unknown tier, or for a column whose type has no sort order.
     pub(super) fn set_distribution(
         &self,
         builder: &mut TableBuilder,
@@ -23,12 +23,12 @@ impl Resolver<'_> {
         table.distribution = match request {
             DistributionRequest::Global => {
                 check_global(table.unlogged)?;
-                include_in_primary_key(table, &[])?;
+                include_in_hidden_key(table, &[])?;
                 Distribution::Global
             }
             DistributionRequest::Sharded { columns, tier } => {
                 check_positions(columns, &table.columns)?;
-                include_in_primary_key(table, columns)?;
+                include_in_hidden_key(table, columns)?;
                 let tier = self.placement(columns, tier.as_deref())?;
                 let columns = match columns.is_empty() {
                     true => default_distribution_key(&table.primary_key, &table.columns),
@@ -43,13 +43,21 @@ impl Resolver<'_> {
     }
 }
 
-/// Checks that a declared primary key has all of the distribution `columns`. A table without one is
-/// keyed by those columns and its hidden column instead.
-fn include_in_primary_key(table: &mut TableDef, columns: &[ColumnIndex]) -> SqlResult<()> {
+/// Gives `table` its [stored key](basalt_types::stored_key). Fails if that key or its index exceeds
+/// a limit, or if a distribution column has no sort order.
+pub(super) fn complete_stored_key(table: &mut TableDef) -> SqlResult<()> {
+    table.extend_stored_key();
+    if table.key_index().is_none() {
+        return Ok(());
+    }
+    check_key(&table.primary_key, &table.columns)?;
+    check_index_count(table)
+}
+
+/// Keys a table that declares no primary key by the distribution `columns` and its hidden column.
+fn include_in_hidden_key(table: &mut TableDef, columns: &[ColumnIndex]) -> SqlResult<()> {
     if table.has_primary_key() {
-        let missing = columns.iter().find(|column| !table.primary_key.contains(column));
-        let name = missing.map(|column| &table.columns[usize::from(*column)].name);
-        return name.map_or(Ok(()), |name| Err(missing_distribution_column(&table.name, name)));
+        return Ok(());
     }
     let hidden = table.primary_key.last().copied();
     table.primary_key = columns.iter().copied().chain(hidden).collect();

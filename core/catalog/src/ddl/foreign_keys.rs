@@ -289,7 +289,7 @@ fn referenced_key(
                 format!("there is no primary key for referenced table \"{}\"", parent.name);
             return Err(SqlError::new(SqlState::UndefinedObject, message));
         }
-        referenced.clone_from(&parent.primary_key);
+        referenced = parent.declared_key().to_vec();
     }
     if referenced.len() != request.columns.len() {
         let message = "number of referencing and referenced columns for foreign key disagree";
@@ -299,7 +299,7 @@ fn referenced_key(
     let is_key = |columns: &mut dyn Iterator<Item = ColumnIndex>| {
         columns.collect::<BTreeSet<ColumnIndex>>() == wanted && wanted.len() == referenced.len()
     };
-    let is_primary = parent.has_primary_key() && is_key(&mut parent.primary_key.iter().copied());
+    let is_primary = parent.has_primary_key() && is_key(&mut parent.declared_key().iter().copied());
     let unique = parent.indexes.iter().filter(|index| {
         (index.unique || index.is_deferrable_key())
             && !request.referenced.is_empty()

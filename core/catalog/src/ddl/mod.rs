@@ -94,7 +94,7 @@ pub use request::{
     IndexExpression, IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration,
     TriggerChange, TypeAlteration, UniqueRequest,
 };
-pub use resolve::{HIDDEN_KEY_COLUMN, Resolver, hidden_key_value, missing_distribution_column};
+pub use resolve::{HIDDEN_KEY_COLUMN, Resolver, hidden_key_value};
 pub use tables::{Relation, Tables};
 pub use user_types::Types;
 

@@ -60,7 +60,7 @@ impl Resolver<'_> {
         if parent.has_primary_key() && change.adds(parent.primary_key_id.0) {
             self.inherit_primary_key(builder, parent)?;
         }
-        for index in parent.indexes.iter().filter(|index| change.adds(index.id.0)) {
+        for index in parent.declared_indexes().iter().filter(|index| change.adds(index.id.0)) {
             self.inherit_index(builder, parent, index)?;
         }
         for check in &parent.constraints.checks {
@@ -103,7 +103,7 @@ impl Resolver<'_> {
     ) -> SqlResult<()> {
         let from = parent.primary_key_id.0;
         if !is_copy_of_index(parent, from, &builder.table, builder.table.primary_key_id.0)? {
-            let columns = same_columns(parent, &parent.primary_key, &builder.table);
+            let columns = same_columns(parent, parent.declared_key(), &builder.table);
             self.set_primary_key(builder, &columns, None)?;
             builder.table.primary_key_id = IndexId(self.allocate_oid());
         }
@@ -339,14 +339,14 @@ pub(super) fn is_copy_of_index(
     table: &TableDef,
     oid: u32,
 ) -> SqlResult<bool> {
-    let Some(index) = parent.indexes.iter().find(|index| index.id.0 == from) else {
+    let Some(index) = parent.declared_indexes().iter().find(|index| index.id.0 == from) else {
         return Ok(parent.has_primary_key()
             && table.has_primary_key()
             && table.primary_key_id.0 == oid
-            && table.primary_key == same_columns(parent, &parent.primary_key, table));
+            && table.declared_key() == same_columns(parent, parent.declared_key(), table));
     };
     let (copy, _) = translate_index(parent, index, table)?;
-    Ok(table.indexes.iter().any(|own| own.id.0 == oid && is_equivalent(own, &copy)))
+    Ok(table.declared_indexes().iter().any(|own| own.id.0 == oid && is_equivalent(own, &copy)))
 }
 
 /// Returns the error for dropping the object `link.oid` of the partition `table`, which is a copy of
@@ -357,7 +357,8 @@ pub(super) fn inherited_object_error(
     link: Inherited,
 ) -> SqlError {
     let describe = |table: &TableDef, oid: u32| {
-        let index = table.indexes.iter().find(|index| index.id.0 == oid && !index.is_constraint);
+        let mut indexes = table.declared_indexes().iter();
+        let index = indexes.find(|index| index.id.0 == oid && !index.is_constraint);
         let trigger = table.constraints.triggers.iter().find(|trigger| trigger.oid == oid);
         let trigger = trigger.map(|trigger| super::drop::describe_trigger(table, trigger));
         index.map(|index| format!("index {}", index.name)).or(trigger)

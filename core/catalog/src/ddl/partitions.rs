@@ -246,7 +246,7 @@ pub(super) fn check_not_in_key(
 /// `0A000` for an exclusion constraint, and for a unique key that lacks a partition column.
 pub(super) fn check_keys(table: &TableDef) -> SqlResult<()> {
     if table.has_primary_key() {
-        check_key_covers(table, &table.primary_key, "PRIMARY KEY")?;
+        check_key_covers(table, table.declared_key(), "PRIMARY KEY")?;
     }
     for index in &table.indexes {
         let kind = match index.exclusion.as_ref().map(|exclusion| exclusion.kind) {

@@ -187,6 +187,7 @@ impl Resolver<'_> {
             partitioning: Default::default(),
             version: self.version,
         };
+        super::distribution::complete_stored_key(&mut table)?;
         for unique in &request.uniques {
             let index = self.unique_constraint(&table, unique, &mut names)?;
             table.indexes.push(index);
@@ -270,7 +271,6 @@ impl Resolver<'_> {
             true => default_distribution_key(&primary_key, columns),
             false => distribution_key.clone(),
         };
-        check_contains(&primary_key, &distribution_key, columns, "primary key")?;
         Ok((primary_key, Distribution::Sharded { columns: distribution_key, tier }))
     }
 
@@ -442,8 +442,9 @@ impl Resolver<'_> {
         self.check_create_in(schema)?;
         let to = NameAllocator::new(&self.catalog.tables, schema).claim(to)?;
         if index == table.primary_key_id {
-            table.primary_key_name = to;
-        } else if let Some(found) = table.indexes.iter_mut().find(|i| i.id == index) {
+            table.primary_key_name.clone_from(&to);
+        }
+        if let Some(found) = table.indexes.iter_mut().find(|i| i.id == index) {
             found.name = to;
         }
         Ok(Some(SchemaOp::AlterTable(Arc::new(table))))
@@ -697,24 +698,6 @@ pub(super) fn check_global(is_unlogged: bool) -> SqlResult<()> {
     Ok(())
 }
 
-fn check_contains(
-    key: &[ColumnIndex],
-    wanted: &[ColumnIndex],
-    columns: &[ColumnDef],
-    description: &str,
-) -> SqlResult<()> {
-    let Some(&missing) = wanted.iter().find(|k| !key.contains(k)) else { return Ok(()) };
-    Err(SqlError::new(
-        SqlState::InvalidTableDefinition,
-        format!("{description} must contain every column of the distribution key"),
-    )
-    .with_detail(format!(
-        "The key does not contain distribution column \"{}\".",
-        columns[usize::from(missing)].name
-    ))
-    .with_hint("Add the column to the key, or choose another DISTRIBUTED BY."))
-}
-
 pub(super) fn check_index_count(table: &TableDef) -> SqlResult<()> {
     if table.indexes.len() >= INDEXES_MAX {
         return Err(SqlError::new(
@@ -746,14 +729,6 @@ pub(super) fn add_hidden_key(columns: &mut Vec<ColumnDef>) -> SqlResult<ColumnIn
     let key = ColumnDef::plain(HIDDEN_KEY_COLUMN, SqlType::Uuid, -1);
     columns.push(ColumnDef { nullable: false, hidden: true, ..key });
     Ok(ColumnIndex::try_from(columns.len() - 1).expect("at most 1,601 columns"))
-}
-
-/// Returns the 42P16 error for a primary key of `table` that lacks the distribution `column`.
-pub fn missing_distribution_column(table: &str, column: &str) -> SqlError {
-    let message =
-        format!("primary key of table \"{table}\" must contain distribution column \"{column}\"");
-    SqlError::new(SqlState::InvalidTableDefinition, message)
-        .with_detail("Rows with the same primary key must be in the same bucket to be kept unique.")
 }
 
 pub(super) fn undefined_relation(name: &str) -> SqlError {

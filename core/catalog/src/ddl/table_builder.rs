@@ -37,6 +37,7 @@ use basalt_types::{Datum, binary_format};
 use bytes::Bytes;
 
 use super::constraints::{check_condition, generation_expr, remap_columns};
+use super::distribution::complete_stored_key;
 use super::foreign_keys::check_types;
 use super::resolve::check_column_count;
 use super::{BackfillSpec, DependentPolicy, DependentView, Resolver, SchemaOp};
@@ -82,6 +83,7 @@ impl ColumnValueSource {
 /// A table definition being modified by one statement, together with the work that the
 /// modifications require on existing rows.
 pub(super) struct TableBuilder {
+    /// The definition with its declared key, which [`TableBuilder::finish`] extends if necessary.
     pub table: TableDef,
     /// The source of each column's values, in the order of `table.columns`.
     values: Vec<ColumnValueSource>,
@@ -105,7 +107,8 @@ pub(super) struct TableBuilder {
 }
 
 impl TableBuilder {
-    pub fn new(table: TableDef) -> TableBuilder {
+    pub fn new(mut table: TableDef) -> TableBuilder {
+        table.reduce_to_declared_key();
         TableBuilder {
             values: vec![ColumnValueSource::Unchanged; table.columns.len()],
             table,
@@ -203,6 +206,7 @@ impl TableBuilder {
         self.check_foreign_key_types(resolver)?;
         // The default key also depends on the types of the primary key's columns.
         self.update_default_distribution_key();
+        complete_stored_key(&mut self.table)?;
         let needs_rewrite = self.needs_rewrite();
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {

@@ -185,12 +185,12 @@ impl Tables {
 }
 
 fn index_ids(table: &TableDef) -> impl Iterator<Item = IndexId> {
-    table.indexes.iter().map(|index| index.id).chain([table.primary_key_id])
+    table.declared_indexes().iter().map(|index| index.id).chain([table.primary_key_id])
 }
 
 pub(super) fn names(table: &TableDef) -> impl Iterator<Item = (&str, Relation)> {
     let secondary = table
-        .indexes
+        .declared_indexes()
         .iter()
         .map(|index| (index.name.as_str(), Relation::Index(table.id, index.id)));
     let primary = (&*table.primary_key_name, Relation::Index(table.id, table.primary_key_id));

@@ -105,7 +105,7 @@ impl Resolver<'_> {
 
 /// Returns the OIDs of a relation, its indexes and its index tables.
 fn oids_of(table: &TableDef) -> impl Iterator<Item = u32> {
-    let indexes = table.indexes.iter().map(|index| index.id.0);
+    let indexes = table.declared_indexes().iter().map(|index| index.id.0);
     let index_tables = table.index_tables().map(|hidden| hidden.id.0);
     [table.id.0, table.primary_key_id.0].into_iter().chain(indexes).chain(index_tables)
 }

@@ -199,7 +199,7 @@ impl<'p> UniqueKey<'p> {
             return constraint_errors::unique(
                 table,
                 &table.primary_key_name,
-                &table.primary_key,
+                table.declared_key(),
                 row,
             );
         };

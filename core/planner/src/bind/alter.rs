@@ -690,7 +690,7 @@ pub(super) fn table_draft(table: &TableRef) -> CreateTableRequest {
     let has_key = table.has_primary_key();
     CreateTableRequest {
         columns: table.columns.clone(),
-        primary_key: if has_key { table.primary_key.clone() } else { Vec::new() },
+        primary_key: if has_key { table.declared_key().to_vec() } else { Vec::new() },
         distribution: DistributionRequest::Global,
         engine: Some(table.engine),
         unlogged: table.unlogged,

@@ -65,7 +65,7 @@ impl Binder<'_> {
         }
         if like.including.indexes {
             if source.has_primary_key() {
-                let columns = source.primary_key.iter().copied().map(remap).collect();
+                let columns = source.declared_key().iter().copied().map(remap).collect();
                 if !table.primary_key.is_empty() {
                     return Err(multiple_keys(&table.name));
                 }
@@ -134,7 +134,7 @@ fn copy_indexes(
         }))
     };
     let name = |column: &ColumnIndex| source.columns[usize::from(*column)].name.clone();
-    for index in &source.indexes {
+    for index in source.declared_indexes() {
         let nulls_not_distinct = index.nulls_not_distinct;
         if index.is_constraint && index.exclusion.is_none() {
             let columns = index.columns.iter().map(|key| remap(key.column)).collect();

@@ -1,16 +1,14 @@
 //! Binding of `CREATE TABLE` and `CREATE INDEX`, and dispatch of the other DDL statements that
 //! sqlparser parses.
 //!
-//! The primary key of a sharded table must contain its distribution columns. Rows with equal keys
-//! then fall into the same bucket, so uniqueness can be checked with one local lookup. A table
-//! without a primary key is keyed by its distribution columns and a hidden column, so distribution
-//! columns are always `NOT NULL`.
+//! Distribution columns are part of the [key that rows are stored under](basalt_types::stored_key),
+//! so they are always `NOT NULL`.
 
 use basalt_base::limits::TABLE_COLUMNS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
-    ObjectName, missing_distribution_column, needed_by_constraint,
+    ObjectName, needed_by_constraint,
 };
 use basalt_expr::CastContext;
 use basalt_parser::identifiers::QualifiedName;
@@ -531,21 +529,12 @@ fn check_orderable(table: &CreateTableRequest) -> SqlResult<()> {
     Ok(())
 }
 
-/// Checks that the distribution columns of a sharded table are all in its primary key, if it has
-/// one, and that a global table is not unlogged.
+/// Checks that a global table is not unlogged.
 fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
-    let name = |at: ColumnIndex| table.columns[usize::from(at)].name.clone();
-    let DistributionRequest::Sharded { columns, .. } = &table.distribution else {
-        if table.unlogged {
-            return Err(SqlError::unsupported("an unlogged global table"));
-        }
-        return Ok(());
-    };
-    let missing = columns.iter().find(|column| !table.primary_key.contains(column));
-    match missing.filter(|_| !table.primary_key.is_empty()) {
-        Some(missing) => Err(missing_distribution_column(&table.name, &name(*missing))),
-        None => Ok(()),
+    if table.unlogged && table.distribution == DistributionRequest::Global {
+        return Err(SqlError::unsupported("an unlogged global table"));
     }
+    Ok(())
 }
 
 fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {

@@ -992,7 +992,7 @@ fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
         Relation::Virtual(table) => &table.schema,
     };
     let key = match relation {
-        Relation::Table(table) => table.primary_key.iter().map(|c| usize::from(*c)).collect(),
+        Relation::Table(table) => table.declared_key().iter().map(|c| usize::from(*c)).collect(),
         Relation::Virtual(_) => Vec::new(),
     };
     let name = alias.map_or_else(|| relation.name().to_owned(), |alias| fold(&alias.name));

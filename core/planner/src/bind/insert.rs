@@ -353,7 +353,7 @@ impl Binder<'_> {
             ConflictTarget::OnConstraint(name) => {
                 let name = object_name(name)?.name;
                 if name == table.primary_key_name {
-                    return Ok(Arbiter::PrimaryKey);
+                    return Ok(primary_key_arbiter(table));
                 }
                 let found = table.indexes.iter().position(|i| i.is_constraint && i.name == name);
                 found.map(Arbiter::Index).ok_or_else(|| {
@@ -483,13 +483,18 @@ fn no_arbiter() -> SqlError {
     )
 }
 
+/// Returns the key that enforces the primary key constraint of `table`.
+fn primary_key_arbiter(table: &TableRef) -> Arbiter {
+    if table.key_index().is_some() { Arbiter::Index(0) } else { Arbiter::PrimaryKey }
+}
+
 fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -> Option<Arbiter> {
     let same = |mut columns: Vec<ColumnIndex>| {
         columns.sort_unstable();
         columns == sorted
     };
-    if same(table.primary_key.clone()) {
-        return Some(Arbiter::PrimaryKey);
+    if same(table.declared_key().to_vec()) {
+        return Some(primary_key_arbiter(table));
     }
     let matches = |index: &IndexDef, column: &dyn Fn(ColumnIndex) -> ColumnIndex| {
         (index.unique || index.is_deferrable_key())
@@ -519,7 +524,7 @@ fn collated_column(table: &TableRef, key: ColumnIndex) -> Option<ColumnIndex> {
 /// Returns a scope with the columns of a DML target table, qualified by `name`.
 pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
     let mut scope = Scope::default();
-    let key = table.primary_key.iter().map(|c| usize::from(*c)).collect();
+    let key = table.declared_key().iter().map(|c| usize::from(*c)).collect();
     let entry = ScopeTable {
         name: name.to_owned(),
         schema: (name == table.name).then(|| table.schema.clone()),

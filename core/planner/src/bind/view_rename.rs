@@ -565,6 +565,7 @@ fn hide_part(table: &TableRef, part: &TablePart) -> TableRef {
     let mut without = TableDef::clone(table);
     let TablePart::Column(name) = part else {
         let key = ColumnDef::plain("\0", basalt_types::SqlType::Uuid, -1);
+        without.reduce_to_declared_key();
         without.primary_key.push(table.columns.len() as u16);
         without.columns.push(ColumnDef { hidden: true, ..key });
         return Arc::new(without);

@@ -49,7 +49,7 @@ impl<'a> ConflictingWrite<'a> {
         let versions = || store.versions(self.table, self.bucket, self.key);
         let row = self.row.or_else(|| versions().find_map(|version| version.row));
         let row = row.and_then(|row| store.decode_row(self.table, row));
-        let key = table.primary_key.iter().map(|at| {
+        let key = table.declared_key().iter().map(|at| {
             let column = table.columns.get(usize::from(*at)).filter(|column| !column.hidden)?;
             let value =
                 row.as_ref()?.datum(usize::from(*at)).ok().filter(|value| !value.is_null())?;

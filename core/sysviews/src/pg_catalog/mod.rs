@@ -189,13 +189,13 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
             is_constraint: true,
             deferral: Deferral::NotDeferrable,
             exclusion: None,
-            columns: table.primary_key.iter().map(ascending).collect(),
+            columns: table.declared_key().iter().map(ascending).collect(),
             predicate: None,
             include: &[],
             method: IndexMethod::Tree,
         });
     }
-    result.extend(table.indexes.iter().map(|i| IndexInfo {
+    result.extend(table.declared_indexes().iter().map(|i| IndexInfo {
         oid: i.id.0,
         name: &i.name,
         primary: i.is_deferrable_primary_key(),

@@ -159,7 +159,10 @@ impl Builder {
                 let column = Column::new(part.clone(), "int4");
                 table.columns.push(Column { is_key: true, is_required: true, ..column });
                 table.primary_key = PrimaryKey::Fixed;
-                let keys = format!("{part} int4 default 1, primary key ({part}, id), unique (id)");
+                let keys = match choice {
+                    2 => format!("{part} int4 default 1, primary key ({part}, id), unique (id)"),
+                    _ => format!("{part} int4 not null default 1, primary key (id)"),
+                };
                 (keys, format!(" distributed by ({part})"))
             }
             _ => {

@@ -4,13 +4,15 @@
 create schema shared;
 create role sim_tenant;
 <<create table marker (id int primary key, is_committed bool)~~>>;
-create table folder (id int primary key, n int not null) $STORAGE;
+create table folder (id int primary key, n int not null)
+    [[$STORAGE;;$STORAGE;;<<$ENGINE distributed by (n) $TIER~~>>]];
 create table log (source text, id int, delta int, n int) $STORAGE;
 create table seat (id int primary key, place int, span int4range) $STORAGE;
 <<create view setting as~~create table setting as>> select 1 as n
 
 --: !partitions
-create table account (id int primary key, $DROPPED zone int, v int not null, rev int) $STORAGE;
+create table account (id int primary key, $DROPPED zone int, v int not null, rev int)
+    [[$STORAGE;;<<$ENGINE distributed by (zone) $TIER~~>>]];
 create table item (id int primary key, $DROPPED folder int, v int check (v < 40), tags int[],
     body text, data jsonb) $STORAGE
 
@@ -23,7 +25,7 @@ create table account (id int, $DROPPED zone int, v int not null, rev int,
 <<alter table account attach partition account_2 for values in (2)~~>>;
 <<create table account_rest partition of account default~~>>;
 create table item (id int primary key, $DROPPED folder int, v int check (v < 40), tags int[],
-    body text, data jsonb) <<partition by range (id)~~>>;
+    body text, data jsonb) <<partition by range (id) [[;;distributed by (v)]]~~>>;
 <<create table item_1 partition of item for values from (minvalue) to ($a) $ENGINE~~>>;
 <<create table item_2 partition of item for values from ($a) to (maxvalue)
     partition by hash (id)~~>>;
