@@ -5,6 +5,8 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
+use crate::placement::check_label;
+
 /// The type of a parameter's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueKind {
@@ -15,6 +17,8 @@ pub enum ValueKind {
     Milliseconds,
     /// One of the given words.
     Choice(&'static [&'static str]),
+    /// The value of a failure domain's key in lowercase, or the empty string for none.
+    DomainLabel,
 }
 
 /// The definition of a configuration parameter.
@@ -38,6 +42,8 @@ pub const CATCH_UP_LAG_MAX: &str = "governor_catch_up_lag_max";
 /// The number of seconds for which a rebalancing step waits for the transactions that use its
 /// buckets before it aborts them.
 pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
+/// The failure domain in which the leaders of a tier's replica sets are gathered, if any.
+pub const LEADER_DOMAIN: &str = "leader_domain";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
 /// The placement of new tables that declare none: `sharded`, or in their database's `home`.
@@ -71,7 +77,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 18] = [
+pub static PARAMETERS: [Parameter; 19] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -163,6 +169,12 @@ pub static PARAMETERS: [Parameter; 18] = [
         "Enables automatic rebalancing of buckets across replica sets.",
     ),
     parameter(
+        LEADER_DOMAIN,
+        ValueKind::DomainLabel,
+        "",
+        "Failure domain, such as dc1, in which the leaders of replica sets are gathered; empty balances them across all domains.",
+    ),
+    parameter(
         LOG_MIN_DURATION,
         ValueKind::Milliseconds,
         "-1",
@@ -202,7 +214,7 @@ pub fn find(name: &str) -> SqlResult<&'static Parameter> {
 impl Parameter {
     /// Returns whether `ALTER SYSTEM … FOR TIER` can give a tier its own value.
     pub fn is_per_tier(&self) -> bool {
-        [BUCKETS_AT_ONCE, DEGRADED_WRITES, HANDOVER_TIMEOUT, MOVE_BUCKETS].contains(&self.name)
+        [BUCKETS_AT_ONCE, DEGRADED_WRITES, HANDOVER_TIMEOUT, LEADER_DOMAIN, MOVE_BUCKETS].contains(&self.name)
     }
 
     /// Validates `value` and returns its canonical form for storage. Fails with 22023 if it is
@@ -221,6 +233,9 @@ impl Parameter {
             },
             ValueKind::Milliseconds => milliseconds(&text).map(|ms| ms.to_string()),
             ValueKind::Choice(words) => words.contains(&text.as_str()).then_some(text),
+            ValueKind::DomainLabel => {
+                (text.is_empty() || check_label(&text).is_ok()).then_some(text)
+            }
         };
         checked.ok_or_else(|| {
             SqlError::new(
@@ -230,6 +245,9 @@ impl Parameter {
             .with_hint(match self.kind {
                 ValueKind::Bool => "Use true or false.".to_owned(),
                 ValueKind::Choice(words) => format!("Use {}.", words.join(" or ")),
+                ValueKind::DomainLabel => {
+                    "Use the value of a failure domain, such as dc1 for dc=dc1.".to_owned()
+                }
                 ValueKind::Milliseconds => {
                     "Use a duration such as '250ms' or '2s', or -1.".to_owned()
                 }
@@ -265,6 +283,7 @@ mod tests {
         let error = find(AUTO_OFFLINE_TIMEOUT).unwrap().check("0").unwrap_err();
         assert_eq!(error.state, SqlState::InvalidParameterValue);
         assert_eq!(error.fields.hint.as_deref(), Some("Use an integer from 1 to 86400."));
+        assert!(find(LEADER_DOMAIN).unwrap().check("dc=east").is_err());
         assert_eq!(find("nope").unwrap_err().state, SqlState::UndefinedObject);
     }
 }

@@ -277,6 +277,11 @@ impl RingState {
         value.parse().expect("values are checked when they are set")
     }
 
+    /// Returns the failure domain in which the leaders of `tier` should be, if one is set.
+    pub fn leader_domain(&self, tier: &str) -> Option<String> {
+        self.config_value(parameters::LEADER_DOMAIN, tier).ok().filter(|label| !label.is_empty())
+    }
+
     /// Returns the name of the replica set that owns `bucket`, or `None` for that of global tables.
     pub fn owner_name(&self, bucket: basalt_base::BucketId) -> Option<&str> {
         Some(&self.replicasets.get(&self.buckets.range_of(bucket)?.owner)?.name)

@@ -160,6 +160,11 @@ impl FailureDomain {
     pub fn overlaps(&self, other: &FailureDomain) -> bool {
         self.0.iter().any(|(key, value)| other.0.get(key) == Some(value))
     }
+
+    /// Returns whether any key has the value `label`, ignoring ASCII case.
+    pub fn has_label(&self, label: &str) -> bool {
+        self.0.values().any(|value| value.eq_ignore_ascii_case(label))
+    }
 }
 
 /// The advertised addresses of an instance. An address is empty if that listener is disabled.

@@ -59,9 +59,11 @@ fn render() -> String {
             ValueKind::Bool => "Boolean".to_owned(),
             ValueKind::Milliseconds => "Milliseconds, or a duration such as `'2s'`".to_owned(),
             ValueKind::Choice(words) => format!("`{}`", words.join("` or `")),
+            ValueKind::DomainLabel => "A label".to_owned(),
             ValueKind::Number(min, max) => format!("{min} to {max}"),
         };
-        let (name, default) = (parameter.name, parameter.default);
+        let name = parameter.name;
+        let default = if parameter.default.is_empty() { "''" } else { parameter.default };
         let per_tier = if parameter.is_per_tier() { "Yes" } else { "No" };
         let description = parameter.description.replace('|', "\\|");
         writeln!(out, "| `{name}` | {values} | `{default}` | {per_tier} | {description} |")

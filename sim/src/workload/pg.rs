@@ -402,6 +402,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         (SetupOption::MovingBuckets, "ALTER SYSTEM SET governor_buckets_at_once = 100"),
         (SetupOption::MovingBuckets, "ALTER SYSTEM SET governor_balance_leaders_period = 1"),
         (SetupOption::ImpatientMoves, "ALTER SYSTEM SET governor_handover_timeout = 0"),
+        (SetupOption::ImpatientMoves, "ALTER SYSTEM SET leader_domain = 'dc2'"),
         (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
         (SetupOption::Events, notifications::SETUP),
         (SetupOption::Statistics, statistics::SETUP),

@@ -84,6 +84,13 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
                 format!("{sets} replica sets share {buckets} buckets: their load will be uneven");
             alerts.push(Alert::new(AlertSeverity::Notice, text));
         }
+        let mut members = ring.instances.values().filter(|i| i.is_member() && i.tier == tier.name);
+        if let Some(label) = ring.leader_domain(&tier.name)
+            && !members.any(|instance| instance.failure_domain.has_label(&label))
+        {
+            let text = format!("no instance of tier {} is in its leader_domain {label}", tier.name);
+            alerts.push(Alert::new(AlertSeverity::Notice, text));
+        }
     }
     let members = ring.instances.values().filter(|instance| instance.is_member());
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));

@@ -7,6 +7,10 @@
 //! ```text
 //!   leaders in domains a, b, c     3 │ 0 │ 0  ──►  2 │ 1 │ 0  ──►  1 │ 1 │ 1
 //! ```
+//! The parameter `leader_domain` instead gathers a tier's leaders in one domain, so that a
+//! transaction on several replica sets does not cross data centers between them. Replica sets that
+//! have no candidate in that domain are balanced as usual.
+//!
 //! A leadership transfer aborts the replica set's open transactions (`40001`) and can fail. Unlike
 //! other governor steps, it is therefore planned only periodically, and for at most a tenth of the
 //! replica sets at a time.
@@ -59,10 +63,42 @@ fn available_space(view: &GovernorView<'_>, id: InstanceId) -> Option<u64> {
     Some(view.instances.get(&id)?.disk?.available)
 }
 
-/// Returns the leadership transfers that most reduce the imbalance between failure domains. Never
-/// repeats one of the `last` transfers, because it must have failed if it is still needed.
+/// Returns the leadership transfers for one period: those into the leader domains, or else those
+/// that most reduce the imbalance between failure domains. Never repeats one of the `last`
+/// transfers, because it must have failed if it is still needed.
 pub fn balance_leaders(view: &GovernorView<'_>, last: &[Step]) -> Vec<Step> {
     let Some(period) = balancing_period(view.ring) else { return Vec::new() };
+    let transfers = gather_leaders(view, last, period);
+    if transfers.is_empty() { spread_leaders(view, last, period) } else { transfers }
+}
+
+/// Returns whether the instance `id` is in the leader domain of its tier.
+fn is_in_leader_domain(ring: &RingState, id: InstanceId) -> bool {
+    ring.instances.get(&id).is_some_and(|instance| {
+        let label = ring.leader_domain(&instance.tier);
+        label.is_some_and(|label| instance.failure_domain.has_label(&label))
+    })
+}
+
+fn gather_leaders(view: &GovernorView<'_>, last: &[Step], period: Duration) -> Vec<Step> {
+    let ready = view.ring.replicasets.values().filter(|set| set.state == ReplicasetState::Ready);
+    let count = 1 + ready.clone().count() / SETS_PER_TRANSFER;
+    let transfers = ready.filter_map(|set| {
+        let status = view.groups.get(&set.id)?;
+        if is_in_leader_domain(view.ring, status.leader?) {
+            return None;
+        }
+        let voters = status.voters.iter().copied();
+        voters
+            .filter(|id| is_in_leader_domain(view.ring, *id))
+            .filter(|id| is_leader_candidate(view, status, *id, period))
+            .map(|to| Step::TransferLeader { group: set.id, to })
+            .find(|step| !last.contains(step))
+    });
+    transfers.take(count).collect()
+}
+
+fn spread_leaders(view: &GovernorView<'_>, last: &[Step], period: Duration) -> Vec<Step> {
     let domain_of = |id: InstanceId| view.ring.instances.get(&id).map(|i| &i.failure_domain);
     let ready = view.ring.replicasets.values().filter(|set| set.state == ReplicasetState::Ready);
     let led = ready.filter_map(|set| {
@@ -72,7 +108,10 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: &[Step]) -> Vec<Step> {
     let leaders: Vec<&FailureDomain> = led.clone().map(|(.., domain)| domain).collect();
     let count =
         |domain: &FailureDomain| leaders.iter().filter(|other| other.overlaps(domain)).count();
-    let transfers = led.flat_map(|(group, status, from)| {
+    let movable = led.filter(|(_, status, _)| {
+        !status.leader.is_some_and(|leader| is_in_leader_domain(view.ring, leader))
+    });
+    let transfers = movable.flat_map(|(group, status, from)| {
         let candidates =
             status.voters.iter().filter(move |id| is_leader_candidate(view, status, **id, period));
         candidates.filter_map(move |to| {

@@ -249,6 +249,11 @@ impl ModelCluster {
                     self.execute(step);
                 }
             }
+            "prefer" => {
+                let (key, value) = (parameters::LEADER_DOMAIN.into(), Some(words[1].into()));
+                let tier = "default".to_owned();
+                apply(&mut self.ring, RingEntry::SetConfig { key, tier, value }).unwrap();
+            }
             "rest" => self.settle(),
             "balance" => {
                 self.settle();
@@ -305,6 +310,7 @@ scripts! {
     expelled_leader_transfers_leadership_before_removal,
     expelling_last_instance_retires_replica_set_without_buckets,
     leaders_are_balanced_across_live_failure_domains,
+    leaders_are_gathered_in_the_leader_domain,
     fourth_instance_is_ring_learner,
     expelling_one_of_five_demotes_another_ring_voter,
     offline_ring_voter_is_demoted_to_learner,
