@@ -107,8 +107,14 @@ impl<'p> WriteSets<'p> {
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
         let set = self.of(rules);
+        let is_indexed = key != Arbiter::PrimaryKey && rules.table.has_global_indexes();
         let Some((bucket, key)) = set.find(key, row, context)? else { return Ok(false) };
         if set.rows.get(bucket, &key).is_none() {
+            // An index entry can point to another replica set, which has the row's locks. Reading
+            // the row makes a statement that runs on one replica set notice that.
+            if is_indexed && !context.reader.is_remote() {
+                context.reader.has_row(rules.table, bucket, &key)?;
+            }
             self.locks.insert((rules.table.id, bucket, key));
         }
         Ok(true)
