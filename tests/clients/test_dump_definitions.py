@@ -19,8 +19,15 @@ SELECT nextval('unused');
 INSERT INTO job DEFAULT VALUES RETURNING *;
 CALL add_twice(2);
 SELECT sum(n), (SELECT describe(job, 'x') FROM job WHERE id = 1) FROM tally;
+INSERT INTO ticket VALUES (1, 8) ON CONFLICT (id) DO NOTHING;
+SELECT ticket.*, reloptions FROM ticket, pg_class WHERE relname = 'ticket';
 """
 EXPECTED = ["1|2020-02-01|1|1", "1|j1", "3|21", "1", "2|j3|4|new|{new}|2020-02-14|40", "35|j1x2"]
+EXPECTED += ["1|7|{distributed_by=tenant}"]
+TICKETS = """
+CREATE TABLE shop.ticket (id int PRIMARY KEY, tenant int) DISTRIBUTED BY (tenant);
+INSERT INTO shop.ticket VALUES (1, 7);
+"""
 
 
 def psql(url, script):
@@ -33,7 +40,7 @@ def test_definitions_survive_a_dump(replica_sets, tmp_path):
         cluster.nodes[0].admin(f"ALTER ROLE admin PASSWORD '{PASSWORD}';\n")
         cluster.wait_balanced()
         url = f"postgresql://admin:{PASSWORD}@127.0.0.1:{cluster.nodes[-1].pg}/basalt"
-        psql(url, DEFINITIONS.read_text())
+        psql(url, DEFINITIONS.read_text() + TICKETS)
         run("pg_dump", "--format=directory", "--jobs=2", "--file", tmp_path / "dump", url)
         psql(url, "CREATE DATABASE copy TEMPLATE basalt")
         assert psql(url, CHECKS) == EXPECTED

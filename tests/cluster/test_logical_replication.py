@@ -175,6 +175,25 @@ def test_keyless_table_is_written_while_its_identity_changes(urls, source):
             wait_equal(publisher, target, "t")
 
 
+@pytest.mark.parametrize("source", ["basalt", "postgres"])
+def test_row_moves_to_another_distribution_key(urls, source):
+    schema = """
+        CREATE TABLE project (id int PRIMARY KEY, tenant int NOT NULL, n int);
+        CREATE TABLE task (id int PRIMARY KEY, project int REFERENCES project ON DELETE CASCADE)"""
+    with subscription(urls, source, schema) as (publisher, target):
+        basalt = publisher if source == "basalt" else target
+        basalt.execute("ALTER TABLE project DISTRIBUTED BY (tenant)")
+        for statement in [
+            "INSERT INTO project SELECT g, g % 3, 0 FROM generate_series(1, 20) g",
+            "INSERT INTO task SELECT id, id FROM project",
+            "UPDATE project SET tenant = tenant + 1 WHERE id % 2 = 0",
+            "UPDATE project SET n = 1 WHERE id < 10",
+            "DELETE FROM project WHERE id % 5 = 0",
+        ]:
+            publisher.execute(statement)
+        wait_equal(publisher, target, "project", "task")
+
+
 def test_null_is_not_mistaken_for_a_row_of_nulls(urls):
     schema = """CREATE TYPE pair AS (a int, b int); CREATE TABLE t (id int, v pair);
         ALTER TABLE t REPLICA IDENTITY FULL"""

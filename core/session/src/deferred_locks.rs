@@ -275,7 +275,7 @@ impl DeferredLocks {
     /// Returns the encoded primary keys of the locked tables in a candidate `row`.
     fn keys_of(&self, row: &[Datum]) -> Bytes {
         encode(self.tables.iter().flat_map(|locked| {
-            let key = locked.table.primary_key.iter();
+            let key = locked.table.declared_key().iter();
             key.filter_map(|column| Some(&row[locked.positions[usize::from(*column)]?]))
         }))
     }

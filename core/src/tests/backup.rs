@@ -208,6 +208,8 @@ fn restore_reproduces_a_cluster_in_another_topology() {
     source.run("create table t as select 7 as n");
     source.connect("admin", "basalt");
     source.run("create temp table scratch as select 1");
+    source.run("create table app.task (id int primary key, tenant int) distributed by (tenant)");
+    source.run("insert into app.task select g, g % 7 from generate_series(1, 50) g");
     source.back_up(&mut store, Mode::Full).unwrap();
     assert_eq!(source.slots(), 0);
     let mut target = Cluster::empty(2, 61);
@@ -218,6 +220,8 @@ fn restore_reproduces_a_cluster_in_another_topology() {
         ("select id from app.person where email = 'p7'", "7"),
         ("select id from app.person where lower(email) = 'p8'", "8"),
         ("insert into app.person (email) values ('p7')", "23505"),
+        ("select tenant from app.task where id = 9", "2"),
+        ("insert into app.task values (9, 3)", "23505"),
         ("delete from account where id = 7", "23503"),
         ("insert into app.person (email) values ('new') returning id > 50", "t"),
         ("select count(*) from app.log", "51"),

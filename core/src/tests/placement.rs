@@ -277,3 +277,27 @@ fn waiters_follow_a_row_to_its_new_distribution_key() {
     world.expect(0, A, &[("select from task", "SELECT 0")]);
     assert_eq!(audit(&mut world), 1);
 }
+
+/// Checks that a child locks its parent even if only the parent's index entry is in its replica set.
+#[test]
+fn child_waits_for_the_deletion_of_a_parent_with_a_global_index() {
+    let mut world = replica_sets(2);
+    world.connect(1, B);
+    let create = "create table card (id int primary key, number int unique);
+        create table charge (number int primary key references card (number))";
+    world.expect(0, A, &[(create, "CREATE TABLE")]);
+    let (id, number) =
+        (accounts_in(&world, 1).next().unwrap(), accounts_in(&world, 2).next().unwrap());
+    for level in ["read committed", "serializable"] {
+        world.expect(0, A, &[(&format!("insert into card values ({id}, {number})"), "INSERT 0 1")]);
+        world.expect(0, A, &[("begin", "BEGIN"), ("delete from card", "DELETE 1")]);
+        world.expect(1, B, &[(&format!("begin isolation level {level}"), "BEGIN")]);
+        world.query(1, B, &format!("insert into charge values ({number})"));
+        world.run(Duration::from_millis(200));
+        assert_eq!(world.response(1, B), None, "{level}");
+        world.expect(0, A, &[("commit", "COMMIT")]);
+        world.run(Duration::from_millis(200));
+        assert!(world.received(1, B, "23503"), "{level}: {:?}", world.response(1, B));
+        world.expect(1, B, &[("rollback", "ROLLBACK")]);
+    }
+}

@@ -293,9 +293,9 @@ fn invalid_requests_fail_with_expected_sqlstate() {
             }),
         ),
         (
-            "42P16",
+            "42704",
             DdlRequest::CreateTable(CreateTableRequest {
-                distribution: by(vec![1], None),
+                distribution: by(vec![2], None),
                 ..table("n")
             }),
         ),
