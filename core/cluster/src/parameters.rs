@@ -5,7 +5,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::placement::check_label;
+use crate::topology::FailureDomain;
 
 /// The type of a parameter's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,7 +214,8 @@ pub fn find(name: &str) -> SqlResult<&'static Parameter> {
 impl Parameter {
     /// Returns whether `ALTER SYSTEM … FOR TIER` can give a tier its own value.
     pub fn is_per_tier(&self) -> bool {
-        [BUCKETS_AT_ONCE, DEGRADED_WRITES, HANDOVER_TIMEOUT, LEADER_DOMAIN, MOVE_BUCKETS].contains(&self.name)
+        [BUCKETS_AT_ONCE, DEGRADED_WRITES, HANDOVER_TIMEOUT, LEADER_DOMAIN, MOVE_BUCKETS]
+            .contains(&self.name)
     }
 
     /// Validates `value` and returns its canonical form for storage. Fails with 22023 if it is
@@ -234,7 +235,7 @@ impl Parameter {
             ValueKind::Milliseconds => milliseconds(&text).map(|ms| ms.to_string()),
             ValueKind::Choice(words) => words.contains(&text.as_str()).then_some(text),
             ValueKind::DomainLabel => {
-                (text.is_empty() || check_label(&text).is_ok()).then_some(text)
+                (text.is_empty() || FailureDomain::is_valid_label(&text)).then_some(text)
             }
         };
         checked.ok_or_else(|| {

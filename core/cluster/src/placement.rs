@@ -395,9 +395,8 @@ fn list_pairs(text: &str) -> SqlResult<Vec<(String, String)>> {
         .collect()
 }
 
-pub(crate) fn check_label(label: &str) -> SqlResult<&str> {
-    let is_valid = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':' | '/');
-    if label.is_empty() || label.len() > 63 || !label.chars().all(is_valid) {
+fn check_label(label: &str) -> SqlResult<&str> {
+    if !FailureDomain::is_valid_label(label) {
         return Err(invalid_failure_domain(format!("\"{label}\" is not a label")));
     }
     Ok(label)

@@ -155,6 +155,12 @@ impl fmt::Display for IncarnationState {
 pub struct FailureDomain(pub Arc<BTreeMap<String, String>>);
 
 impl FailureDomain {
+    /// Returns whether `label` can be a key or a value.
+    pub fn is_valid_label(label: &str) -> bool {
+        let is_valid = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':' | '/');
+        (1..=63).contains(&label.len()) && label.chars().all(is_valid)
+    }
+
     /// Returns whether two failure domains have the same value for any key, so that their instances
     /// can fail together.
     pub fn overlaps(&self, other: &FailureDomain) -> bool {
