@@ -47,6 +47,8 @@ pub enum Command {
     Backup(BackupArguments),
     /// Load a backup into a new, empty cluster of any topology
     Restore(RestoreArguments),
+    /// Print the ALTER TABLE statements that keep the most transactions on one replica set
+    Advise(AdviseArguments),
     /// Start a temporary local cluster with sample data and open an SQL shell
     Demo(DemoArguments),
     /// Run a benchmark against a Basalt cluster or PostgreSQL
@@ -186,6 +188,18 @@ pub struct RestoreArguments {
     /// Restore the transactions before this position, as returned by pg_current_wal_lsn()
     #[arg(long, alias = "stamp", value_name = "LSN", conflicts_with = "time")]
     pub lsn: Option<String>,
+}
+
+/// The arguments of `basalt advise`.
+#[derive(Args, Debug)]
+pub struct AdviseArguments {
+    /// Path of an admin socket, or a postgres:// URL of a role that can read the tables and all
+    /// statement statistics
+    #[arg(long, value_name = "SOCKET|URL", default_value = "./data/admin.sock")]
+    pub connect: String,
+    /// Database to examine. Defaults to that of the connection
+    #[arg(long, value_name = "NAME")]
+    pub database: Option<String>,
 }
 
 /// The option that names existing backups.

@@ -9,6 +9,7 @@
 //! Every fatal error during startup or operation is reported as one line on stderr and a nonzero
 //! exit status.
 
+mod advise;
 mod allocator;
 mod arguments;
 mod audit;
@@ -73,6 +74,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Upgrade(command) => upgrade::run(&command),
         Command::Backup(arguments) => backup::run_backup(arguments),
         Command::Restore(arguments) => backup::run_restore(arguments),
+        Command::Advise(arguments) => advise::run(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Plugin(command) => plugin::run(command),
         Command::Bench(arguments) => bench::run(&arguments),

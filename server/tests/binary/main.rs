@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
+mod advise;
 mod bench;
 mod client_failover;
 mod client_routing;
