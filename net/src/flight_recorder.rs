@@ -148,6 +148,10 @@ where
         self.machine.measures_turn()
     }
 
+    fn report_saturation(&self, percent: u8) {
+        self.machine.report_saturation(percent);
+    }
+
     fn serves_http(&self) -> bool {
         self.machine.serves_http()
     }

@@ -32,6 +32,17 @@ impl Machine for Instance {
         Instance::measures_turn(self)
     }
 
+    fn report_saturation(&self, percent: u8) {
+        let Some(home) = self.busiest_home() else { return };
+        tracing::warn!(
+            database = home.database,
+            busy_percent = percent,
+            tables = home.tables.join(", "),
+            "the home of a database is saturating its core; `basalt advise` recommends how to \
+             distribute its tables"
+        );
+    }
+
     fn serves_http(&self) -> bool {
         Instance::serves_http(self)
     }

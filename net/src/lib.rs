@@ -47,6 +47,7 @@ pub mod peer_client;
 pub mod platform;
 mod plugin_network;
 pub mod reactor;
+mod saturation;
 pub mod secret;
 pub mod slab;
 pub mod stall_detector;

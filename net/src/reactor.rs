@@ -34,6 +34,7 @@ use crate::outbound::OutboundLinks;
 use crate::peer_auth::PeerAuthenticator;
 use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::plugin_network::{self, PluginNetwork};
+use crate::saturation::SaturationDetector;
 use crate::secret::Secrets;
 use crate::state_machine::Machine;
 use crate::wakeup::Doorbell;
@@ -236,6 +237,7 @@ struct Reactor<P: Platform, M: Machine> {
     timer: Timer,
     spin: SpinPolicy,
     memory: Option<MemoryShare>,
+    saturation: SaturationDetector,
     /// The end of the last turn, if the machine has requested it.
     turn_ended: Option<Mono>,
     /// The events collected so far for the next turn.
@@ -272,6 +274,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             timer: Timer { at: Mono::NEVER, armed: None },
             spin: SpinPolicy { limit: config.spin, ..SpinPolicy::default() },
             memory: config.memory.clone().map(MemoryShare::new),
+            saturation: SaturationDetector::default(),
             turn_ended: None,
             events,
             inputs: Vec::new(),
@@ -356,6 +359,9 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.links.flush(&mut self.events);
         let ended = self.platform.now().mono;
         self.turn_ended = self.machine.measures_turn().then_some(ended);
+        if let Some(percent) = self.saturation.observe(now.mono, ended) {
+            self.machine.report_saturation(percent);
+        }
         let work = self.machine.take_work();
         self.inbox.counters.stall_detector.borrow_mut().observe(
             ended,

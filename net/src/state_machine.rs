@@ -38,6 +38,9 @@ pub trait Machine: 'static {
         false
     }
 
+    /// Lets the machine log the cause after its thread has been busy for `percent` of a minute.
+    fn report_saturation(&self, _percent: u8) {}
+
     /// Returns the ID of the machine's cluster, or `None` if it has not joined one.
     fn cluster(&self) -> Option<Uuid> {
         None

@@ -8,6 +8,7 @@
 
 pub(crate) mod activity;
 pub mod handover_view;
+pub mod home_load;
 pub mod index_audit;
 pub(crate) mod inspect;
 pub(crate) mod metrics;

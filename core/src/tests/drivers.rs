@@ -111,7 +111,8 @@ fn metadata_names_the_parameters_of_the_distribution_key() {
     let (ref mut world, mut session) =
         one_instance("-c client_min_messages=error,pico_query_metadata=true");
     session.run(world, SCHEMA);
-    session.run(world, "create table task (id int primary key, tenant int) distributed by (tenant)");
+    session
+        .run(world, "create table task (id int primary key, tenant int) distributed by (tenant)");
     for (sql, key, is_read_only) in [
         ("insert into task values ($1, $2)", "[[2,20]]", false),
         ("select 1 from task where id = $1 and tenant = $2", "[[2,20]]", true),

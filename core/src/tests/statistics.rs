@@ -94,3 +94,50 @@ fn slow_statements_follow_the_cluster_and_the_session_setting() {
         assert_eq!(slow(&world), count, "{script}");
     }
 }
+
+#[test]
+fn home_with_most_accesses_is_named_with_its_busiest_tables() {
+    let mut world = super::distributed::replica_sets(1);
+    let fill = |world: &mut World, table: &str, clause: &str, rows: u32| {
+        let sql = format!(
+            "create table {table} (id int primary key) {clause};
+             insert into {table} select generate_series(1, {rows})"
+        );
+        world.expect(0, ConnId(1), &[(&sql, "INSERT")]);
+        let home = world.nodes[0].instance.as_ref().unwrap().busiest_home();
+        home.map(|home| format!("{}: {}", home.database, home.tables.join(" ")))
+    };
+    world.expect(0, ConnId(1), &[("alter system set default_placement = home", "ALTER")]);
+    assert_eq!(fill(&mut world, "wide", "distributed by (id)", 3_000), None);
+    assert_eq!(fill(&mut world, "small", "", 1_000), None);
+    assert_eq!(fill(&mut world, "large", "", 9_000).unwrap(), "basalt: public.large public.small");
+}
+
+#[test]
+fn explain_and_the_cluster_page_show_the_placement() {
+    let mut world = super::distributed::replica_sets(2);
+    let tables = "drop table account; create table near (id int primary key);
+        create table wide (id int primary key, k int) distributed by (k);
+        create table copied (id int) distributed globally;
+        insert into near values (1), (2), (3)";
+    world.expect(
+        0,
+        ConnId(1),
+        &[
+            ("alter system set default_placement = home", "ALTER"),
+            (tables, "INSERT 0 3"),
+            ("explain select * from near", "Placement: home"),
+            ("explain select * from near where id = 1", "Placement: home"),
+        ],
+    );
+    let page = world.state(0, |state| {
+        let ring = &state.ring.as_ref().unwrap().state;
+        basalt_cluster::admin::activity_json(&Default::default(), ring, 0)
+    });
+    for (table, placement) in
+        [("near", "home"), ("wide", "sharded by (k) in tier default"), ("copied", "global")]
+    {
+        let entry = format!(r#""table":"{table}","placement":"{placement}""#);
+        assert!(page.contains(&entry), "{page}");
+    }
+}

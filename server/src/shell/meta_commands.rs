@@ -83,7 +83,9 @@ impl Meta {
         let command = match name {
             "\\timing" => return Ok(Meta::Timing(switch()?)),
             "\\x" => return Ok(Meta::Expanded(switch()?)),
-            "\\d" if !argument.is_empty() => return Ok(Meta::Describe(argument.to_owned())),
+            "\\d" | "\\d+" if !argument.is_empty() => {
+                return Ok(Meta::Describe(argument.to_owned()));
+            }
             "\\restrict" | "\\unrestrict" => return Ok(Meta::Restrict),
             "\\stop" => return Ok(Meta::Control(InstanceAction::Stop, argument.to_owned())),
             "\\start" => return Ok(Meta::Control(InstanceAction::Start, argument.to_owned())),
@@ -168,8 +170,7 @@ pub fn describe(connection: &mut Connection, name: &str) -> Result<String> {
     Ok(out + "\n")
 }
 
-/// Converts `json`, a value of `_pico_table.distribution`, to the text `Distributed by (columns)`
-/// or `Distributed globally`.
+/// Describes `json`, a value of `_pico_table.distribution`, as in `Distributed by (columns)`.
 fn distribution(json: &serde_json::Value) -> String {
     match json["ShardedImplicitly"][0].as_array() {
         Some(key) => {
@@ -178,6 +179,7 @@ fn distribution(json: &serde_json::Value) -> String {
             let tier = tier.map(|tier| format!(" in tier {tier}")).unwrap_or_default();
             format!("Distributed by ({}){tier}", columns.join(", "))
         }
+        None if json.get("Home").is_some() => "Stored in the home of its database".to_owned(),
         None => "Distributed globally".to_owned(),
     }
 }
@@ -194,5 +196,7 @@ mod tests {
         let sharded = |tier| serde_json::json!({"ShardedImplicitly": [["a"], "murmur3", tier]});
         assert_eq!(super::distribution(&sharded("default")), "Distributed by (a)");
         assert_eq!(super::distribution(&sharded("cold")), "Distributed by (a) in tier cold");
+        let home = serde_json::json!({"Home": [["a"], 1, 64]});
+        assert_eq!(super::distribution(&home), "Stored in the home of its database");
     }
 }

@@ -30,6 +30,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
         sources: "net/src",
         layers: &[
             "affinity",
+            "saturation",
             "stall_detector",
             "metrics",
             "wakeup",

@@ -127,7 +127,8 @@ impl Comments {
 
 /// Returns the comment keys of a table, its indexes and its constraints.
 fn comment_keys(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
-    let keys = std::iter::once(table.primary_key_id).chain(table.declared_indexes().iter().map(|i| i.id));
+    let keys =
+        std::iter::once(table.primary_key_id).chain(table.declared_indexes().iter().map(|i| i.id));
     let keys = keys.flat_map(|index| [(PG_CLASS, index.0), (PG_CONSTRAINT, index.0)]);
     let checks = table.constraints.checks.iter().map(|check| check.id);
     let constraints = checks.chain(table.constraints.foreign_keys.iter().map(|key| key.id));

@@ -6,6 +6,7 @@
 use basalt_base::{DatabaseId, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
+use basalt_types::schema::{Distribution, RelationKind, TableDef};
 use basalt_types::text_format::truncate_utf8;
 use serde_json::{Value, json};
 
@@ -19,6 +20,8 @@ const LONG_RUNNING_SECONDS: u64 = 5;
 const LONG_RUNNING_MAX: usize = 20;
 /// The maximum number of top statements, of lock waits and of hot buckets reported.
 const TOP_MAX: usize = 10;
+/// The maximum number of tables reported. The largest are kept.
+const TABLES_MAX: usize = 50;
 /// The maximum length of a reported statement text in bytes.
 const TEXT_BYTES_MAX: usize = 500;
 
@@ -63,7 +66,7 @@ pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunningSession> {
 }
 
 /// Renders session counts, alerts, long-running sessions, load, cold storage, top statements, lock
-/// waits and hot buckets as one JSON object. `now` is in microseconds since 2000-01-01 UTC.
+/// waits, hot buckets and tables as one JSON object. `now` is in microseconds since 2000-01-01 UTC.
 pub fn activity_json(activity: &Activity, ring: &RingState, now: i64) -> String {
     let catalog = &ring.catalog;
     let mut alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
@@ -83,6 +86,7 @@ pub fn activity_json(activity: &Activity, ring: &RingState, now: i64) -> String 
         "top_statements": top_statements(activity, catalog),
         "lock_waits": lock_waits(activity, catalog, now),
         "hot_buckets": hot_buckets(activity, ring),
+        "tables": largest_tables(activity, catalog),
     })
     .to_string()
 }
@@ -96,6 +100,37 @@ pub fn table_label(catalog: &Catalog, id: TableId) -> Option<String> {
         (DatabaseId::DEFAULT, schema) => format!("{schema}.{}", table.name),
         (database, schema) => format!("{}.{schema}.{}", databases.name(database), table.name),
     })
+}
+
+fn largest_tables(activity: &Activity, catalog: &Catalog) -> Vec<Value> {
+    let databases = &catalog.databases;
+    let tables = databases.iter().flat_map(|def| databases.objects(def.id).tables.iter());
+    let mut tables: Vec<_> = tables.filter(|table| table.kind == RelationKind::Table).collect();
+    let rows = |table: &TableDef| {
+        let usage = activity.rows.get(&table.id).copied().unwrap_or_default();
+        // Every replica set reports its copy of a global table, as one bucket.
+        if table.is_global() { usage.largest_bucket_rows } else { usage.rows }
+    };
+    tables.sort_by_key(|table| std::cmp::Reverse(rows(table)));
+    let tables = tables.into_iter().take(TABLES_MAX).map(|table| {
+        json!({
+            "table": table_label(catalog, table.id),
+            "placement": placement(table),
+            "rows": rows(table),
+        })
+    });
+    tables.collect()
+}
+
+fn placement(table: &TableDef) -> String {
+    match &table.distribution {
+        Distribution::Global => "global".to_owned(),
+        Distribution::Sharded { tier, .. } if tier.is_home => "home".to_owned(),
+        Distribution::Sharded { columns, tier } => {
+            let names = columns.iter().map(|at| &*table.columns[usize::from(*at)].name);
+            format!("sharded by ({}) in tier {}", Vec::from_iter(names).join(", "), tier.name)
+        }
+    }
 }
 
 fn top_statements(activity: &Activity, catalog: &Catalog) -> Vec<Value> {

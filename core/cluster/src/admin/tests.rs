@@ -197,7 +197,7 @@ fn blocking_session_is_reported_without_query_text() {
     };
     assert_eq!(
         activity_json(&activity, &RingState::new(), 61_000_000),
-        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and blocks 1 other session(s); SELECT pg_terminate_backend(10) terminates it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}},"cold":{},"top_statements":[],"lock_waits":[{"pid":20,"lock":"transactionid","table":null,"waited_us":61000000,"blocking_pids":[10]}],"hot_buckets":[]}"#
+        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and blocks 1 other session(s); SELECT pg_terminate_backend(10) terminates it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}},"cold":{},"top_statements":[],"lock_waits":[{"pid":20,"lock":"transactionid","table":null,"waited_us":61000000,"blocking_pids":[10]}],"hot_buckets":[],"tables":[]}"#
     );
 }
 

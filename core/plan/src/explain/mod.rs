@@ -697,6 +697,7 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
         .note_some("Index Cond", condition)
         .note_some("Filter", filter)
         .note("Buckets", scan_buckets(table, &scan.access))
+        .note_some("Placement", placement(table))
 }
 
 fn point(plan: &PointPlan) -> Node<'_> {
@@ -713,6 +714,18 @@ fn point(plan: &PointPlan) -> Node<'_> {
     Node::new(format!("Point Get using {} on {}", table.primary_key_name, table.name), Vec::new())
         .note("Index Cond", slots.join(" AND "))
         .note("Buckets", by_distribution(table, "one"))
+        .note_some("Placement", placement(table))
+}
+
+/// Names the buckets of `table`, unless it is global or sharded over the tier `default`.
+fn placement(table: &TableDef) -> Option<String> {
+    match &table.distribution {
+        Distribution::Sharded { tier, .. } if tier.is_home => Some("home".to_owned()),
+        Distribution::Sharded { tier, .. } if tier.name != "default" => {
+            Some(format!("tier {}", tier.name))
+        }
+        _ => None,
+    }
 }
 
 fn scan_title(label: &str, name: &str, alias: &str) -> String {
