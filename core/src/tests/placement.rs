@@ -288,7 +288,7 @@ fn child_waits_for_the_deletion_of_a_parent_with_a_global_index() {
     world.expect(0, A, &[(create, "CREATE TABLE")]);
     let (id, number) =
         (accounts_in(&world, 1).next().unwrap(), accounts_in(&world, 2).next().unwrap());
-    for level in ["read committed", "serializable"] {
+    for (level, expected) in [("read committed", "23503"), ("serializable", "Key (number)=")] {
         world.expect(0, A, &[(&format!("insert into card values ({id}, {number})"), "INSERT 0 1")]);
         world.expect(0, A, &[("begin", "BEGIN"), ("delete from card", "DELETE 1")]);
         world.expect(1, B, &[(&format!("begin isolation level {level}"), "BEGIN")]);
@@ -297,7 +297,7 @@ fn child_waits_for_the_deletion_of_a_parent_with_a_global_index() {
         assert_eq!(world.response(1, B), None, "{level}");
         world.expect(0, A, &[("commit", "COMMIT")]);
         world.run(Duration::from_millis(200));
-        assert!(world.received(1, B, "23503"), "{level}: {:?}", world.response(1, B));
+        assert!(world.received(1, B, expected), "{level}: {:?}", world.response(1, B));
         world.expect(1, B, &[("rollback", "ROLLBACK")]);
     }
 }

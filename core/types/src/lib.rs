@@ -20,6 +20,7 @@
 //! | [`schema`], `schema_codec` | table definitions and their encoding |
 //! | [`inverted`] | the terms and queries of inverted indexes |
 //! | [`global_index`] | the hidden tables that enforce unique keys across buckets |
+//! | [`stored_key`] | the key of a table whose primary key lacks a distribution column |
 //! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
 //! | [`stored_name`] | references to objects in stored SQL text |
 //! | [`identifier`], [`lock_tag`] | SQL quoting, and the tags of advisory and table locks |

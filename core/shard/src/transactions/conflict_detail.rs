@@ -49,8 +49,12 @@ impl<'a> ConflictingWrite<'a> {
         let versions = || store.versions(self.table, self.bucket, self.key);
         let row = self.row.or_else(|| versions().find_map(|version| version.row));
         let row = row.and_then(|row| store.decode_row(self.table, row));
+        // The entries of a global index are in a hidden table, whose columns have no names.
+        let named = table.indexed_table().and_then(|id| store.table(id)).unwrap_or(table);
+        let global = named.global_indexes.iter().find(|global| global.table().id == table.id);
         let key = table.declared_key().iter().map(|at| {
-            let column = table.columns.get(usize::from(*at)).filter(|column| !column.hidden)?;
+            let source = global.map_or(Some(at), |of| of.columns().get(usize::from(*at)))?;
+            let column = named.columns.get(usize::from(*source)).filter(|column| !column.hidden)?;
             let value =
                 row.as_ref()?.datum(usize::from(*at)).ok().filter(|value| !value.is_null())?;
             Some((column.name.clone(), text_format::to_string(column.ty, &value)))
@@ -76,8 +80,7 @@ impl<'a> ConflictingWrite<'a> {
                 format!("was changed by a transaction that committed{}", at.unwrap_or_default())
             }
         };
-        // The entries of a global index are in a hidden table.
-        let table = table.indexed_table().and_then(|id| store.table(id)).unwrap_or(table);
+        let table = named;
         let values = vec![format!("{subject} of relation \"{}\" {writer}.", table.name)];
         let redacted_detail = error.fields.detail.clone();
         error.with_quoted_values(QuotedValues {
