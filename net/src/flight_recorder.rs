@@ -159,6 +159,10 @@ where
         self.machine.assign_session(startup, neighbors, number)
     }
 
+    fn report_saturation(&self, percent: u8) {
+        self.machine.report_saturation(percent);
+    }
+
     fn serves_http(&self) -> bool {
         self.machine.serves_http()
     }
