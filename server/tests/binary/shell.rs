@@ -101,7 +101,7 @@ fn scripts_and_commands_run_over_a_url() {
         ("\\di", " t_pkey | index"),
         ("\\dn", " public |"),
         ("\\du", " admin "),
-        ("\\d t", "Indexes:\n    CREATE INDEX i ON public.t USING btree (v)\nDistributed by (id)"),
+        ("\\d t", "Indexes:\n    CREATE INDEX i ON public.t USING btree (v)\nStored in the home"),
         ("\\x\nSELECT 1 AS a", "-[ RECORD 1 ]\na | 1\n"),
         ("\\timing on\nSELECT 1", "Time: "),
         ("SELECT 1;\n\\q\nSELECT 1 / 0;", "(1 row)"),
