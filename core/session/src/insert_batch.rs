@@ -1,8 +1,9 @@
 //! Pipelined executions of one `INSERT`, which run as a single statement.
 //!
-//! Drivers send a batch as many `Bind` and `Execute` messages before one `Sync`. Each execution would
-//! take its own round trips to the replica sets of its row and its sequence. The first `Execute`
-//! therefore looks ahead in the input, and inserts the rows of the executions that follow it too:
+//! Drivers send a batch as many `Bind` and `Execute` messages before one `Sync`. Each execution
+//! would take its own round trips to the replica sets of its row and its sequence. The first
+//! `Execute` therefore looks ahead in the input, and inserts the rows of the executions that follow
+//! it too:
 //!
 //! ```text
 //!   Bind Execute      Bind Execute      Bind Execute      Sync
@@ -10,7 +11,8 @@
 //! ```
 //! All messages are still processed and answered in order. They belong to one transaction, so an
 //! error in any of them also undoes the rows that were inserted ahead of time. If the combined
-//! statement fails, the executions run one by one, so that the right one reports the error.
+//! statement fails, the executions run one by one, so that the right one reports the error. They
+//! get other sequence values than the batch, so if none of them fails, the last one reports it.
 
 use std::sync::Arc;
 
@@ -20,7 +22,7 @@ use basalt_pgwire::{Message, Target};
 use basalt_plan::Prepared;
 use basalt_types::Datum;
 
-use crate::engine::Engine;
+use crate::engine::{Engine, InterruptReason};
 use crate::execution::{self, RowDestination};
 use crate::extended_query::{check_counts, fill_parameters, parameter_type};
 use crate::message_loop::{Session, execution};
@@ -31,22 +33,22 @@ const BATCH_ROWS_MAX: usize = 1_000;
 const BATCH_BYTES_MAX: usize = 128 << 10;
 
 /// The executions ahead in the input that a batch has dealt with.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum BatchState {
     #[default]
     None,
     /// This many executions have already inserted their rows.
     Inserted(usize),
-    /// This many executions must run one by one.
-    Failed(usize),
+    /// This many executions must run one by one. The last one fails with the given error, if any.
+    Failed(usize, Option<Box<SqlError>>),
 }
 
 impl BatchState {
     /// Counts one execution, and returns the state that applies to it.
     fn advance(&mut self) -> BatchState {
-        let next = match *self {
-            BatchState::Inserted(count @ 2..) => BatchState::Inserted(count - 1),
-            BatchState::Failed(count @ 2..) => BatchState::Failed(count - 1),
+        let next = match self {
+            BatchState::Inserted(count @ 2..) => BatchState::Inserted(*count - 1),
+            BatchState::Failed(count @ 2.., error) => BatchState::Failed(*count - 1, error.take()),
             _ => BatchState::None,
         };
         std::mem::replace(self, next)
@@ -63,7 +65,10 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<bool> {
         match self.batch.advance() {
             BatchState::Inserted(_) => return Ok(true),
-            BatchState::Failed(_) => return Ok(false),
+            BatchState::Failed(_, None) => return Ok(false),
+            BatchState::Failed(_, Some(error)) => {
+                return Box::pin(self.fail_batch(name, prepared, *error)).await;
+            }
             BatchState::None => {}
         }
         // Only a statement with a text can tell that it would have to be forwarded.
@@ -87,16 +92,35 @@ impl<E: Engine> Session<E> {
         {
             Ok(_) => self.batch = BatchState::Inserted(following),
             Err(error) if applies_to_every_row(&error) => return Err(error),
-            Err(_) => {
+            Err(error) => {
                 self.roll_back_statement();
-                self.batch = BatchState::Failed(following);
+                let is_about_values = error.state.is_data_error()
+                    || error.state == SqlState::InsufficientPrivilege
+                    || error.state == SqlState::WithCheckOptionViolation;
+                self.batch = BatchState::Failed(following, is_about_values.then(|| error.into()));
             }
         }
         Ok(matches!(self.batch, BatchState::Inserted(_)))
     }
 
-    /// Appends the parameters of the executions of `prepared` that come next in the input to `params`,
-    /// and returns their number. Waits for no further input.
+    /// Runs the last execution of a batch that has failed with `error`. Returns the execution's own
+    /// error if it has one, and otherwise `error`.
+    async fn fail_batch(
+        &mut self,
+        name: &str,
+        prepared: &Arc<Prepared>,
+        error: SqlError,
+    ) -> SqlResult<bool> {
+        let current = self.revalidate(prepared).await?;
+        self.check_may_run(&current)?;
+        let (params, formats) = (&self.portals.get_mut(name)?.params, ResultFormats::default());
+        let execution = execution(&self.context, &self.settings, &current, params, &formats);
+        execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await?;
+        Err(error)
+    }
+
+    /// Appends the parameters of the executions of `prepared` that come next in the input to
+    /// `params`, and returns their number. Waits for no further input.
     fn peek_executions(&mut self, prepared: &Arc<Prepared>, params: &mut Vec<Datum>) -> usize {
         while self.client.connection.buffered_bytes() < BATCH_BYTES_MAX
             && let Some(bytes) = self.client.shared.take_input()
@@ -149,5 +173,7 @@ impl<E: Engine> Session<E> {
 /// Returns whether `error` of a batch would not be avoided by inserting fewer rows.
 fn applies_to_every_row(error: &SqlError) -> bool {
     let is_fatal = matches!(&error.state.code()[..2], "08" | "40" | "57");
-    is_fatal && !error.is_table_changed() || error.state == SqlState::LockNotAvailable
+    // Each execution is entitled to its own `statement_timeout`.
+    let is_avoidable = error.is_table_changed() || *error == InterruptReason::TimedOut.error();
+    is_fatal && !is_avoidable || error.state == SqlState::LockNotAvailable
 }

@@ -71,3 +71,26 @@ fn an_error_is_reported_by_the_execution_that_causes_it() {
         world.expect(0, A, &[("select from t", "SELECT 4")]);
     }
 }
+
+#[test]
+fn new_sequence_values_do_not_hide_an_error() {
+    let mut world = replica_sets(1);
+    let schema = "create table t (id serial primary key, a int); insert into t values (3, 0)";
+    world.expect(0, A, &[(schema, "INSERT 0 1")]);
+    world.exchange(0, A, pipeline("insert into t (a) values ($1)", 1..=5, false));
+    assert!(world.received(0, A, "23505"), "{:?}", world.response(0, A));
+    world.expect(0, A, &[("select from t", "SELECT 1")]);
+}
+
+#[test]
+fn each_execution_has_its_own_timeout() {
+    const B: ConnId = ConnId(2);
+    let mut world = replica_sets(1);
+    world.connect(0, B);
+    world.expect(0, B, &[("create table t (a int primary key)", "CREATE TABLE")]);
+    world.expect(0, B, &[("begin; insert into t values (3)", "INSERT 0 1")]);
+    world.expect(0, A, &[("set statement_timeout = 100", "SET")]);
+    world.exchange(0, A, pipeline("insert into t values ($1)", 1..=4, false));
+    assert!(world.received(0, A, "57014"), "{:?}", world.response(0, A));
+    assert_eq!(completions(&world), 2);
+}
