@@ -111,6 +111,8 @@ pub struct Settings {
     has_savepoint: bool,
     style: FormatSettings,
     encoding: Encoding,
+    /// Whether a setting has ever been reset to its startup value.
+    has_reset: bool,
     /// A counter that increases with every change.
     version: u64,
 }
@@ -204,6 +206,7 @@ impl Settings {
             has_savepoint: false,
             style: FormatSettings::default(),
             encoding: Encoding::UTF8,
+            has_reset: false,
             version: 0,
         }
     }
@@ -483,6 +486,7 @@ impl Settings {
     /// Restores the default of the setting `name` for the session or transaction `scope`, as
     /// `RESET name` and `SET name = DEFAULT` do.
     pub fn reset(&mut self, scope: SetScope, name: &str) -> SqlResult<()> {
+        self.has_reset = true;
         if is_custom(name) {
             self.define_custom(name)?;
             self.change(scope, |overrides| {
@@ -514,6 +518,7 @@ impl Settings {
     }
 
     fn reset_matching(&mut self, is_reset: impl Fn(&str) -> bool) {
+        self.has_reset = true;
         self.change(SetScope::Session, |overrides| {
             overrides.custom.clear();
             overrides.builtin.retain(|at, _| {
@@ -587,6 +592,12 @@ impl Settings {
     /// Returns the settings for shard-aware drivers.
     pub fn routing(&self) -> RoutingSettings {
         self.routing
+    }
+
+    /// Returns whether a setting has been reset. A copy that was made from [`Settings::changed`]
+    /// lacks the startup values for that.
+    pub fn has_reset(&self) -> bool {
+        self.has_reset
     }
 
     /// Returns a counter that increases whenever a setting changes.

@@ -48,6 +48,7 @@ const RESULT_BYTES_MAX: usize = 256 << 10;
 const RESULT_ROWS_MAX: u64 = 100;
 
 /// The response to a routed statement.
+#[derive(Default)]
 pub struct RoutedResult {
     /// The result rows. A `CALL` has one, with its output parameters.
     pub rows: Vec<Vec<Datum>>,
@@ -56,9 +57,11 @@ pub struct RoutedResult {
     pub notices: Vec<SqlError>,
     sequences: SessionSequences,
     has_written: bool,
+    /// The error with which the statement has failed, in which case only `sequences` applies.
+    error: Option<SqlError>,
 }
 
-wire_struct!(RoutedResult { rows, count, notices, sequences, has_written });
+wire_struct!(RoutedResult { rows, count, notices, sequences, has_written, error });
 
 impl RoutedResult {
     /// Returns the command tag of this result of the hosted statement `prepared`.
@@ -200,6 +203,11 @@ pub async fn send(
     arguments: &[Datum],
 ) -> SqlResult<Option<RoutedResult>> {
     let deadline = instance.borrow().leader_wait_deadline();
+    // The leader does not know why a statement was canceled.
+    let explain = |error: SqlError| {
+        let cause = call.interrupt.check().err();
+        cause.filter(|_| error.state == SqlState::QueryCanceled).unwrap_or(error)
+    };
     loop {
         call.interrupt.check()?;
         let Some(group) = destination(&instance.borrow(), call, arguments) else {
@@ -221,7 +229,7 @@ pub async fn send(
                 let mut result: RoutedResult = decode(result).map_err(|_| outcome_unknown())?;
                 call.context.sequences.replace(std::mem::take(&mut result.sequences));
                 call.context.routines.has_committed.set(result.has_written);
-                return Ok(Some(result));
+                return result.error.take().map_or(Ok(Some(result)), |error| Err(explain(error)));
             }
             Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
                 if error.is_bucket_not_owned() || error.is_other_release() {
@@ -232,10 +240,7 @@ pub async fn send(
                     }
                     return Ok(None);
                 }
-                let cause = call.interrupt.check().err();
-                return Err(cause
-                    .filter(|_| error.state == SqlState::QueryCanceled)
-                    .unwrap_or(error));
+                return Err(explain(error));
             }
             Some(RpcOutcome::Response(ResponseKind::LogPosition { .. })) => {}
             None | Some(RpcOutcome::Unknown) => return Err(outcome_unknown()),
@@ -292,7 +297,9 @@ pub async fn serve(
                 if is_deposed && error.state != SqlState::TransactionResolutionUnknown {
                     return Ok(ResponseKind::NotLeader(None));
                 }
-                host.retry(error.clone(), &mut retries)?;
+                if let Err(error) = host.retry(error.clone(), &mut retries) {
+                    return Ok(failure(host, error));
+                }
                 if error.is_table_changed()
                     && prepared.hosted.is_some()
                     && !host.is_current(&prepared)
@@ -304,6 +311,18 @@ pub async fn serve(
         .await
     };
     served.await.unwrap_or_else(ResponseKind::Failed)
+}
+
+/// Returns the response for the final `error` of a routed statement. Its calls of `nextval` remain
+/// in effect, and an error that it has raised itself must not be mistaken for one of the protocol.
+fn failure(host: &SqlHost<'_>, error: SqlError) -> ResponseKind {
+    let is_in_doubt =
+        error.state == SqlState::TransactionResolutionUnknown && !error.fields.is_raised;
+    if is_in_doubt || error.retry_reason.is_some() {
+        return ResponseKind::Failed(error);
+    }
+    let (sequences, error) = (host.context.sequences.borrow().clone(), Some(error));
+    ResponseKind::Payload(encode(&RoutedResult { sequences, error, ..RoutedResult::default() }))
 }
 
 /// Runs a routed statement once, and commits it with its receipt. `values` are the arguments of a
@@ -329,8 +348,9 @@ fn attempt(
         }
     };
     let count = count.and_then(|count| host.fire_deferred(true).map(|()| count));
-    if settings.borrow().version() != version
-        && !settings.borrow().overrides().lasts_like(&overrides)
+    if settings.borrow().has_reset()
+        || settings.borrow().version() != version
+            && !settings.borrow().overrides().lasts_like(&overrides)
     {
         return Err(SqlError::bucket_not_owned());
     }
@@ -346,7 +366,8 @@ fn attempt(
     let sequences = host.context.sequences.borrow().clone();
     let transaction = host.transaction()?;
     let has_written = transaction.has_written();
-    let result = encode(&RoutedResult { rows: rows.rows, count, notices, sequences, has_written });
+    let (rows, error) = (rows.rows, None);
+    let result = encode(&RoutedResult { rows, count, notices, sequences, has_written, error });
     if !has_written {
         return host.commit_durably().map(|()| ResponseKind::Payload(result));
     }

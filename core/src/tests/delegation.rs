@@ -15,6 +15,10 @@ const SCHEMA: &str = "
         case new.kind
           when 'notice' then raise notice 'item %', new.id;
           when 'error' then raise exception 'no item';
+          when 'unknown' then raise exception 'my own' using errcode = '08007';
+          when 'default' then
+            set local app.who to default;
+            raise notice '%.', current_setting('app.who');
           when 'notify' then perform pg_notify('items', 'new');
           when 'setting' then perform set_config('app.last', 'set', false);
           when 'lock' then perform pg_advisory_lock(7);
@@ -100,4 +104,30 @@ fn a_large_result_is_computed_at_the_session() {
     world.expect(0, A, &[(&insert("plain"), "<1>"), ("select * from ids(2)", "SELECT 2")]);
     assert_eq!(requests(&mut world, "select * from ids(3)", "SELECT 3"), ["execute"]);
     world.expect(0, A, &[("select * from ids(500)", "SELECT 500")]);
+}
+
+#[test]
+fn a_failed_statement_runs_once_and_keeps_its_sequence_values() {
+    let mut world = cluster();
+    world.expect(0, A, &[(&insert("plain"), "<1>")]);
+    for (kind, error, last) in [("error", "no item", "<2>"), ("unknown", "my own", "<3>")] {
+        assert_eq!(requests(&mut world, &insert(kind), error), ["execute"]);
+        world.expect(0, A, &[("select '<' || lastval() || '>'", last)]);
+    }
+}
+
+#[test]
+fn a_setting_is_reset_to_the_default_of_its_session() {
+    let mut world = cluster();
+    let database = world.state(0, |state| {
+        let databases = &state.ring.as_ref().unwrap().state.catalog.databases;
+        let names = (0..20).map(|n| format!("tenant_{n}"));
+        names.take_while(|name| databases.by_name(name).is_some()).last().unwrap()
+    });
+    let set_default = format!("alter database {database} set app.who = 'guest'");
+    world.expect(0, A, &[(&set_default, "ALTER DATABASE")]);
+    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+    world.connect_to(0, A, &database);
+    world.expect(0, A, &[("set app.who = 'ann'", "SET"), (&insert("plain"), "<1>")]);
+    world.expect(0, A, &[(&insert("default"), "guest.")]);
 }

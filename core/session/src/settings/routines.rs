@@ -25,7 +25,7 @@ impl SettingOverrides {
 
     /// Returns whether `self` and `other` differ only in values that end with the transaction.
     pub fn lasts_like(&self, other: &SettingOverrides) -> bool {
-        self.lasting() == other.lasting()
+        self.lasting() == other.lasting() && self.custom_names == other.custom_names
     }
 }
 
