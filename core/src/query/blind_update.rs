@@ -16,12 +16,14 @@
 
 use basalt_base::LogIndex;
 use basalt_exec::ExecOutcome;
+use basalt_expr::Expr;
 use basalt_plan::physical::Access;
 use basalt_plan::{Physical, Plan, Prepared};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::Dependency;
 use basalt_shard::txn::Revealed;
-use basalt_types::RowWrite;
+use basalt_types::schema::ColumnIndex;
+use basalt_types::{RowWrite, SqlType};
 
 use super::attempt::StatementAttempt;
 use crate::state::State;
@@ -45,8 +47,28 @@ fn is_blind(prepared: &Prepared) -> bool {
         && prepared.subqueries.is_empty()
         && prepared.foreign_keys.is_none()
         && !access.is_volatile
+        && update.assignments.iter().all(|(column, value)| is_adjustment(value, *column))
         && !update.table.primary_key.iter().any(|column| is_assigned(*column))
         && !unique.flat_map(|index| &index.columns).any(|key| is_assigned(key.column))
+}
+
+/// Returns whether the new `value` of `column` is independent of the row, or only adds to its old
+/// value. No old value can then make it fail, except by an overflow.
+fn is_adjustment(value: &Expr, column: ColumnIndex) -> bool {
+    let adds = |name: &str| ["pl", "mi", "_add", "_sub"].iter().any(|end| name.ends_with(end));
+    let is_number = |ty| {
+        use SqlType::{Float4, Float8, Int2, Int4, Int8, Numeric};
+        matches!(ty, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric)
+    };
+    let is_operand = |operand: &Expr| is_number(operand.ty()) && is_adjustment(operand, column);
+    match value {
+        Expr::Column { index, .. } => *index == usize::from(column),
+        _ if !value.reads_columns() => true,
+        Expr::Call { function, args } => adds(function.name) && args.iter().all(is_operand),
+        Expr::Cast { input, ty, .. } => is_number(*ty) && is_operand(input),
+        Expr::Coalesce { args, .. } => args.iter().all(is_operand),
+        _ => false,
+    }
 }
 
 /// Returns how much the success of `attempt`, which has produced `writes`, reveals about its rows.

@@ -50,6 +50,7 @@ fn every_kind_of_change_is_noticed() {
         ("select 1", blind, point),
         ("select 1", blind, &*format!("{blind} returning balance")),
         ("select 1", blind, &*format!("{blind}; {point}")),
+        ("select 1", blind, "update account set balance = 1 / (balance - 100) where id = {id}"),
         ("select 1", delete, point),
         ("select 1", delete, insert),
         ("select 1", delete, blind),
