@@ -111,11 +111,17 @@ fn keeps_partitions(old: &TableDef, new: &TableDef) -> bool {
     old.partitioning.partitions.iter().all(|partition| remaining.any(|other| other == partition))
 }
 
+type Results = BTreeMap<DefinitionKey, Definition>;
+
+/// The number of statements whose results a transaction refers to before it merges them.
+const PARTS_MAX: usize = 16;
+
 /// A set of lookups with their results in the committed catalog. Uncommitted changes are left out,
 /// because they cannot conflict with their own transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DefinitionReads {
-    results: BTreeMap<DefinitionKey, Definition>,
+    /// The results, in nonempty parts that a transaction shares with the plans of its statements.
+    parts: Vec<Arc<Results>>,
     /// A catalog version in which all results are known to hold, if there is one.
     valid_at: Option<CatalogVersion>,
 }
@@ -127,23 +133,33 @@ impl DefinitionReads {
         for key in keys {
             results.entry(key).or_insert_with_key(|key| key.resolve(catalog));
         }
-        DefinitionReads { results, valid_at: Some(catalog.version) }
+        let parts = if results.is_empty() { Vec::new() } else { vec![Arc::new(results)] };
+        DefinitionReads { parts, valid_at: Some(catalog.version) }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.results.is_empty()
+        self.parts.is_empty()
+    }
+
+    fn results(&self) -> impl Iterator<Item = (&DefinitionKey, &Definition)> {
+        self.parts.iter().flat_map(|part| part.iter())
     }
 
     /// Returns whether the set has `key`, and is known to hold in the catalog `version`.
     pub fn has(&self, key: &DefinitionKey, version: CatalogVersion) -> bool {
-        self.valid_at == Some(version) && self.results.contains_key(key)
+        self.valid_at == Some(version) && self.parts.iter().any(|part| part.contains_key(key))
     }
 
     /// Adds the `later` lookups. Validate this set first, because they can replace its results.
     pub fn absorb(&mut self, later: &DefinitionReads) {
-        for (key, definition) in &later.results {
-            if self.results.get(key) != Some(definition) {
-                self.results.insert(key.clone(), definition.clone());
+        for part in &later.parts {
+            if !self.parts.iter().any(|known| Arc::ptr_eq(known, part)) {
+                self.parts.push(part.clone());
+            }
+        }
+        if self.parts.len() > PARTS_MAX {
+            for part in self.parts.split_off(1) {
+                Arc::make_mut(&mut self.parts[0]).extend(Arc::unwrap_or_clone(part));
             }
         }
         self.valid_at = self.valid_at.filter(|_| self.valid_at == later.valid_at);
@@ -159,13 +175,13 @@ impl DefinitionReads {
     /// Like [`DefinitionReads::validate`], but does not remember the result.
     pub fn hold_in(&self, current: &Catalog) -> bool {
         self.valid_at == Some(current.version)
-            || self.results.iter().all(|(key, found)| found.is_preserved_by(&key.resolve(current)))
+            || self.results().all(|(key, found)| found.is_preserved_by(&key.resolve(current)))
     }
 
     /// Returns whether all results already held in the `earlier` catalog.
     pub fn held_in(&self, earlier: &Catalog) -> bool {
         self.valid_at == Some(earlier.version)
-            || self.results.iter().all(|(key, found)| key.resolve(earlier).is_preserved_by(found))
+            || self.results().all(|(key, found)| key.resolve(earlier).is_preserved_by(found))
     }
 }
 
