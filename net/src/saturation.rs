@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use basalt_core::runtime::Mono;
 
-/// The period over which the load is averaged, so that a burst or one long statement does not count.
+/// The period over which the load is averaged, so that a burst or one long statement does not
+/// count.
 const PERIOD: Duration = Duration::from_secs(60);
 /// The share of a period spent in turns from which the thread is saturated. It is well below 100,
 /// because the thread also reads its sockets between turns.

@@ -1,9 +1,9 @@
 //! The port on which all instances of a process accept clients.
 //!
-//! An application has one URL, but a session costs least on the instance that has its rows. The first
-//! instance of a process therefore reads each client's startup message, asks its
-//! [machine](crate::Machine::assign_session) who should serve that database, and hands the socket over
-//! before any session exists:
+//! An application has one URL, but a session costs least on the instance that has its rows. The
+//! first instance of a process therefore reads each client's startup message, asks its
+//! [machine](crate::Machine::assign_session) who should serve that database, and hands the socket
+//! over before any session exists:
 //!
 //! ```text
 //!   instance 0   accept ─► TLS ─► startup message ─► assign ─┬► its own session

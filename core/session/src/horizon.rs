@@ -12,13 +12,14 @@
 //!                             horizon: B at 70 ┘   └ y was current, and so was x
 //! ```
 //!
-//! Each instance remembers the last commit that each leader has reported to it. A transaction copies
-//! these positions as its *horizon* when it begins, and before it validates all its participants. The
-//! horizon therefore predates the instant at which the earlier reads were current. A version that is
-//! within the horizon and is still the newest was current then too. No clocks are compared.
+//! Each instance remembers the last commit that each leader has reported to it. A transaction
+//! copies these positions as its *horizon* when it begins, and before it validates all its
+//! participants. The horizon therefore predates the instant at which the earlier reads were
+//! current. A version that is within the horizon and is still the newest was current then too. No
+//! clocks are compared.
 //!
-//! The horizon must contain only commits. Followers omit a write that is merely proposed, so another
-//! transaction could see a later write of a different replica set without it.
+//! The horizon must contain only commits. Followers omit a write that is merely proposed, so
+//! another transaction could see a later write of a different replica set without it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -50,5 +50,6 @@ pub mod sequences;
 pub mod table_locks;
 pub mod transactions;
 pub mod txn;
+pub mod write_buffer;
 
 pub use replica::{PreparedOutcome, ShardReplica, ShardSnapshotState, TURN_BYTES, TURN_ROWS};

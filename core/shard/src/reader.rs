@@ -45,6 +45,7 @@ use itertools::Either;
 use super::row_locks::{LockRequest, RowLocks};
 use crate::replica::ShardReplica;
 use crate::txn::{ReadSet, ReadSource};
+use crate::write_buffer::WriteBuffer;
 
 /// One statement's view of the local store and the virtual tables.
 pub struct StoreReader<'a> {
@@ -90,7 +91,7 @@ pub enum BucketCoverage {
 #[derive(Clone, Copy)]
 pub struct TxnOverlay<'a> {
     /// The transaction's uncommitted writes, which are invisible to other transactions.
-    pub writes: &'a Store,
+    pub writes: &'a WriteBuffer,
     /// The [timestamp](crate::transactions::own_writes_ts) at which `writes` are read.
     pub writes_ts: Timestamp,
     /// The entries that `writes` depend on, and that may not be committed.
@@ -111,7 +112,7 @@ pub struct Dependency {
 
 impl<'a> TxnOverlay<'a> {
     /// Returns an overlay of all `writes` for a statement that locks no rows.
-    pub fn new(writes: &'a Store, reads: &'a RefCell<ReadSet>) -> TxnOverlay<'a> {
+    pub fn new(writes: &'a WriteBuffer, reads: &'a RefCell<ReadSet>) -> TxnOverlay<'a> {
         TxnOverlay { writes, writes_ts: Timestamp::MAX, dependencies: &[], reads, locking: None }
     }
 
@@ -298,6 +299,12 @@ impl<'a> StoreReader<'a> {
         if is_local { Ok(shard) } else { Err(SqlError::bucket_not_owned()) }
     }
 
+    /// Returns the transaction's buffered writes for a scan of `table`, unless it is known to have
+    /// none there.
+    fn own_store(&self, table: TableId) -> Option<&'a Store> {
+        self.overlay?.writes.store_with(table)
+    }
+
     /// Returns whether `table` is an uncommitted definition of the reading transaction.
     fn is_own_definition(&self, table: &TableDef) -> bool {
         let own = self.overlay.and_then(|own| own.writes.table(table.id));
@@ -363,7 +370,7 @@ impl Reader for StoreReader<'_> {
         let columns = self.columns_of(table.id);
         reads.add_range(ReadSource { table: table.id, index: None, columns }, &[], None);
         for same_bucket in probe.keys.chunk_by(|a, b| a.0 == b.0) {
-            reads.add_buckets(Some(same_bucket[0].0));
+            reads.add_bucket(same_bucket[0].0);
         }
         probe.filter(|bucket, key| Ok(self.get_unvalidated(table, bucket, key)?.is_some()))
     }
@@ -425,7 +432,10 @@ impl Reader for StoreReader<'_> {
             return Err(SqlError::bucket_not_owned());
         }
         if let Some(own) = self.overlay.filter(|_| !request.skips_validation) {
-            own.reads.borrow_mut().add_buckets(bucket);
+            match bucket {
+                Some(bucket) => own.reads.borrow_mut().add_bucket(bucket),
+                None => own.reads.borrow_mut().add_buckets(request.table.buckets()),
+            }
         }
         let table = request.table.id;
         bucket.into_iter().for_each(|bucket| shard.load.record_read(table, bucket));
@@ -473,9 +483,9 @@ impl Reader for StoreReader<'_> {
                     true => hit,
                     false => IndexHit { seen: VisibleVersion::NONE, ..hit },
                 });
-                match self.overlay {
+                match self.overlay.zip(self.own_store(table)) {
                     None => batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key, hit.seen))),
-                    Some(own) => {
+                    Some((own, writes)) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
                             own.row(table, hit.bucket, hit.primary_key.as_slice()).is_some()
                         };
@@ -484,7 +494,7 @@ impl Reader for StoreReader<'_> {
                                 if is_replaced(&hit) { VisibleVersion::NONE } else { hit.seen };
                             (hit.bucket, hit.index_key, seen)
                         });
-                        let own = own.writes.index_scan(table, index, range, own.writes_ts);
+                        let own = writes.index_scan(table, index, range, own.writes_ts);
                         let own = in_direction(own, backwards)
                             .map(|hit| (hit.bucket, hit.index_key, hit.seen.into_overlay()));
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
@@ -576,8 +586,8 @@ impl StoreReader<'_> {
         table: TableId,
         first: BucketId,
     ) -> impl Iterator<Item = BucketId> + 's {
-        let own =
-            self.overlay.into_iter().flat_map(move |own| own.writes.buckets_from(table, first));
+        let own = self.own_store(table).into_iter();
+        let own = own.flat_map(move |own| own.buckets_from(table, first));
         let (mut own, mut others) = (own.peekable(), store.buckets_from(table, first).peekable());
         std::iter::from_fn(move || {
             let next = own.peek().into_iter().chain(others.peek()).min().copied()?;
@@ -589,7 +599,7 @@ impl StoreReader<'_> {
 
     /// Fails unless `table` has a key directory in `store` and among the transaction's own writes.
     fn check_key_order(&self, store: &Store, table: &TableDef) -> SqlResult<()> {
-        let own = self.overlay.map(|own| own.writes).filter(|own| own.bucket_count(table.id) > 0);
+        let own = self.own_store(table.id).filter(|own| own.bucket_count(table.id) > 0);
         let mut stored = own.into_iter().chain([store]).filter_map(|store| store.table(table.id));
         if stored.all(|stored| stored.has_key_directory()) {
             return Ok(());
@@ -694,8 +704,8 @@ impl<'s> ScanBatch<'s, '_> {
     ) -> bool {
         let backwards = self.position.backwards;
         let rows = store.scan(table, bucket, range, self.snapshot);
-        let own =
-            self.reader.overlay.map(|own| own.writes.scan(table, bucket, range, own.writes_ts));
+        let own = self.reader.own_store(table);
+        let own = own.map(|own| own.scan(table, bucket, range, self.reader.writes_ts()));
         let own = own.filter(|own| own.clone().next().is_some());
         if own.is_none() && !backwards {
             return self.add_stored(bucket, rows);
@@ -720,8 +730,8 @@ impl<'s> ScanBatch<'s, '_> {
         let rows = rows.map(|(bucket, key, seen)| {
             (bucket, key, if shard.ledger.owns(bucket) { seen } else { VisibleVersion::NONE })
         });
-        let own = self.reader.overlay.filter(|own| own.writes.bucket_count(table) > 0);
-        let own = own.map(|own| own.writes.scan_ordered(table, range, own.writes_ts, backwards));
+        let own = self.reader.own_store(table).filter(|own| own.bucket_count(table) > 0);
+        let own = own.map(|own| own.scan_ordered(table, range, self.reader.writes_ts(), backwards));
         let own = own.into_iter().flatten();
         let own = own.map(|(bucket, key, seen)| (bucket, key, seen.into_overlay()));
         self.add_all(OverlayMerge::new(rows, own, backwards))

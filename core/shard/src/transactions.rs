@@ -1,6 +1,6 @@
 //! The leader's state of multi-statement transactions, which use optimistic concurrency control.
 //!
-//! A transaction reads from an MVCC snapshot and buffers its writes in a private store that
+//! A transaction reads from an MVCC snapshot and keeps its writes in a [`WriteBuffer`] that
 //! overlays the rows. At commit, its read set is validated against the writes since its snapshot.
 //! If none conflicts, its writes are proposed as one log entry, so the transaction behaves as if it
 //! had run entirely in that turn. This provides strict serializability without relying on clocks.
@@ -65,6 +65,7 @@ mod statements;
 mod table_uses;
 mod validation;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -86,6 +87,7 @@ use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::row_locks::{LockKey, RowLocks};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
+use crate::write_buffer::WriteBuffer;
 use errors::conflict;
 pub use errors::{read_conflict, transaction_lost, with_conflict_of};
 pub use spill_state::{SpillLimits, SpillTask};
@@ -196,7 +198,7 @@ struct OpenTransaction {
     bucket_changes: u64,
     /// The transaction's uncommitted writes. In place of a log index, each carries its statement
     /// and batch number ([`write_position`]), so that statements can be rolled back.
-    writes: Store,
+    writes: WriteBuffer,
     /// The entries that `writes` depend on, at most one per table.
     dependencies: Vec<Dependency>,
     /// The bytes of the keys and rows that would be committed.
@@ -293,7 +295,7 @@ impl OpenTransaction {
             latest: LatestReads::default(),
             retained: Default::default(),
             bucket_changes: shard.ledger.changes(),
-            writes: Store::with_work(shard.store.work()),
+            writes: WriteBuffer::new(shard.store.work()),
             dependencies: Vec::new(),
             write_bytes: 0,
             write_bytes_before: Vec::new(),
@@ -341,7 +343,8 @@ impl OpenTransaction {
     /// Validates the read set against the writes and bucket migrations since the snapshot.
     fn validity(&mut self, shard: &ShardReplica) -> ReadValidity {
         let holds = |reads: &ReadSet| {
-            let has_moved = || shard.ledger.changed_since(self.bucket_changes, reads.buckets());
+            let has_moved =
+                || shard.ledger.changed_since(self.bucket_changes, |at| reads.depends_on(at));
             // The change may have committed already, and its writes are in other storage.
             let is_replaced = |table| reads.has_read(table) && !self.draft.contains(table);
             reads.is_empty()
@@ -425,7 +428,7 @@ impl OpenTransaction {
             basalt_runtime::sometimes!(
                 "transaction: buffered writes follow a concurrent schema change"
             );
-            self.writes.alter_table(table);
+            self.writes.store_mut().alter_table(table);
             self.spill.note_change();
         }
         Ok(())
@@ -531,7 +534,7 @@ impl Transactions {
     }
 
     /// Returns a transaction's buffered writes, or `None` if it is not open on this leader.
-    pub fn writes_of(&self, id: TransactionId) -> Option<&Store> {
+    pub fn writes_of(&self, id: TransactionId) -> Option<&WriteBuffer> {
         self.open.get(&id).map(|open| &open.writes)
     }
 
@@ -560,13 +563,10 @@ impl Transactions {
     /// Returns whether the transaction's writes may be too large for a single log entry.
     pub fn is_large(&self, id: TransactionId) -> bool {
         let is_large = |open: &OpenTransaction| {
-            let keys = |writes: &Store| -> u64 {
-                writes.tables().map(|table| writes.table_keys(table.id)).sum()
-            };
             let entry_rows = self.entry_rows.unwrap_or(TURN_ROWS);
             open.write_bytes > TURN_BYTES
                 || open.writes.has_spilled_writes()
-                || keys(&open.writes) > entry_rows as u64
+                || open.writes.has_more_keys_than(entry_rows)
         };
         self.open.get(&id).is_some_and(is_large)
     }
@@ -678,8 +678,8 @@ fn check_not_moved(
     progress: TransactionProgress,
     changes: u64,
 ) -> SqlResult<()> {
-    let buckets = || locks.buckets_of(progress.id, progress.completed_statements);
-    if changes != shard.ledger.changes() && shard.ledger.changed_since(changes, Some(&buckets())) {
+    let buckets = LazyCell::new(|| locks.buckets_of(progress.id, progress.completed_statements));
+    if shard.ledger.changed_since(changes, |bucket| buckets.contains(&bucket)) {
         return Err(conflict("rows that it had locked have moved to another replica set"));
     }
     Ok(())

@@ -4,9 +4,9 @@
 //! replica set has the whole database, [delegating](crate::routine::routed) the statement to that
 //! leader takes a single round trip instead.
 //!
-//! The plan does not show what user code will do. It may use no table, or need its session, in which
-//! case the leader sends it back after using up sequence values. A statement therefore first runs at
-//! its session, and is delegated only after an execution that could have been.
+//! The plan does not show what user code will do. It may use no table, or need its session, in
+//! which case the leader sends it back after using up sequence values. A statement therefore first
+//! runs at its session, and is delegated only after an execution that could have been.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 
 use basalt_base::{Timestamp, UserId};
-use basalt_exec::{CommandTag, RowSink};
+use basalt_exec::{CommandTag, RowSink, point_query};
 use basalt_plan::{Plan, PointPlan, Prepared};
 use basalt_session::{Call, Transaction};
 use basalt_shard::reader::StoreReader;
@@ -22,20 +22,20 @@ use crate::txn::table_admission;
 impl State {
     /// Executes a primary key lookup without the general executor, and sends the row to `sink`.
     /// [`State::can_run_locally`] must hold. Returns `None`, without side effects, if `call` is
-    /// another kind of statement or needs the general path, for example because the shard has
-    /// prepared transactions or the row must be read from disk.
+    /// another kind of statement or needs the general path, for example because a prepared
+    /// transaction has written the row, or the row must be read from disk.
     pub fn try_point(
         &mut self,
         call: &Call<'_>,
         sink: &mut dyn RowSink,
     ) -> Option<StatementResult> {
         let Plan::Point(plan) = &call.prepared.plan else { return None };
-        if self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
-            return None;
-        }
         let touches = &call.prepared.access;
         match &call.context.transaction {
+            None if self.is_row_in_doubt(plan, call.params) => None,
             None => self.point(plan, call.params, Timestamp::MAX, sink),
+            // The general path also compares the transaction's earlier reads with prepared writes.
+            Some(_) if self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) => None,
             Some(_) if touches.locks_any_rows() || touches.reads_sequence => None,
             Some(transaction) => self.point_in_transaction(transaction, plan, call, sink),
         }
@@ -53,9 +53,23 @@ impl State {
         let Plan::Point(plan) = &prepared.plan else { return false };
         self.is_shard_leader()
             && !self.is_catalog_behind()
-            && self.shard.as_ref().is_some_and(|shard| !shard.ledger.has_prepared())
+            && !self.is_row_in_doubt(plan, params)
             && self.blocked_table(None, table_admission::uses_of(&prepared.access)).is_none()
             && matches!(self.point(plan, params, Timestamp::MAX, sink), Some((Ok(_), None)))
+    }
+
+    /// Returns whether a prepared transaction may change the row that `plan` finds with `params`.
+    fn is_row_in_doubt(&mut self, plan: &PointPlan, params: &[Datum]) -> bool {
+        let Some(shard) = self.shard.as_ref().filter(|shard| shard.ledger.has_prepared()) else {
+            return false;
+        };
+        let buffer = &mut self.query.resources.key;
+        match point_query::locate(plan, params, buffer) {
+            Ok(Some(bucket)) => {
+                shard.ledger.writer_of(plan.table.id, bucket, buffer.key()).is_some()
+            }
+            Ok(None) | Err(_) => false,
+        }
     }
 
     /// Executes the primary key lookup `plan` with `params` at the timestamp `at`, without regard to

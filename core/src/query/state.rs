@@ -10,7 +10,7 @@ use basalt_base::{DatabaseId, TransactionId};
 use basalt_fiber::StackPool;
 use basalt_plpgsql::Program;
 use basalt_shard::sequences::Sequences;
-use basalt_storage::Store;
+use basalt_shard::write_buffer::WriteBuffer;
 use basalt_types::function_def::FunctionDef;
 
 use super::delegation::Delegation;
@@ -34,7 +34,7 @@ pub struct QueryState {
     pub scheduler: SliceScheduler,
     pub sequences: RefCell<Sequences>,
     /// An empty write buffer, used for statements that track reads but have no buffered writes.
-    pub empty_write_buffer: Store,
+    pub empty_write_buffer: WriteBuffer,
     /// The stacks of the statements' fibers. They are as large as the thread's own, for which the
     /// limits on nesting are chosen.
     pub stacks: Rc<StackPool>,
@@ -52,7 +52,7 @@ impl QueryState {
             resources,
             scheduler: SliceScheduler::default(),
             sequences: RefCell::default(),
-            empty_write_buffer: Store::new(),
+            empty_write_buffer: WriteBuffer::default(),
             stacks: StackPool::new(STACK_BYTES),
             clock_time: Cell::default(),
             programs: BTreeMap::new(),

@@ -1,9 +1,9 @@
 //! Tests of databases whose tables are kept together in a home.
 
-use basalt_base::{DatabaseId, TierBuckets};
+use basalt_base::{BucketId, DatabaseId, TierBuckets};
 
 use super::commit_cost::requests;
-use super::distributed::{replica_sets, served_buckets};
+use super::distributed::{move_bucket, replica_sets, served_buckets};
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -189,4 +189,22 @@ fn only_tables_that_declare_no_placement_go_home() {
     let home = world.state(0, |state| state.ring.as_ref().unwrap().homes()[&DatabaseId::DEFAULT]);
     assert!(!home.has_all_tables);
     world.check_stores();
+}
+
+#[test]
+fn transactions_at_a_home_outlive_the_arrival_of_other_buckets() {
+    for (begin, last, result) in [
+        ("begin", "update team set size = 1", "UPDATE 20"),
+        ("begin read only", "select from member", "SELECT 400"),
+    ] {
+        let mut world = cluster();
+        let (own, foreign) = world.state(0, |state| {
+            let mut buckets = (1..=3000).map(BucketId);
+            let own = state.own_group();
+            (own, buckets.find(|bucket| state.bucket_map.owner(*bucket) != own).unwrap())
+        });
+        world.expect(0, A, &[(begin, "BEGIN"), ("select from team", "SELECT 20")]);
+        move_bucket(&mut world, foreign, own);
+        world.expect(0, A, &[(last, result), ("commit", "COMMIT")]);
+    }
 }

@@ -278,7 +278,8 @@ fn waiters_follow_a_row_to_its_new_distribution_key() {
     assert_eq!(audit(&mut world), 1);
 }
 
-/// Checks that a child locks its parent even if only the parent's index entry is in its replica set.
+/// Checks that a child locks its parent even if only the parent's index entry is in its replica
+/// set.
 #[test]
 fn child_waits_for_the_deletion_of_a_parent_with_a_global_index() {
     let mut world = replica_sets(2);

@@ -88,8 +88,8 @@ thread_local! {
 }
 
 impl World {
-    /// Sends the protocol messages in `request` and runs until `ReadyForQuery`. Returns the time that
-    /// this took, in nanoseconds.
+    /// Sends the protocol messages in `request` and runs until `ReadyForQuery`. Returns the time
+    /// that this took, in nanoseconds.
     pub(super) fn exchange(&mut self, at: usize, conn: ConnId, request: Vec<u8>) -> u64 {
         let began = self.now;
         self.send(at, conn, request);

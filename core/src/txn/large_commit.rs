@@ -371,7 +371,7 @@ pub async fn lock_and_collect_writes<'a>(
         let read_ahead = state.cold.space.options().read_ahead_blocks;
         let buffered = state.transactions.writes_of(progress.id);
         buffered
-            .and_then(|own| own.spilled_rows(read_ahead))
+            .and_then(|own| own.store().spilled_rows(read_ahead))
             .ok_or(LargeCommitError::LeadershipLost)?
     };
     commit.spilled = (!spilled.is_empty()).then_some((progress, spilled));
@@ -382,7 +382,7 @@ pub async fn lock_and_collect_writes<'a>(
         let state = instance.borrow();
         let buffered =
             state.transactions.writes_of(progress.id).ok_or(LargeCommitError::LeadershipLost)?;
-        let batch = buffered.next_writes(last.as_ref(), ROWS_CHECKED_PER_TURN);
+        let batch = buffered.store().next_writes(last.as_ref(), ROWS_CHECKED_PER_TURN);
         last = batch.last().cloned();
         if last.is_none() {
             break;

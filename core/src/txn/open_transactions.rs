@@ -166,7 +166,7 @@ impl State {
             // A read-only transaction needs no validation, because it read one consistent snapshot.
             return transactions.check_intact(shard, progress).map(|()| None);
         }
-        let writes = transactions.validate(shard, progress)?.next_writes(None, usize::MAX);
+        let writes = transactions.validate(shard, progress)?.newest_writes();
         let writes = shard.without_noop_deletes(writes);
         if writes.is_empty() {
             return Ok(None);

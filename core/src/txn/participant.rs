@@ -301,7 +301,7 @@ async fn prepare(
         let wanted = {
             let state = instance.borrow();
             let writes = state.transactions.writes_of(progress.id);
-            writes.map(|writes| Store::memory_for(&writes.next_writes(None, usize::MAX)))
+            writes.map(|writes| Store::memory_for(&writes.newest_writes()))
         };
         wait::pause(instance).await;
         if let Some(wanted) = wanted
@@ -699,7 +699,7 @@ impl State {
         // Deferred checks may remain from when this replica set owned all data.
         self.check_deferred_fks(id, &[])?;
         let (transactions, shard) = self.transactions_and_shard()?;
-        let writes = transactions.validate(shard, progress)?.next_writes(None, usize::MAX);
+        let writes = transactions.validate(shard, progress)?.newest_writes();
         let writes = shard.without_noop_deletes(writes);
         transactions.check_writes(shard, &writes, id)?;
         self.admit(Store::memory_for(&writes))?;

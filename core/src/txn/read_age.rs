@@ -34,8 +34,8 @@ impl State {
         Some(ReadReport { position: self.leader_position()?, unchanged_since: None })
     }
 
-    /// Returns the report on `reads`, which a request with `progress` has made at the snapshot `at`,
-    /// or `None` on a follower.
+    /// Returns the report on `reads`, which a request with `progress` has made at the snapshot
+    /// `at`, or `None` on a follower.
     pub fn read_report(
         &self,
         progress: TransactionProgress,
@@ -58,8 +58,8 @@ impl State {
     /// leader. Call it before any instant at which its reads on another replica set are current.
     ///
     /// A local statement does not wait for the writes that it has read to commit. The transaction
-    /// orders them before the later writes to the rows that it reads elsewhere, so a reader that sees
-    /// those must not miss them.
+    /// orders them before the later writes to the rows that it reads elsewhere, so a reader that
+    /// sees those must not miss them.
     pub fn publish_local_reads(&mut self, transaction: &Transaction) {
         if transaction.has_participant(self.own_group())
             && let Some(shard) = &mut self.shard

@@ -1,16 +1,16 @@
 //! The writes of an autocommit statement that travel with the first phase of its commit.
 //!
-//! A statement normally locks and buffers its writes on one replica set after another, so that it can
-//! wait for locks without causing deadlocks. Most locks are free, though. The first attempt of a
-//! small statement therefore sends each replica set its share together with the `Prepare` or
+//! A statement normally locks and buffers its writes on one replica set after another, so that it
+//! can wait for locks without causing deadlocks. Most locks are free, though. The first attempt of
+//! a small statement therefore sends each replica set its share together with the `Prepare` or
 //! `Validate` request:
 //!
 //! ```text
 //!   in order   lock A ─► write B ─► write C ─► prepare B, C ─► validate A ─► decide
 //!   at once                           write and prepare B, C ─► lock and validate A ─► decide
 //! ```
-//! A participant that would have to wait refuses instead. The transaction then aborts, which releases
-//! its other locks, and the statement runs again in order.
+//! A participant that would have to wait refuses instead. The transaction then aborts, which
+//! releases its other locks, and the statement runs again in order.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

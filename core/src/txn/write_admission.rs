@@ -9,7 +9,7 @@ use basalt_plan::Prepared;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::schema_change::ShardDraft;
-use basalt_storage::Store;
+use basalt_shard::write_buffer::WriteBuffer;
 
 use crate::errors::no_leader;
 use crate::state::{InstanceHandle, State};
@@ -206,7 +206,8 @@ impl State {
     /// lock or a freeze.
     pub fn is_commit_delayed(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
-        let is_frozen = |writes: &Store| writes.tables().any(|table| self.is_frozen(table.id));
+        let is_frozen =
+            |writes: &WriteBuffer| writes.tables().any(|table| self.is_frozen(table.id));
         self.is_commit_locked_out(id) || writes.is_some_and(is_frozen)
     }
 }

@@ -12,8 +12,8 @@
 //!
 //! Storage and execution see an ordinary key and an ordinary index. Code that presents the
 //! constraint to users, or resolves their references to it, uses [`TableDef::declared_key`] and
-//! [`TableDef::declared_indexes`]. The key index has the constraint's OID, so foreign keys, comments
-//! and partitions keep referring to it when the distribution changes.
+//! [`TableDef::declared_indexes`]. The key index has the constraint's OID, so foreign keys,
+//! comments and partitions keep referring to it when the distribution changes.
 
 use crate::schema::{ColumnIndex, IndexColumn, IndexDef, IndexMethod, TableDef};
 

@@ -1,7 +1,7 @@
 //! Key families: the sets of columns that identify the same kind of entity, such as a warehouse.
 //!
-//! Two columns are in one family if their values hash alike, and a foreign key or a join equates them.
-//! Many schemas declare no foreign keys, so conventional names link columns too:
+//! Two columns are in one family if their values hash alike, and a foreign key or a join equates
+//! them. Many schemas declare no foreign keys, so conventional names link columns too:
 //!
 //! | column | is linked to |
 //! |---|---|

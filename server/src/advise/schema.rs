@@ -68,7 +68,8 @@ pub struct Table {
     pub columns: Vec<Column>,
     /// Empty if the table has no primary key.
     pub primary_key: Vec<usize>,
-    /// The columns of each unique index, including that of the primary key. Expressions are omitted.
+    /// The columns of each unique index, including that of the primary key. Expressions are
+    /// omitted.
     pub unique_keys: Vec<Vec<usize>>,
     pub foreign_keys: Vec<ForeignKey>,
     pub bytes: u64,

@@ -2,8 +2,8 @@
 //!
 //! The statistics do not say which statements share a transaction. The search therefore chooses one
 //! [key family](super::families) as the *anchor*, and assumes that a transaction uses one value of
-//! it. A transaction is then local if each of its statements needs only the bucket of that value and
-//! global tables.
+//! it. A transaction is then local if each of its statements needs only the bucket of that value
+//! and global tables.
 //!
 //! For each candidate anchor, every table starts with its preferred placement. The search then
 //! changes one table at a time while that raises the score. Ties, as when there are no statistics,
@@ -25,7 +25,8 @@ const ANCHORS_MAX: usize = 32;
 /// The result of the search.
 #[derive(Debug)]
 pub struct Advice {
-    /// The columns of the anchor. A column that is a whole primary key comes first, if there is one.
+    /// The columns of the anchor. A column that is a whole primary key comes first, if there is
+    /// one.
     pub anchor: Vec<ColumnRef>,
     /// The placement of each table.
     pub placements: Vec<Placement>,

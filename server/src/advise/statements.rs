@@ -2,7 +2,8 @@
 //!
 //! A column is *fixed* if a conjunct of a `WHERE` or `ON` clause equates it to a parameter, or to
 //! another fixed column. The analysis is syntactic, and yields an estimate: it does not see through
-//! views, functions, triggers or policies. It reports a statement as unknown rather than miss a table.
+//! views, functions, triggers or policies. It reports a statement as unknown rather than miss a
+//! table.
 
 use std::collections::BTreeSet;
 
@@ -288,8 +289,8 @@ impl Walker<'_> {
         accesses.find_map(|at| Some((at, self.tables[self.accesses[at].table].column(name)?)))
     }
 
-    /// Resolves a table's name. The statistics lack the search path, so an unqualified name that the
-    /// advisor's path does not find must be unique in the database.
+    /// Resolves a table's name. The statistics lack the search path, so an unqualified name that
+    /// the advisor's path does not find must be unique in the database.
     fn find_table(&self, name: &ObjectName) -> Analysis<usize> {
         let mut parts = parts(name);
         let (name, schema) = (parts.pop().ok_or(Skipped::Unknown)?, parts.pop());

@@ -78,7 +78,8 @@ impl StoreReader<'_> {
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
-        if let Some(spilled) = self.overlay.and_then(|own| own.writes.spilled_writes(table))
+        if let Some(spilled) =
+            self.overlay.and_then(|own| own.writes.built_store()?.spilled_writes(table))
             && let Some(row) =
                 spilled.get(bucket, key, self.writes_ts()).map_err(|wait| self.fail(wait.into()))?
         {
@@ -267,7 +268,7 @@ impl<'c> ColdScan<'c> {
     }
 
     fn own_writes(&self) -> Option<&'c Store> {
-        self.reader.overlay.map(|own| own.writes)
+        self.reader.own_store(self.request.table.id)
     }
 
     fn bucket(&self, bucket: BucketId, batch: &mut Batch<'_, '_>) -> Result<bool, ColdWait> {

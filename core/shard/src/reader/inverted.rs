@@ -87,7 +87,7 @@ impl<'s> InvertedScan<'s, '_> {
     }
 
     fn own_writes(&self) -> Option<&'s Store> {
-        self.reader.overlay.map(|own| own.writes)
+        self.reader.own_store(self.request.table.id)
     }
 
     /// Returns the places that have entries for the rows that the statement can see.

@@ -116,12 +116,7 @@ impl OpenTransaction {
     /// Returns whether the transaction has read or written any of `buckets`, or relies on all of
     /// them.
     fn uses_any(&self, buckets: &BTreeSet<BucketId>) -> bool {
-        let has_read =
-            |reads: &ReadSet| reads.buckets().is_none_or(|read| !read.is_disjoint(buckets));
-        let has_written = |table| {
-            let first = buckets.first().copied().unwrap_or(BucketId::GLOBAL);
-            self.writes.buckets_from(table, first).any(|bucket| buckets.contains(&bucket))
-        };
+        let has_read = |reads: &ReadSet| buckets.iter().any(|bucket| reads.depends_on(*bucket));
         // Only a replica set that has all rows can check deferred constraints by itself.
         let has_deferred = !self.deferred_checks.is_empty() || !self.constraint_modes.is_empty();
         self.has_global_snapshot()
@@ -129,6 +124,6 @@ impl OpenTransaction {
             || has_deferred
             || has_read(&self.reads)
             || has_read(&self.latest.reads)
-            || self.writes.tables().any(|table| has_written(table.id))
+            || self.writes.buckets().any(|bucket| buckets.contains(&bucket))
     }
 }

@@ -66,7 +66,7 @@ impl Transactions {
             // Without writes, nothing has kept other transactions from rewriting the table, so the
             // buffer's indexes may be for other column types.
             if open.writes.table_keys(table) == 0 {
-                open.writes.drop_table(table);
+                open.writes.store_mut().drop_table(table);
                 open.spill.forget_table(table);
             }
             return Ok(true);
@@ -75,7 +75,7 @@ impl Transactions {
         if !open.build_indexes(definition) {
             return Ok(false);
         }
-        open.writes.create_table(definition.clone());
+        open.writes.store_mut().create_table(definition.clone());
         open.reads.widen_dropped_indexes(definition);
         open.latest.reads.widen_dropped_indexes(definition);
         open.draft.definitions.insert(table, definition.clone());
@@ -115,7 +115,7 @@ impl Transactions {
         let live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
         for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
             open.draft.has_discarded_writes |= open.writes.table_keys(*table) > 0;
-            open.writes.drop_table(*table);
+            open.writes.store_mut().drop_table(*table);
             open.spill.forget_table(*table);
         }
         let is_current =
@@ -176,17 +176,17 @@ impl OpenTransaction {
             };
             let mut with_new = TableRef::unwrap_or_clone(table.clone());
             with_new.indexes.retain(|index| own.has_index(index.id));
-            if self.writes.index_being_built(table.id) != Some(new.id) {
-                self.writes.abandon_index(table.id);
-                self.writes.alter_table(with_new.clone().into());
-                self.writes.begin_index(table, new.id);
+            if self.writes.store().index_being_built(table.id) != Some(new.id) {
+                self.writes.store_mut().abandon_index(table.id);
+                self.writes.store_mut().alter_table(with_new.clone().into());
+                self.writes.store_mut().begin_index(table, new.id);
             }
             let rows = REDEFINED_ROWS_MAX as usize;
-            if self.writes.fill_index(table.id, rows) == rows {
+            if self.writes.store_mut().fill_index(table.id, rows) == rows {
                 return false;
             }
             with_new.indexes.push(new.clone());
-            self.writes.alter_table(with_new.into());
+            self.writes.store_mut().alter_table(with_new.into());
         }
         true
     }

@@ -1,6 +1,6 @@
 //! Adds the reads, writes and deferred checks of a statement to its transaction.
 
-use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress};
+use basalt_base::{SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
 use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
@@ -102,9 +102,7 @@ impl Transactions {
         let tables = writes.iter().map(|write| write.table).dedup();
         let tables = tables.filter_map(|table| shard.store.table(table));
         for table in tables {
-            if open.writes.table(table.id).is_none() {
-                open.writes.create_table(table.clone());
-            }
+            open.writes.add_table(table);
             // A distributed statement announces only the tables of its first batch, but the commit
             // must lock and validate all of them.
             if !open.draft.is_private(table.id) {
@@ -112,8 +110,7 @@ impl Transactions {
                 open.table_versions.entry(table.id).or_insert_with(version);
             }
         }
-        let position = write_position(number, part);
-        open.writes.apply(position, Timestamp(position.0), writes);
+        open.writes.apply(write_position(number, part), writes);
         open.lock_writes(&mut self.locks, &shard.store, progress, writes);
         open.spill.note_writes(&shard.store, writes);
         Ok(())

@@ -28,8 +28,7 @@ impl OpenTransaction {
         }
         let last = self.last.min(done);
         let position = LogIndex(write_position(last + 1, 0).0 - 1);
-        self.writes.undo_above(position, usize::MAX);
-        self.writes.undo_spilled_above(position);
+        self.writes.undo_all_above(position);
         self.spill.note_change();
         let retained = self.write_bytes_before.partition_point(|(statement, _)| *statement <= last);
         if let Some((_, bytes)) = self.write_bytes_before.drain(retained..).next() {

@@ -45,13 +45,14 @@ impl OpenTransaction {
     /// Returns the table whose buffered writes must be spilled next, if any.
     fn table_to_spill(&self, limit: u64) -> Option<TableId> {
         let bytes = |(table, writes): (&TableId, &u64)| {
-            (self.writes.table_bytes(*table) + writes * WRITE_OVERHEAD_BYTES, *table)
+            (self.writes.store().table_bytes(*table) + writes * WRITE_OVERHEAD_BYTES, *table)
         };
         let tables = || self.spill.writes.iter().map(bytes);
         if tables().map(|(bytes, _)| bytes).sum::<u64>() >= limit {
             return tables().max().map(|(_, table)| table);
         }
-        let is_partly_spilled = |table: &TableId| self.writes.spilled_writes(*table).is_some();
+        let is_partly_spilled =
+            |table: &TableId| self.writes.store().spilled_writes(*table).is_some();
         self.spill.writes.keys().copied().filter(|_| self.spill.is_final).find(is_partly_spilled)
     }
 }
@@ -106,7 +107,7 @@ impl Transactions {
 
     /// Returns the write buffer that `task` works on, or `None` if its transaction has ended.
     pub fn spilling_buffer(&mut self, task: &Rc<SpillTask>) -> Option<&mut Store> {
-        self.open_for(task).map(|open| &mut open.writes)
+        self.open_for(task).map(|open| open.writes.store_mut())
     }
 
     /// Ends `task`, so that another can start even while handles of it remain.
@@ -149,7 +150,7 @@ impl Transactions {
             basalt_runtime::sometimes!("cold: a transaction spills its writes");
             open.spill.writes.remove(&table);
         }
-        spill.install(&mut open.writes);
+        spill.install(open.writes.store_mut());
     }
 
     /// Releases the locks that the transaction `id` has for its buffered writes to `table`.
@@ -162,7 +163,7 @@ impl Transactions {
             // The commit checks only the rows that it writes. A lock that precedes the write must
             // therefore stay, because the write alone could be rolled back.
             let is_written = || {
-                let oldest = open.writes.versions(table, *bucket, key.as_slice()).next();
+                let oldest = open.writes.store().versions(table, *bucket, key.as_slice()).next();
                 oldest.is_some_and(|write| write.log_index < write_position(statement + 1, 0))
             };
             let may_remove_key = is_referenced && *mode == RowLock::Update;

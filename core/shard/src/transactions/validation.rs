@@ -1,19 +1,17 @@
 //! Checks whether a transaction's reads, locks and writes still allow it to commit.
 
-use basalt_base::{BucketId, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
-use basalt_storage::Store;
+use basalt_base::{SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
 use basalt_types::RowWrite;
 
 use super::{ReadValidity, Transactions, check_not_moved, conflict};
 use crate::replica::ShardReplica;
+use crate::write_buffer::WriteBuffer;
 
 impl Transactions {
     /// Returns whether this replica set owns all buckets that the transaction has written to.
     pub fn owns_written_buckets(&self, shard: &ShardReplica, id: TransactionId) -> bool {
-        let Some(writes) = self.writes_of(id) else { return true };
-        let mut buckets =
-            writes.tables().flat_map(|table| writes.buckets_from(table.id, BucketId(0)));
-        buckets.all(|bucket| shard.ledger.owns(bucket))
+        let is_owned = |bucket| shard.ledger.owns(bucket);
+        self.writes_of(id).is_none_or(|writes| writes.buckets().all(is_owned))
     }
 
     /// Returns whether the transaction may still write, that is, whether its read set is valid.
@@ -71,7 +69,7 @@ impl Transactions {
         &mut self,
         shard: &ShardReplica,
         progress: TransactionProgress,
-    ) -> SqlResult<&Store> {
+    ) -> SqlResult<&WriteBuffer> {
         let open = self.resume(shard, progress)?;
         let changed = |(table, version): (&TableId, &Option<u64>)| {
             shard.store.incompatible_since(*table) != *version

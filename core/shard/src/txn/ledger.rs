@@ -338,10 +338,10 @@ impl Ledger {
         large.map(|(id, _)| *id)
     }
 
-    /// Returns the prepared transaction that writes the key of `write` or has intents in its table.
-    fn writer_of(&self, write: &RowWrite) -> Option<TransactionId> {
-        let location = (write.table, write.bucket, Key::new(&write.key));
-        self.large_writer_to(write.table).or_else(|| self.writers.get(&location).copied())
+    /// Returns the prepared transaction that writes `key` or has intents in its table.
+    pub fn writer_of(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<TransactionId> {
+        let location = (table, bucket, Key::new(key));
+        self.large_writer_to(table).or_else(|| self.writers.get(&location).copied())
     }
 
     /// Returns any prepared transaction that writes to `table`.
@@ -364,7 +364,8 @@ impl Ledger {
         if !self.has_prepared() {
             return None;
         }
-        let mut writers = writes.iter().filter_map(|write| self.writer_of(write));
+        let mut writers =
+            writes.iter().filter_map(|write| self.writer_of(write.table, write.bucket, &write.key));
         writers.find(|writer| Some(*writer) != transaction)
     }
 
@@ -634,13 +635,12 @@ impl Ledger {
         self.departures
     }
 
-    /// Returns whether the ownership of one of `buckets` (any bucket if `None`) may have changed
+    /// Returns whether the ownership of a bucket that `is_used` accepts may have changed
     /// since [`Ledger::changes`] returned `changes`.
-    pub fn changed_since(&self, changes: u64, buckets: Option<&BTreeSet<BucketId>>) -> bool {
+    pub fn changed_since(&self, changes: u64, is_used: impl Fn(BucketId) -> bool) -> bool {
         let count = (self.changes - changes) as usize;
-        let Some(buckets) = buckets else { return count > 0 };
         count > self.changed.len()
-            || self.changed.iter().rev().take(count).any(|bucket| buckets.contains(bucket))
+            || self.changed.iter().rev().take(count).any(|bucket| is_used(*bucket))
     }
 
     // Undo

@@ -25,7 +25,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use basalt_base::{BucketId, IndexId, TableId, Timestamp};
+use basalt_base::{BucketId, IndexId, TableId, TierBuckets, Timestamp};
 use basalt_plan::ColumnSet;
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
@@ -56,7 +56,8 @@ pub struct ReadSet {
     /// The primary keys for which only the existence of a row was read.
     presences: BTreeSet<(TableId, BucketId, Key)>,
     buckets: BTreeSet<BucketId>,
-    has_read_all_buckets: bool,
+    /// The buckets of the tables that were scanned as a whole.
+    scanned_buckets: Vec<TierBuckets>,
 }
 
 /// The table and index that ranges belong to, and the columns that were used of their rows.
@@ -120,15 +121,22 @@ impl ReadSet {
         existed.is_err() || existed.ok() != exists()
     }
 
-    /// Records a scan of one bucket, or of all buckets if `bucket` is `None`.
-    pub fn add_buckets(&mut self, bucket: Option<BucketId>) {
-        self.buckets.extend(bucket);
-        self.has_read_all_buckets |= bucket.is_none();
+    /// Records a scan of one bucket.
+    pub fn add_bucket(&mut self, bucket: BucketId) {
+        self.buckets.insert(bucket);
     }
 
-    /// Returns the buckets that were read, or `None` if all were.
-    pub fn buckets(&self) -> Option<&BTreeSet<BucketId>> {
-        (!self.has_read_all_buckets).then_some(&self.buckets)
+    /// Records a scan of all `buckets` of a table.
+    pub fn add_buckets(&mut self, buckets: TierBuckets) {
+        if !self.scanned_buckets.contains(&buckets) {
+            self.scanned_buckets.push(buckets);
+        }
+    }
+
+    /// Returns whether the reads are invalid once `bucket` has arrived or left.
+    pub fn depends_on(&self, bucket: BucketId) -> bool {
+        let is_in = |scanned: &TierBuckets| bucket == BucketId::GLOBAL || scanned.contains(bucket);
+        self.buckets.contains(&bucket) || self.scanned_buckets.iter().any(is_in)
     }
 
     /// Records a scan of the keys from `start` (inclusive) to `end` (exclusive, unbounded if
@@ -145,7 +153,7 @@ impl ReadSet {
         self.ranges.is_empty()
             && self.presences.is_empty()
             && self.buckets.is_empty()
-            && !self.has_read_all_buckets
+            && self.scanned_buckets.is_empty()
     }
 
     /// Returns whether any read of `table` is recorded.
@@ -170,7 +178,7 @@ impl ReadSet {
     pub fn absorb(&mut self, other: ReadSet) {
         merge_sets(&mut self.buckets, other.buckets);
         merge_sets(&mut self.presences, other.presences);
-        self.has_read_all_buckets |= other.has_read_all_buckets;
+        other.scanned_buckets.into_iter().for_each(|buckets| self.add_buckets(buckets));
         if self.ranges.is_empty() {
             self.ranges = other.ranges;
             return;
@@ -293,7 +301,7 @@ impl ReadSet {
         }
         for (source, ranges) in &self.ranges {
             let are_few_keys = source.index.is_none()
-                && !self.has_read_all_buckets
+                && self.scanned_buckets.is_empty()
                 && (1..=VERSION_LOOKUPS_MAX).contains(&(ranges.ends.len() * self.buckets.len()))
                 && ranges.ends.values().all(|end| *end == RangeEnd::AtStart);
             if !are_few_keys {
