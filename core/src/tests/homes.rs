@@ -193,17 +193,22 @@ fn only_tables_that_declare_no_placement_go_home() {
 
 #[test]
 fn transactions_at_a_home_outlive_the_arrival_of_other_buckets() {
-    for (begin, last, result) in [
-        ("begin", "update team set size = 1", "UPDATE 20"),
-        ("begin read only", "select from member", "SELECT 400"),
+    for (begin, concurrent, last, result) in [
+        ("begin", "select", "update team set size = 1", "UPDATE 20"),
+        ("begin", "update team set size = 1", "select from member", "SELECT 400"),
+        ("begin read only", "update team set size = 1", "select from member", "SELECT 400"),
     ] {
         let mut world = cluster();
+        world.connect(0, B);
+        world.expect(0, B, &[("alter system set governor_move_buckets = false", "ALTER")]);
+        world.run(Duration::from_secs(5));
         let (own, foreign) = world.state(0, |state| {
             let mut buckets = (1..=3000).map(BucketId);
             let own = state.own_group();
             (own, buckets.find(|bucket| state.bucket_map.owner(*bucket) != own).unwrap())
         });
-        world.expect(0, A, &[(begin, "BEGIN"), ("select from team", "SELECT 20")]);
+        world.expect(0, A, &[(begin, "BEGIN"), ("select size from team", "SELECT 20")]);
+        world.expect(0, B, &[(concurrent, "Z")]);
         move_bucket(&mut world, foreign, own);
         world.expect(0, A, &[(last, result), ("commit", "COMMIT")]);
     }

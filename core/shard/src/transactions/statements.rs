@@ -1,6 +1,8 @@
 //! The start and the end of a transaction's statements, and the snapshots that they read.
 
-use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_base::{
+    BucketId, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
+};
 use basalt_exec::Memory;
 use basalt_runtime::Mono;
 use basalt_storage::Store;
@@ -10,6 +12,19 @@ use super::{
     OpenTransaction, ReadValidity, Transactions, conflict, read_conflict, transaction_lost,
 };
 use crate::replica::{ShardReplica, TURN_ROWS};
+
+impl OpenTransaction {
+    /// Returns whether rows of the tables that the transaction uses may have arrived or left since its
+    /// snapshot.
+    fn has_moved_tables(&self, shard: &ShardReplica) -> bool {
+        shard.ledger.changed_since(self.bucket_changes, |bucket| {
+            let mut tables = self.table_versions.keys().map(|table| shard.store.table(*table));
+            bucket == BucketId::GLOBAL
+                || self.draft.pins_buckets
+                || tables.any(|table| table.is_none_or(|table| table.buckets().contains(bucket)))
+        })
+    }
+}
 
 impl Transactions {
     /// Starts a statement that uses `tables` in the transaction that `progress` identifies, and
@@ -101,10 +116,9 @@ impl Transactions {
                     "a table was created or rewritten after this transaction's snapshot",
                 ));
             }
-            return if open.bucket_changes == moves {
-                Ok(open.snapshot_ts)
-            } else {
-                Err(read_conflict())
+            return match open.has_moved_tables(shard) {
+                true => Err(read_conflict()),
+                false => Ok(open.snapshot_ts),
             };
         }
         let mut validity = ReadValidity::Valid;
@@ -115,7 +129,7 @@ impl Transactions {
             }
         }
         let needs_newest = open.had_prepared || open.draft.pins_buckets;
-        if open.bucket_changes != moves || needs_newest && validity != ReadValidity::Valid {
+        if open.has_moved_tables(shard) || needs_newest && validity != ReadValidity::Valid {
             // The old snapshot is unusable, because it lacks migrated rows, prepared writes, or the
             // rows that a table lock or a schema change must cover.
             return Err(match validity {
