@@ -27,10 +27,11 @@ use basalt_core::runtime::{ConnKind, Event};
 use bytes::Bytes;
 
 use crate::flow_control::FlowControl;
+use crate::greeting::read_greeting;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, WriteBufferId, yield_once};
 use crate::metrics::add;
 use crate::platform::{Listener, Platform, TlsNegotiation, Writer, with_timeout};
-use crate::shared_port::{Greeting, read_greeting};
+use crate::shared_port::Greeting;
 use crate::slab::ConnSlab;
 use crate::write_buffer::WriteBuffer;
 

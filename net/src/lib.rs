@@ -32,6 +32,7 @@ mod fd_limit;
 pub mod flight_recorder;
 pub mod flow_control;
 pub mod frame;
+mod greeting;
 pub mod handshake;
 pub mod http;
 pub mod inbound;

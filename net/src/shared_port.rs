@@ -13,19 +13,11 @@
 //! authenticates the client itself.
 
 use std::any::Any;
-use std::future::poll_fn;
-use std::io;
 
-use basalt_core::pgwire::{Connection, ConnectionEvent, Startup};
-use bytes::{Buf, Bytes, BytesMut};
+use basalt_core::pgwire::Startup;
+use bytes::Bytes;
 
-use crate::inbox::Inbox;
-use crate::platform::{Platform, write_all};
-
-/// The size of an `SSLRequest` or `GSSENCRequest`, each of which is answered with one byte.
-const ENCRYPTION_REQUEST_BYTES: usize = 8;
-
-/// A connection that no thread is polling, in a form that only its [`Platform`] understands.
+/// A connection that no thread is polling, in a form that only its [platform](crate::platform::Platform) understands.
 pub type DetachedSocket = Box<dyn Any + Send>;
 
 /// A client on its way to another instance of the process.
@@ -44,35 +36,4 @@ pub struct Greeting {
     pub received: Bytes,
     /// The startup message in `received`, or `None` if they are anything else or were not examined.
     pub startup: Option<Box<Startup>>,
-}
-
-/// Reads the first message of a client, after declining its requests for encryption.
-///
-/// # Errors
-/// The errors of the socket, or `UnexpectedEof` if the client disconnects first.
-pub async fn read_greeting<P: Platform, M: 'static>(
-    inbox: &Inbox<P, M>,
-    reader: &mut P::Reader,
-    writer: &mut P::Writer,
-) -> io::Result<Greeting> {
-    // The parser limits the size of the message, and with it that of `received`.
-    let (mut parser, mut received) = (Connection::new(0), BytesMut::new());
-    loop {
-        let read = poll_fn(|context| inbox.poll_read(reader, context, Bytes::copy_from_slice));
-        let bytes = read.await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        received.extend_from_slice(&bytes);
-        parser.push(bytes);
-        let mut replies = Vec::new();
-        let startup = match parser.next(&mut replies) {
-            ConnectionEvent::Wait => {
-                received.advance(replies.len() * ENCRYPTION_REQUEST_BYTES);
-                write_all(writer, replies.into()).await?;
-                continue;
-            }
-            ConnectionEvent::Startup(startup) => Some(Box::new(startup)),
-            // The instance cancels the statement or reports the error.
-            _ => None,
-        };
-        return Ok(Greeting { received: received.freeze(), startup });
-    }
 }

@@ -91,11 +91,12 @@ impl Prepared {
         };
         // A batch computes all rows of `Values` before it projects any.
         let is_volatile = |exprs: &[Expr]| exprs.iter().any(Expr::is_volatile);
+        let reorders_calls = || is_volatile(&rows[0]) && is_volatile(exprs);
         // Its foreign keys are checked at the end, when a later row could be the parent.
         let mut keys = self.foreign_keys.iter().flat_map(|plan| &plan.keys);
         let access = &self.access;
         matches!((&rows[..], &insert.on_conflict), ([_], OnConflict::Error))
-            && !(is_volatile(&rows[0]) && is_volatile(exprs))
+            && !reorders_calls()
             && !exprs.iter().any(has_parameter)
             && !keys.any(|key| key.child == key.parent)
             && !self.params.is_empty()
@@ -103,7 +104,9 @@ impl Prepared {
             && self.hosted.is_none()
             && self.subqueries.is_empty()
             && self.outer_params == 0
-            && !(access.may_wait || access.has_lasting_effects || access.notifies)
+            && !access.may_wait
+            && !access.has_lasting_effects
+            && !access.notifies
     }
 
     /// Converts an `INSERT` that [may be batched](Prepared::may_be_batched) to one that inserts a

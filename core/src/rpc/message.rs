@@ -46,7 +46,6 @@ pub struct Msg {
 
 /// The payload of a peer message.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "requests are too frequent to allocate each one")]
 pub enum Body {
     /// The Raft messages of one turn for one peer, batched across groups.
     Raft(Vec<(GroupId, raft::Message)>),

@@ -25,6 +25,7 @@ use super::message::{BootId, Request, RequestKind, ResponseKind};
 
 /// The outcome of an RPC.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every outcome is a response")]
 pub enum RpcOutcome {
     Response(ResponseKind),
     /// The request was definitely not executed, for example because no leader was reachable before

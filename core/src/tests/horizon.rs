@@ -15,7 +15,7 @@ fn read(id: u32) -> String {
 fn cluster() -> (World, Vec<u32>) {
     let mut world = replica_sets(3);
     world.connect(1, B);
-    let ids = Vec::from(one_account_per_set(&world, 3));
+    let ids = one_account_per_set(&world, 3);
     ids.iter().for_each(|id| world.expect(0, A, &[(&read(*id), "<100>")]));
     (world, ids)
 }
