@@ -504,7 +504,7 @@ impl<'p> Execution<'p> {
             hosted: None,
         };
         ready!(self.final_stages.advance(writes, &context))?;
-        writes.take_outcome(tag, slice).map(Ok)
+        writes.take_outcome(tag, &context)
     }
 
     /// Runs the main query or DML statement, sending its result rows to `sink`, and returns its

@@ -302,3 +302,35 @@ fn child_waits_for_the_deletion_of_a_parent_with_a_global_index() {
         world.expect(1, B, &[("rollback", "ROLLBACK")]);
     }
 }
+
+/// Checks that a writer that waits for a row holds none of its index entries, wherever they are.
+#[test]
+fn writers_of_one_indexed_row_do_not_deadlock() {
+    let mut world = replica_sets(3);
+    world.connect(1, B);
+    world.expect(0, A, &[(PROJECT, "CREATE TABLE"), ("drop table task", "DROP TABLE")]);
+    let schema = "create table coded (id int primary key, code int unique)";
+    world.expect(0, A, &[(schema, "CREATE TABLE")]);
+    let keys: Vec<u32> = (1..=3).flat_map(|set| accounts_in(&world, set).take(1)).collect();
+    let begin = "begin isolation level read committed";
+    let changes = [
+        ("project", "delete from project"),
+        ("project", "update project set tenant = tenant + 1"),
+        ("coded", "update coded set code = code + 1"),
+    ];
+    for (table, change) in changes {
+        for (id, other) in keys.iter().flat_map(|id| keys.iter().map(move |other| (id, other))) {
+            let fill = format!("delete from {table}; insert into {table} values ({id}, {other})");
+            let lock = format!("select from {table} where id = {id} for update");
+            let change = format!("{change} where id = {id}");
+            world.expect(0, A, &[(&fill, "INSERT 0 1"), (begin, "BEGIN"), (&lock, "SELECT 1")]);
+            world.expect(1, B, &[(begin, "BEGIN")]);
+            world.query(1, B, &change);
+            world.run(Duration::from_millis(200));
+            world.expect(0, A, &[(&change, "TE 1"), ("rollback", "ROLLBACK")]);
+            world.run(Duration::from_millis(200));
+            assert!(world.received(1, B, "TE 1"), "{change}: {:?}", world.response(1, B));
+            world.expect(1, B, &[("commit", "COMMIT")]);
+        }
+    }
+}

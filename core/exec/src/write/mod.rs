@@ -42,7 +42,7 @@ use basalt_base::SqlResult;
 use basalt_plan::Prepared;
 use basalt_types::RowWrite;
 
-use crate::{CommandTag, ExecContext, ExecOutcome, Slice};
+use crate::{CommandTag, ExecContext, ExecOutcome};
 use foreign_keys::{ConstraintModes, DeferredFkCheck, KeyQueue};
 use triggers::TriggerQueue;
 use write_set::WriteSets;
@@ -124,8 +124,16 @@ impl<'p> StatementWrites<'p> {
     }
 
     /// Returns the writes and locks of the finished statement with its
-    /// command `tag`, or `Pending` if the time `slice` runs out first.
-    pub fn take_outcome(&mut self, tag: CommandTag, slice: &Slice) -> Poll<ExecOutcome> {
+    /// command `tag`, or `Pending` if the time slice runs out first.
+    pub fn take_outcome(
+        &mut self,
+        tag: CommandTag,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<ExecOutcome>> {
+        if self.output.is_empty() && context.reader.is_remote() {
+            self.sets.lock_indexed_rows(context.reader)?;
+        }
+        let slice = context.slice;
         while let Some(count) = self.sets.drain_some(&mut self.output) {
             slice.charge_rows(count.div_ceil(CHANGES_PER_ROW));
             if slice.is_exhausted() {
@@ -134,7 +142,7 @@ impl<'p> StatementWrites<'p> {
         }
         let (writes, locks) =
             (std::mem::take(&mut self.output), std::mem::take(&mut self.sets.locks));
-        Poll::Ready(ExecOutcome { tag, writes, locks })
+        Poll::Ready(Ok(ExecOutcome { tag, writes, locks }))
     }
 
     /// Frees about `count` buffered changes. Returns false once none are left.

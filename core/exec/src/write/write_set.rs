@@ -174,6 +174,24 @@ impl<'p> WriteSets<'p> {
         Ok(())
     }
 
+    /// Selects the first stored rows for locking whose changes also reach a global index. A
+    /// coordinator buffers writes by replica set, and could otherwise hold an index entry while it
+    /// waits for the row, whose holder needs that entry.
+    pub fn lock_indexed_rows(&self, reader: &dyn Reader) -> SqlResult<()> {
+        for set in self.tables.iter().filter(|set| set.rules.table.has_global_indexes()) {
+            let changes_keys = set.indexes.iter().any(|index| index.count() > 0);
+            for (bucket, change) in set.rows.changes().take(EARLY_LOCKS_MAX) {
+                let mode = match (change.removes_stored, &change.value) {
+                    (true, None) => RowLock::Update,
+                    (true, Some(_)) if changes_keys => RowLock::NoKeyUpdate,
+                    _ => continue,
+                };
+                reader.lock_row(set.rules.table, bucket, &change.key, mode.into())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Moves a few changes to `writes`, in the order of bucket and key. The tables follow each
     /// other in the order of their first use, so the rows of a command are locked before those of
     /// its referential actions. Returns the number of changes, or `None` if none were left.
