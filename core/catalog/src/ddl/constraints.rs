@@ -15,7 +15,7 @@ use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, Deferral, IndexDef,
 use super::relation_names::{NameAllocator, choose_name};
 use super::resolve::check_index_count;
 use super::table_builder::TableBuilder;
-use super::{CheckRequest, ConstraintRequest, DropOptions, Resolver, check_name};
+use super::{CheckRequest, ConstraintRequest, DropOptions, Relation, Resolver, check_name};
 
 impl Resolver<'_> {
     /// Adds `CHECK` constraints to a table, keeping its checks sorted by name.
@@ -95,13 +95,20 @@ impl Resolver<'_> {
             ConstraintRequest::UsingIndex { name, index, is_primary, deferral } => {
                 let position = index_for_key(&builder.table, index)?;
                 if name != index {
-                    NameAllocator::new(&self.catalog.tables, &builder.table.schema).claim(name)?;
+                    self.check_index_name(&builder.table, name)?;
                     let message = format!(
                         "ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index \"{index}\" to \"{name}\""
                     );
                     self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
                 }
-                let name = check_constraint_name(&builder.table, name)?;
+                // A hidden key has the name of the primary key, and is replaced by it.
+                let replaces_key = *is_primary
+                    && *deferral == Deferral::NotDeferrable
+                    && *name == builder.table.primary_key_name;
+                let name = match replaces_key {
+                    true => name.clone(),
+                    false => check_constraint_name(&builder.table, name)?,
+                };
                 match (is_primary, deferral) {
                     (true, Deferral::NotDeferrable) => self.make_primary(builder, position, name),
                     (false, Deferral::NotDeferrable) => {
@@ -126,6 +133,21 @@ impl Resolver<'_> {
                 }
             }
         }
+    }
+
+    /// Checks that an index of `table`, as the statement has left it so far, can be called `name`.
+    fn check_index_name(&self, table: &TableDef, name: &str) -> SqlResult<()> {
+        let is_dropped = match self.catalog.tables.relation(&table.schema, name) {
+            Some(Relation::Index(owner, index)) if owner == table.id => {
+                !table.has_index(index)
+                    && (index != table.primary_key_id || !table.has_primary_key())
+            }
+            _ => false,
+        };
+        if !is_dropped {
+            NameAllocator::new(&self.catalog.tables, &table.schema).claim(name)?;
+        }
+        Ok(())
     }
 
     /// Replaces the table's unique index at `position` with a deferrable key called `name`. That needs
