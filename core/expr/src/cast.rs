@@ -414,10 +414,16 @@ fn convert_array(
     to: SqlType,
     context: &TextContext<'_>,
 ) -> SqlResult<Datum> {
-    let (Some(from), Some(to)) = (from.element(), to.element()) else {
+    let (Some(source), Some(target)) = (from.element(), to.element()) else {
         return Err(cannot_cast(from, to));
     };
-    array.map(|element| convert(element.clone(), from, to, context)).map(Datum::Array)
+    let array = array.map(|element| convert(element.clone(), source, target, context))?;
+    if from.is_vector() == to.is_vector() || array.is_empty() {
+        return Ok(Datum::Array(array));
+    }
+    // The subscripts of a vector start at 0, although its value is stored with a lower bound of 1.
+    let dimensions = array.lengths().starting_at(&[i32::from(to.is_vector())])?;
+    Ok(Datum::Array(Array::new(dimensions, array.to_vec())))
 }
 
 fn convert_text(

@@ -316,13 +316,15 @@ impl ExprBuilder {
             Ok(function) => self.note_use(function),
             Err(error) => return self.function_style_cast(name, args, error),
         };
-        let counts_from_zero = types.first().is_some_and(|ty| ty.is_vector());
-        let call = self.call_function(function, args)?;
-        // Subscripts of an `int2vector` start at 0, whereas those of an array start at 1.
-        if counts_from_zero && matches!(name, "array_lower" | "array_upper") {
-            return self.binary("-", call, Expr::constant(Datum::Int4(1), SqlType::Int4));
+        let mut args = args;
+        // The bounds of an `int2vector` are those of the array that it converts to.
+        if matches!(name, "array_dims" | "array_lower" | "array_upper")
+            && let Some(array) = types.first().filter(|ty| ty.is_vector())
+            && let Some(array) = array.element().and_then(SqlType::array)
+        {
+            args[0] = self.coerce(args[0].clone(), array, -1, CastContext::Implicit)?;
         }
-        Ok(call)
+        self.call_function(function, args)
     }
 
     /// Interprets the call `name(args)` as a cast of its only argument to the type `name`. Fails
