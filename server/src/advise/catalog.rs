@@ -34,7 +34,7 @@ const UNIQUE_KEYS: &str = "
     SELECT indrelid::int8, indisprimary, (string_to_array(indkey::text, ' '))[1:indnkeyatts]::int2[]
     FROM pg_index WHERE indisunique ORDER BY indexrelid";
 const FOREIGN_KEYS: &str = "
-    SELECT conrelid::int8, conkey, confrelid::int8, confkey
+    SELECT conrelid::int8, conkey, confrelid::int8, confkey, 'n' IN (confdeltype, confupdtype)
     FROM pg_constraint WHERE contype = 'f' ORDER BY oid";
 
 /// Runs `query` and converts each row to the tuple `T`, which has `width` fields.
@@ -96,11 +96,17 @@ pub fn read_tables(connection: &mut Connection, tier: &str) -> Result<Vec<Table>
         }
         tables[at].unique_keys.push(key);
     }
-    for (oid, own, referenced_oid, referenced) in rows(connection, 4, FOREIGN_KEYS)? {
+    for (oid, own, referenced_oid, referenced, sets_null) in rows(connection, 5, FOREIGN_KEYS)? {
         let Some((&at, &parent)) = roots.get(&oid).zip(roots.get(&referenced_oid)) else {
             continue;
         };
         let (columns, referenced) = (columns(oid, own), columns(referenced_oid, referenced));
+        if sets_null {
+            for column in &columns {
+                let column = &mut tables[at].columns[*column];
+                column.has_nulls |= column.is_nullable;
+            }
+        }
         tables[at].foreign_keys.push(ForeignKey { columns, parent, referenced });
     }
     Ok(tables)

@@ -34,6 +34,8 @@ pub fn run(arguments: &AdviseArguments) -> Result<ExitCode> {
     }
     let connection = &mut Connection::open(target)?;
     let tier = catalog::default_tier(connection)?;
+    // A policy that hides rows would also hide their NULL values. This makes it an error.
+    connection.execute("SET row_security = off")?;
     let mut tables = catalog::read_tables(connection, &tier)?;
     let workload = catalog::read_workload(connection, &tables)?;
     print_stdout(&match advise_without_nulls(connection, &mut tables, &workload)? {

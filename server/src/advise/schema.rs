@@ -17,7 +17,7 @@ pub struct Column {
     /// A name that is equal for types whose equal values map to the same bucket.
     pub hash_type: String,
     pub is_nullable: bool,
-    /// Whether the column is known to contain a NULL, so that it cannot be a distribution key.
+    /// Whether the column is known to need NULL values, so that it cannot be a distribution key.
     pub has_nulls: bool,
 }
 

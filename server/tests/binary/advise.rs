@@ -74,6 +74,7 @@ fn tables_with_serial_keys_are_distributed_by_tenant() {
         CREATE TABLE event (tenant_id int NOT NULL, day int) PARTITION BY RANGE (day);
         CREATE TABLE event_0 PARTITION OF event DEFAULT;
         CREATE TABLE note (tenant_id int);
+        CREATE TABLE review (tenant_id int REFERENCES tenants ON DELETE SET NULL);
         INSERT INTO plan VALUES (1, 'free');
         INSERT INTO tenants SELECT g, 1 FROM generate_series(1, 9) g;
         INSERT INTO "Project" (tenant_id) SELECT id FROM tenants;
@@ -93,6 +94,7 @@ fn tables_with_serial_keys_are_distributed_by_tenant() {
         "event_0 BY (tenant_id)",
         "note SET (tier = 'default')",
         "plan GLOBALLY",
+        "review SET (tier = 'default')",
         "task BY (tenant_id)",
         "tenants BY (id)",
     ];
