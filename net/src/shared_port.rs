@@ -17,7 +17,8 @@ use std::any::Any;
 use basalt_core::pgwire::Startup;
 use bytes::Bytes;
 
-/// A connection that no thread is polling, in a form that only its [platform](crate::platform::Platform) understands.
+/// A connection that no thread is polling, in a form that only its
+/// [platform](crate::platform::Platform) understands.
 pub type DetachedSocket = Box<dyn Any + Send>;
 
 /// A client on its way to another instance of the process.

@@ -168,8 +168,8 @@ impl WriteBuffer {
         seen
     }
 
-    /// Returns the newest write to each key, in the order of table, bucket and key. Spilled writes are
-    /// not included.
+    /// Returns the newest write to each key, in the order of table, bucket and key. Spilled writes
+    /// are not included.
     pub fn newest_writes(&self) -> Vec<RowWrite> {
         match self.built_store() {
             Some(store) => store.next_writes(None, usize::MAX),
@@ -189,8 +189,8 @@ impl WriteBuffer {
         self.list.tables.insert(before, table.clone());
     }
 
-    /// Adds `writes` at `position`, unless that has already been applied. Writes to tables that have
-    /// not been [added](WriteBuffer::add_table) are skipped.
+    /// Adds `writes` at `position`, unless that has already been applied. Writes to tables that
+    /// have not been [added](WriteBuffer::add_table) are skipped.
     pub fn apply(&mut self, position: LogIndex, writes: &[RowWrite]) {
         if self.built_store().is_some()
             || self.list.writes.len() + writes.len() > LISTED_WRITES_MAX

@@ -14,8 +14,8 @@ use super::{
 use crate::replica::{ShardReplica, TURN_ROWS};
 
 impl OpenTransaction {
-    /// Returns whether rows of the tables that the transaction uses may have arrived or left since its
-    /// snapshot.
+    /// Returns whether rows of the tables that the transaction uses may have arrived or left since
+    /// its snapshot.
     fn has_moved_tables(&self, shard: &ShardReplica) -> bool {
         shard.ledger.changed_since(self.bucket_changes, |bucket| {
             let mut tables = self.table_versions.keys().map(|table| shard.store.table(*table));
