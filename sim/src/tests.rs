@@ -122,6 +122,11 @@ fn change_order_still_exposes_its_bug() {
     assert!(failure.message.contains("the changes differ from the statements"), "{failure:?}");
 }
 
+#[test]
+fn logins_with_a_password_avoid_the_arbiter() {
+    assert_eq!(run(&plan_of(&[Databases, Arbiter, Passwords, Calm], 0)).failure, None);
+}
+
 /// The installer of a schema takes a client ID, and an arbiter refuses logins with a password.
 #[test]
 fn site_loss_is_measured_by_its_probes_and_audited_on_the_arbiter() {

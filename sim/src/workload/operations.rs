@@ -101,8 +101,8 @@ pub fn client(
     let mut options = plan.session_options();
     options.timeout_ms.take_if(|_| !matches!(role, Role::Worker { .. }));
     // An arbiter accepts clients only on its admin socket.
-    options.has_password &=
-        work.stays_on.is_none_or(|node| plan.topology.tier_of(node) != NodeTier::Arbiter);
+    let is_arbiter = |node| plan.topology.tier_of(node) == NodeTier::Arbiter;
+    options.has_password &= !work.stays_on.is_some_and(is_arbiter);
     options.reads = options.reads.and_then(|_| ReadOptions::of_client(id, &work.ops));
     // The probes of an outage use the registers beside any workload.
     let workload = plan.features.iter().find(|of| of.dimension() == Dimension::Operations);
@@ -114,6 +114,9 @@ pub fn client(
             role,
             options,
             is_calm: plan.faults.is_empty(),
+            refusing_nodes: (0..plan.topology.tiers.len() as u16)
+                .filter(|node| options.has_password && is_arbiter(*node))
+                .collect(),
             history: history.clone(),
             codec: Codec::new(id, options),
             database: None,
@@ -141,6 +144,8 @@ struct Runner {
     role: Role,
     options: SessionOptions,
     is_calm: bool,
+    /// The nodes that are known to refuse this client.
+    refusing_nodes: Vec<u16>,
     history: Rc<RefCell<History>>,
     codec: Codec,
     /// The number of the connection's database, or `None` for the default database.
@@ -290,6 +295,7 @@ impl Runner {
                 self.session.pinned_node = None;
             }
             if let Some(node) = self.session.choose_node()
+                && !(is_login && self.refusing_nodes.contains(&node))
                 && self.session.dial(node, self.options.has_password).await
             {
                 if is_login {
