@@ -15,20 +15,36 @@ pub type Slot = usize;
 /// The number of a block or loop within its routine.
 pub type LabelId = usize;
 
-/// The variables of a trigger function that describe its invocation, with their types.
-pub const TRIGGER_VARIABLES: [(&str, SqlType); 12] = [
-    ("new", SqlType::Record),
-    ("old", SqlType::Record),
-    ("tg_name", SqlType::Name),
-    ("tg_when", SqlType::Text),
-    ("tg_level", SqlType::Text),
-    ("tg_op", SqlType::Text),
-    ("tg_relid", SqlType::Oid),
-    ("tg_relname", SqlType::Name),
-    ("tg_table_name", SqlType::Name),
-    ("tg_table_schema", SqlType::Name),
-    ("tg_nargs", SqlType::Int4),
-    ("tg_argv", SqlType::TextArray),
+/// A property of a trigger's invocation that its function can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TriggerVariable {
+    New,
+    Old,
+    Name,
+    When,
+    Level,
+    Operation,
+    TableOid,
+    TableName,
+    TableSchema,
+    ArgumentCount,
+    Arguments,
+}
+
+/// The names and types of the variables of a trigger function.
+pub const TRIGGER_VARIABLES: [(&str, SqlType, TriggerVariable); 12] = [
+    ("new", SqlType::Record, TriggerVariable::New),
+    ("old", SqlType::Record, TriggerVariable::Old),
+    ("tg_name", SqlType::Name, TriggerVariable::Name),
+    ("tg_when", SqlType::Text, TriggerVariable::When),
+    ("tg_level", SqlType::Text, TriggerVariable::Level),
+    ("tg_op", SqlType::Text, TriggerVariable::Operation),
+    ("tg_relid", SqlType::Oid, TriggerVariable::TableOid),
+    ("tg_relname", SqlType::Name, TriggerVariable::TableName),
+    ("tg_table_name", SqlType::Name, TriggerVariable::TableName),
+    ("tg_table_schema", SqlType::Name, TriggerVariable::TableSchema),
+    ("tg_nargs", SqlType::Int4, TriggerVariable::ArgumentCount),
+    ("tg_argv", SqlType::TextArray, TriggerVariable::Arguments),
 ];
 
 /// A parsed function, procedure or `DO` block.
@@ -43,10 +59,8 @@ pub struct Program {
     pub(crate) outputs: Vec<Slot>,
     /// The variable `$0`, which has the result type, if that is polymorphic.
     pub(crate) result: Option<Slot>,
-    /// The first of the [`TRIGGER_VARIABLES`], in a trigger function.
-    pub(crate) trigger: Option<Slot>,
-    /// Whether the body may name one of those whose names start with `tg_`.
-    pub(crate) describes_trigger: bool,
+    /// The [`TRIGGER_VARIABLES`] that the body names, or `None` if this is not a trigger function.
+    pub(crate) trigger: Option<Vec<(Slot, TriggerVariable)>>,
     pub(crate) found: Slot,
     pub(crate) body: Block,
     pub(crate) options: Options,

@@ -12,6 +12,8 @@ use basalt_session::settings::SettingOverrides;
 use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
 use basalt_types::schema::TableRef;
 
+use super::function::Routine;
+
 /// The call stack of a host, and the work that its routines have not finished.
 #[derive(Default)]
 pub struct Frames {
@@ -20,6 +22,8 @@ pub struct Frames {
     pub caller: Caller,
     /// The innermost routine that the interpreter is running.
     pub trace: Option<Rc<Trace>>,
+    /// The functions that were looked up most recently, the latest first.
+    pub routines: Vec<Rc<Routine>>,
     /// The changes that hosted statements have not written yet, oldest first, each with its statement.
     pub pending: Vec<(Arc<Prepared>, PendingWrites)>,
     /// The snapshots of the running hosted statements, innermost last. Those that are taken come first.

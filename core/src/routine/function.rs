@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TransactionId};
 use basalt_catalog::ddl::built_in_routines::{VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::Host;
@@ -25,6 +25,16 @@ use crate::query::state::ProgramKey;
 const CALLS_MAX: u32 = 1_000;
 /// The maximum number of parsed routines that an instance keeps.
 const PROGRAMS_MAX: usize = 1_024;
+/// The number of functions that a host finds again without the catalog.
+const RECENT_ROUTINES_MAX: usize = 8;
+
+/// A function that a host has looked up.
+pub struct Routine {
+    def: Arc<FunctionDef>,
+    program: Rc<Program>,
+    /// The key, the transaction that has recorded the lookup, and the catalog version.
+    lookup: (ProgramKey, Option<TransactionId>, CatalogVersion),
+}
 
 /// The role and settings to restore when a routine with clauses returns.
 pub(super) struct Caller {
@@ -45,14 +55,13 @@ impl SqlHost<'_> {
         if function.oid == 0 {
             return Ok(Datum::Int4(self.frames.current.triggers.cast_signed()));
         }
-        let def = self.definition(function.oid)?;
+        let Routine { def, program, .. } = &*self.routine(function.oid, 0)?;
         if def.is_strict && arguments.iter().any(Datum::is_null) {
             return Ok(if body.is_set { Datum::Array(Vec::new().into()) } else { Datum::Null });
         }
-        let program = self.program(&def, 0)?;
         let call = FunctionCall { arguments, types: function.args, result: body.row };
         let frame = Frame { owns_transaction: false, ..self.frames.current };
-        Ok(match self.enter(&def, frame, |host| program.call_function(host, &call))? {
+        Ok(match self.enter(def, frame, |host| program.call_function(host, &call))? {
             Returned::Value(value) => value,
             Returned::Set(rows, _) => Datum::Array(rows.into()),
         })
@@ -63,12 +72,12 @@ impl SqlHost<'_> {
         if [VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN].contains(&call.trigger.function) {
             return super::vector_trigger::update_vector(call).map(Some);
         }
-        let def = self.definition(call.trigger.function)?;
         // The plans of a trigger function depend on the row type.
-        let program = self.program(&def, call.table.id.0)?;
+        let Routine { def, program, .. } =
+            &*self.routine(call.trigger.function, call.table.id.0)?;
         let outer = self.frames.current;
         let frame = Frame { triggers: outer.triggers + 1, owns_transaction: false, ..outer };
-        self.enter(&def, frame, |host| program.call_trigger(host, call))
+        self.enter(def, frame, |host| program.call_trigger(host, call))
     }
 
     /// Runs a PL/pgSQL procedure or a `DO` block, and returns the values of its output parameters.
@@ -89,6 +98,21 @@ impl SqlHost<'_> {
     pub(super) fn read_definitions(&mut self, reads: &DefinitionReads) -> SqlResult<()> {
         let valid = self.instance.borrow().read_definitions(&self.context, reads);
         valid.map_err(|error| self.doom(error))
+    }
+
+    /// Returns the function `oid` with the [program](SqlHost::program) for `variant`.
+    fn routine(&mut self, oid: u32, variant: u32) -> SqlResult<Rc<Routine>> {
+        let key = ProgramKey { database: self.context.database, routine: oid, variant };
+        let transaction = self.context.transaction.as_ref().map(|own| own.id());
+        let lookup = (key, transaction, self.engine().catalog_version(&self.context));
+        if let Some(known) = self.frames.routines.iter().find(|known| known.lookup == lookup) {
+            return Ok(known.clone());
+        }
+        let def = self.definition(oid)?;
+        let routine = Rc::new(Routine { program: self.program(&def, variant)?, def, lookup });
+        self.frames.routines.truncate(RECENT_ROUTINES_MAX - 1);
+        self.frames.routines.insert(0, routine.clone());
+        Ok(routine)
     }
 
     fn definition(&mut self, oid: u32) -> SqlResult<Arc<FunctionDef>> {

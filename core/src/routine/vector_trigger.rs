@@ -15,9 +15,8 @@ use basalt_types::{Datum, SqlType, text_search};
 /// Returns the new row of `call` with its vector computed.
 pub(super) fn update_vector(call: &TriggerCall<'_>) -> SqlResult<Vec<Datum>> {
     let misuse = |reason: &str| SqlError::internal(format!("tsvector_update_trigger: {reason}"));
-    let row = call.new.as_ref().filter(|_| call.trigger.timing == TriggerTiming::Before);
-    let mut row =
-        row.ok_or_else(|| misuse("must be fired BEFORE INSERT or UPDATE for row"))?.clone();
+    let row = call.new_fields().filter(|_| call.trigger.timing == TriggerTiming::Before);
+    let mut row = row.ok_or_else(|| misuse("must be fired BEFORE INSERT or UPDATE for row"))?;
     let [target, configuration, sources @ ..] = &call.trigger.arguments[..] else {
         return Err(misuse("arguments must be tsvector_field, ts_config, text_field1, ..."));
     };
@@ -28,7 +27,8 @@ pub(super) fn update_vector(call: &TriggerCall<'_>) -> SqlResult<Vec<Datum>> {
     let sources = sources.collect::<SqlResult<Vec<usize>>>()?;
     let configuration = configuration_of(call, configuration, &row)?;
     // An update of only the vector is kept, as in PostgreSQL.
-    let is_changed = |at: &usize| call.old.as_ref().is_none_or(|old| old[*at] != row[*at]);
+    let old = call.old_fields();
+    let is_changed = |at: &usize| old.as_ref().is_none_or(|old| old[*at] != row[*at]);
     if is_changed(&target) && !sources.iter().any(is_changed) {
         return Ok(row);
     }

@@ -151,10 +151,22 @@ pub struct TriggerCall<'a> {
     pub trigger: &'a TriggerDef,
     pub event: TriggerEvent,
     pub row_type: CompositeType,
-    /// The visible columns of the rows, or `None` if the event has no such row.
-    pub old: Option<Vec<Datum>>,
-    pub new: Option<Vec<Datum>>,
+    /// All columns of the rows, or `None` if the event has no such row.
+    pub(crate) old: Option<&'a [Datum]>,
+    pub(crate) new: Option<&'a [Datum]>,
     pub transition_tables: &'a [TransitionTable],
+}
+
+impl TriggerCall<'_> {
+    /// Returns the fields of `OLD`, or `None` if the event has no old row.
+    pub fn old_fields(&self) -> Option<Vec<Datum>> {
+        self.old.map(|row| visible(self.table, row))
+    }
+
+    /// Returns the fields of `NEW`, or `None` if the event has no new row.
+    pub fn new_fields(&self) -> Option<Vec<Datum>> {
+        self.new.map(|row| visible(self.table, row))
+    }
 }
 
 /// The old or new versions of all rows that a statement has changed.
@@ -198,8 +210,8 @@ impl DeferredTrigger {
             trigger: &self.trigger,
             event: self.event,
             row_type: self.row_type,
-            old: self.change.old.as_deref().map(|row| visible(&self.table, row)),
-            new: self.change.new.as_deref().map(|row| visible(&self.table, row)),
+            old: self.change.old.as_deref(),
+            new: self.change.new.as_deref(),
             transition_tables: &[],
         }
     }

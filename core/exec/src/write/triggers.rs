@@ -202,8 +202,8 @@ impl Group {
     fn call<'g>(
         &'g self,
         trigger: &'g BoundTrigger,
-        old: Option<&[Datum]>,
-        new: Option<&[Datum]>,
+        old: Option<&'g [Datum]>,
+        new: Option<&'g [Datum]>,
     ) -> TriggerCall<'g> {
         let ChangedTable { table, row_type, .. } = &*self.table;
         TriggerCall {
@@ -211,8 +211,8 @@ impl Group {
             trigger: &trigger.def,
             event: self.event,
             row_type: *row_type,
-            old: old.map(|row| visible(table, row)),
-            new: new.map(|row| visible(table, row)),
+            old,
+            new,
             transition_tables: &[],
         }
     }
@@ -253,6 +253,10 @@ impl Group {
                 return Ok(false);
             };
             let Some(new) = new.as_deref_mut() else { continue };
+            if result.len() == new.len() {
+                *new = result;
+                continue;
+            }
             let places = table.columns.iter().zip(new).filter(|(column, _)| !column.hidden);
             for ((_, place), value) in places.zip(result) {
                 *place = value;

@@ -124,7 +124,8 @@ impl Interpreter<'_> {
                 }
             }
             StatementKind::Return(value) => {
-                self.returned = value.as_ref().map(|value| self.evaluate(value)).transpose()?;
+                self.returned =
+                    value.as_ref().map(|value| self.evaluate_last(value)).transpose()?;
                 return Ok(Flow::Return);
             }
             StatementKind::Assign { target, value } => {

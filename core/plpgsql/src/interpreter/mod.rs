@@ -26,7 +26,7 @@ use basalt_types::collation::Collation;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
-use crate::ast::{LabelId, Program, Slot, TypeSpec};
+use crate::ast::{LabelId, Program, Slot, TriggerVariable, TypeSpec};
 use crate::host::RoutineHost;
 use crate::trace::{Location, Trace};
 use crate::value::{Type, Value};
@@ -125,11 +125,11 @@ impl Program {
         host: &mut dyn RoutineHost,
         call: &TriggerCall<'_>,
     ) -> SqlResult<Option<Vec<Datum>>> {
-        let Some(first) = self.trigger else {
+        let Some(variables) = &self.trigger else {
             return Err(SqlError::internal("the function of a trigger does not return trigger"));
         };
         Interpreter::run(self, host, SqlType::Trigger, |interpreter| {
-            interpreter.set_trigger_variables(first, call);
+            interpreter.set_trigger_variables(variables, call);
             interpreter.run_body()?;
             interpreter.trigger_result(call.row_type)
         })
@@ -203,38 +203,40 @@ impl<'a> Interpreter<'a> {
         Ok(())
     }
 
-    fn set_trigger_variables(&mut self, first: Slot, call: &'a TriggerCall<'a>) {
+    fn set_trigger_variables(
+        &mut self,
+        variables: &[(Slot, TriggerVariable)],
+        call: &'a TriggerCall<'a>,
+    ) {
         let TriggerCall { table, trigger, event, row_type, .. } = *call;
-        for (slot, row) in (first..).zip([&call.new, &call.old]) {
-            self.values[slot] = match row {
-                Some(fields) => Value::Row(row_type, fields.clone()),
-                None => Value::null(SqlType::Composite(row_type)),
-            };
-        }
         (self.transition_tables, self.row_type) = (call.transition_tables, Some(row_type));
-        if !self.program.describes_trigger {
-            return;
-        }
-        let arguments = trigger.arguments.iter().map(|argument| Datum::text(argument.as_str()));
-        let table_name = Datum::text(table.name.as_str());
-        let scalars = [
-            Datum::text(trigger.name.as_str()),
-            Datum::text(trigger.timing.keywords()),
-            Datum::text(if trigger.is_per_row { "ROW" } else { "STATEMENT" }),
-            Datum::text(event.keyword()),
-            Datum::Oid(table.id.0),
-            table_name.clone(),
-            table_name,
-            Datum::text(table.schema.as_str()),
-            Datum::Int4(trigger.arguments.len() as i32),
-            if trigger.arguments.is_empty() {
-                Datum::Null
-            } else {
-                Datum::Array(arguments.collect())
-            },
-        ];
-        for (slot, datum) in (first + 2..).zip(scalars) {
-            self.values[slot] = Value::Plain(self.types[slot].ty, datum);
+        for &(slot, variable) in variables {
+            let row = |fields: Option<Vec<Datum>>| {
+                let null = || Value::null(SqlType::Composite(row_type));
+                fields.map_or_else(null, |fields| Value::Row(row_type, fields))
+            };
+            let scalar = |datum| Value::Plain(self.types[slot].ty, datum);
+            let text = |text: &str| scalar(Datum::text(text));
+            self.values[slot] = match variable {
+                TriggerVariable::New => row(call.new_fields()),
+                TriggerVariable::Old => row(call.old_fields()),
+                TriggerVariable::Name => text(&trigger.name),
+                TriggerVariable::When => text(trigger.timing.keywords()),
+                TriggerVariable::Level if trigger.is_per_row => text("ROW"),
+                TriggerVariable::Level => text("STATEMENT"),
+                TriggerVariable::Operation => text(event.keyword()),
+                TriggerVariable::TableOid => scalar(Datum::Oid(table.id.0)),
+                TriggerVariable::TableName => text(&table.name),
+                TriggerVariable::TableSchema => text(&table.schema),
+                TriggerVariable::ArgumentCount => {
+                    scalar(Datum::Int4(trigger.arguments.len() as i32))
+                }
+                TriggerVariable::Arguments if trigger.arguments.is_empty() => scalar(Datum::Null),
+                TriggerVariable::Arguments => {
+                    let arguments = trigger.arguments.iter().map(String::as_str);
+                    scalar(Datum::Array(arguments.map(Datum::text).collect()))
+                }
+            };
         }
     }
 

@@ -275,6 +275,17 @@ impl Interpreter<'_> {
         Ok(Value::Plain(column.ty, first.row.and_then(|mut row| row.pop()).unwrap_or(Datum::Null)))
     }
 
+    /// Evaluates the expression of `RETURN`. If that is a variable, takes its value instead of copying
+    /// it.
+    pub(super) fn evaluate_last(&mut self, sql: &Sql) -> SqlResult<Value> {
+        match &sql.references[..] {
+            [Reference { slot, field: None, .. }] if sql.is_reference => {
+                Ok(std::mem::replace(&mut self.values[*slot], Value::null(SqlType::Unknown)))
+            }
+            _ => self.evaluate(sql),
+        }
+    }
+
     /// Evaluates an expression and casts it to `ty`.
     pub(super) fn evaluate_as(&mut self, sql: &Sql, ty: SqlType) -> SqlResult<Datum> {
         let value = self.evaluate(sql)?;

@@ -66,7 +66,9 @@ impl Interpreter<'_> {
     fn checked_result(&mut self, value: Value, mismatch: &str) -> SqlResult<Value> {
         match (value.ty(), self.result_type) {
             _ if value.is_null() || self.program.options.is_sql => {}
-            (SqlType::Composite(given), SqlType::Composite(expected)) => {
+            (SqlType::Composite(given), SqlType::Composite(expected))
+                if !given.is_identical(expected) =>
+            {
                 check_fields(&given.def().fields, &expected.def().fields, mismatch)?;
             }
             (given, expected) if expected.is_row() && !given.is_row() => {

@@ -29,8 +29,8 @@ use basalt_types::SqlType;
 use basalt_types::function_def::{FunctionBody, FunctionDef, FunctionVolatility, ParameterMode};
 
 use crate::ast::{
-    Block, LabelId, Options, Program, Slot, Statement, StatementKind, TRIGGER_VARIABLES, TypeSpec,
-    Variable,
+    Block, LabelId, Options, Program, Slot, Statement, StatementKind, TRIGGER_VARIABLES,
+    TriggerVariable, TypeSpec, Variable,
 };
 use crate::lexer::{self, Token, TokenKind};
 
@@ -135,19 +135,7 @@ impl<'a> Parser<'a> {
         let name = if is_sql || def.oid == 0 { def.name.clone() } else { def.signature() };
         let Parser { variables, outputs, options, .. } = self;
         let name = name.into();
-        let describes_trigger = trigger.is_some() && def.query.to_ascii_lowercase().contains("tg_");
-        Ok(Program {
-            name,
-            variables,
-            inputs,
-            outputs,
-            result,
-            trigger,
-            describes_trigger,
-            found,
-            body,
-            options,
-        })
+        Ok(Program { name, variables, inputs, outputs, result, trigger, found, body, options })
     }
 
     /// Declares the routine's parameters, and returns those that receive arguments.
@@ -174,7 +162,9 @@ impl<'a> Parser<'a> {
         inputs
     }
 
-    fn trigger_variables(&mut self) -> SqlResult<Option<Slot>> {
+    /// Declares the trigger variables that the body names. The others would be set up for every row
+    /// in vain.
+    fn trigger_variables(&mut self) -> SqlResult<Option<Vec<(Slot, TriggerVariable)>>> {
         if !self.def.is_trigger() {
             return Ok(None);
         }
@@ -184,9 +174,17 @@ impl<'a> Parser<'a> {
                 "The arguments of the trigger can be accessed through TG_NARGS and TG_ARGV instead.",
             ));
         }
-        let slots = TRIGGER_VARIABLES.map(|(name, ty)| self.declare(name, ty));
-        self.trigger_arguments = slots.last().copied();
-        Ok(slots.first().copied())
+        let mut declared = Vec::new();
+        for (name, ty, variable) in TRIGGER_VARIABLES {
+            if self.tokens.iter().any(|token| token.name() == Some(name)) {
+                let slot = self.declare(name, ty);
+                if variable == TriggerVariable::Arguments {
+                    self.trigger_arguments = Some(slot);
+                }
+                declared.push((slot, variable));
+            }
+        }
+        Ok(Some(declared))
     }
 
     fn body(&mut self) -> SqlResult<Block> {

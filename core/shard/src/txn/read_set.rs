@@ -77,6 +77,8 @@ struct RangeSet {
     ends: BTreeMap<Key, RangeEnd>,
     /// The heap bytes of the start and end keys.
     key_bytes: u64,
+    /// Whether any range has more than one key.
+    has_intervals: bool,
 }
 
 /// The end of a key range. For ranges with the same start, a greater value means a longer range.
@@ -397,7 +399,9 @@ impl RangeSet {
     }
 
     fn add(&mut self, mut start: Key, mut end: RangeEnd) {
-        if let Some((before, other_end)) = self.at_or_before(start.as_slice())
+        self.has_intervals |= end != RangeEnd::AtStart;
+        if self.has_intervals
+            && let Some((before, other_end)) = self.at_or_before(start.as_slice())
             && other_end.covers(before, start.as_slice())
         {
             if *other_end >= end {
@@ -423,14 +427,16 @@ impl RangeSet {
         self.insert(start, end);
     }
 
-    /// Inserts a range that overlaps no other, and widens the set to all keys if it grows too
+    /// Inserts a range that overlaps no different one, and widens the set to all keys if it grows too
     /// large.
     fn insert(&mut self, start: Key, end: RangeEnd) {
-        self.key_bytes += start.heap_bytes() + end.key_bytes();
-        self.ends.insert(start, end);
+        let key_bytes = start.heap_bytes() + end.key_bytes();
+        if self.ends.insert(start, end).is_none() {
+            self.key_bytes += key_bytes;
+        }
         if self.ends.len() > RANGES_MAX {
             self.ends = BTreeMap::from([(Key::new(&[]), RangeEnd::Unbounded)]);
-            self.key_bytes = 0;
+            (self.key_bytes, self.has_intervals) = (0, true);
         }
     }
 }
