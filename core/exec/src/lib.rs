@@ -132,6 +132,7 @@ use vectorized::RowCopies;
 use vectorized_plan::BatchOutput;
 use write::StatementWrites;
 use write::final_stages::FinalStages;
+use write::point::PointWrite;
 use write::row_rules::RowLocation;
 use write::statement::DmlExec;
 
@@ -439,6 +440,9 @@ impl<'p> Execution<'p> {
         self.memory.take_disk_wait();
         ready!(poll_sink(sink, &self.memory))?;
         if self.prepared.analyze.is_none() {
+            if let Some(point) = self.point_write(reader) {
+                return Poll::Ready(point.run(&self.context(reader, eval, slice), sink));
+            }
             let advanced = self.advance_plan(reader, eval, slice, sink);
             if let (Poll::Ready(Err(error)), Some(writes)) = (&advanced, &self.writes)
                 && error.state.is_data_error()
@@ -458,6 +462,35 @@ impl<'p> Execution<'p> {
             }
         }
         Poll::Ready(Ok(ExecOutcome { tag: CommandTag::Explain, ..outcome }))
+    }
+
+    /// Returns the statement as a point write, if it is one and has not begun.
+    fn point_write(&self, reader: &dyn Reader) -> Option<PointWrite<'p>> {
+        let point = PointWrite::of(self.prepared)?;
+        let is_new = self.writes.is_none() && self.instrumentation.is_none();
+        let is_chosen = is_new
+            && !reader.is_remote()
+            && !basalt_runtime::buggify!("statement: a point write takes the general path");
+        is_chosen.then_some(point)
+    }
+
+    fn context<'a>(
+        &'a self,
+        reader: &'a dyn Reader,
+        eval: EvalContext<'a>,
+        slice: &'a Slice,
+    ) -> ExecContext<'a> {
+        let (params, param_failures, regex_cache) = (&self.params, &self.failures, &self.patterns);
+        ExecContext {
+            reader,
+            eval: EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval },
+            memory: &self.memory,
+            slice,
+            cte_rows: &self.cte_rows,
+            virtual_cache: &self.virtual_cache,
+            instrumentation: self.instrumentation.as_ref(),
+            hosted: None,
+        }
     }
 
     fn advance_plan(

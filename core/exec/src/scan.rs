@@ -629,21 +629,41 @@ fn point_keys(
 ) -> SqlResult<Vec<(BucketId, Vec<u8>)>> {
     let mut found = Vec::with_capacity(keys.len());
     for values in key_values(table, keys, context)? {
-        let of = |column: ColumnIndex| {
-            let at = table.primary_key.iter().position(|key| *key == column);
-            &values[at.expect("the primary key contains the distribution columns")]
-        };
-        let bucket = key_encoding::bucket(table, of)?;
-        let mut bytes = Vec::new();
-        for (value, column) in values.iter().zip(&table.primary_key) {
-            let ty = table.columns[usize::from(*column)].ty;
-            memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut bytes)?;
-        }
-        found.push((bucket, bytes));
+        found.push(locate_key(table, &values)?);
     }
     found.sort_unstable();
     found.dedup();
     Ok(found)
+}
+
+/// Like [`point_keys`], for one `key` without arrays.
+pub fn scalar_key(
+    table: &TableDef,
+    key: &[Expr],
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<(BucketId, Vec<u8>)>> {
+    let mut values = Vec::with_capacity(key.len());
+    for (expr, column) in key.iter().zip(&table.primary_key) {
+        let ty = table.columns[usize::from(*column)].ty;
+        if let KeyCoercion::Exact(value) = coerce_key(value(expr, context)?, ty) {
+            values.push(value);
+        }
+    }
+    (values.len() == key.len()).then(|| locate_key(table, &values)).transpose()
+}
+
+/// Returns the bucket and the encoding of the primary key whose columns have `values`.
+fn locate_key(table: &TableDef, values: &[Datum]) -> SqlResult<(BucketId, Vec<u8>)> {
+    let of = |column: ColumnIndex| {
+        let at = table.primary_key.iter().position(|key| *key == column);
+        &values[at.expect("the primary key contains the distribution columns")]
+    };
+    let mut bytes = Vec::with_capacity(16 * values.len());
+    for (value, column) in values.iter().zip(&table.primary_key) {
+        let ty = table.columns[usize::from(*column)].ty;
+        memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut bytes)?;
+    }
+    Ok((key_encoding::bucket(table, of)?, bytes))
 }
 
 /// The operator that scans a virtual table, whose rows are built in full or for certain keys.

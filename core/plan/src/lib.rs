@@ -460,7 +460,7 @@ pub struct Insert {
     pub source: Physical,
     pub on_conflict: OnConflict,
     pub checks: Vec<RowCheckStep>,
-    /// The policy checks of a hosted statement. Other statements have them in `checks`.
+    /// The checks of row-level security policies and of `WITH CHECK OPTION`.
     pub policies: Vec<PolicyCheck>,
     /// The RETURNING expressions, over the new row.
     pub returning: Option<Vec<Expr>>,
@@ -672,7 +672,7 @@ pub struct Update {
     /// The SET assignments, over a row of `source`.
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub checks: Vec<RowCheckStep>,
-    /// The policy checks of a hosted statement. Other statements have them in `checks`.
+    /// The checks of row-level security policies and of `WITH CHECK OPTION`.
     pub policies: Vec<PolicyCheck>,
     /// The RETURNING expressions, over a row of `source` with the table's columns updated.
     pub returning: Option<Vec<Expr>>,
@@ -690,7 +690,7 @@ pub struct Merge {
     /// The position of the target table's first column in a row of `source`.
     pub target_offset: usize,
     pub checks: Vec<RowCheckStep>,
-    /// The policy checks of a hosted statement. Other statements have them in `checks`.
+    /// The checks of row-level security policies and of `WITH CHECK OPTION`.
     pub policies: Vec<PolicyCheck>,
     /// The WHEN clauses. The first that applies to a row is executed.
     pub clauses: Vec<MergeClause>,

@@ -15,6 +15,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `statement`, `row_query` | the commands, with `ON CONFLICT` and `RETURNING` |
+//! | `point` | a change of one row that needs only `row_rules` |
 //! | `table_writer`, `partitions` | the path of one row into a table, or into its partition |
 //! | `upsert_batch` | batches of `ON CONFLICT` in a hosted statement |
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
@@ -26,6 +27,7 @@ mod exclusions;
 pub mod final_stages;
 pub mod foreign_keys;
 mod partitions;
+pub mod point;
 pub mod row_builder;
 mod row_query;
 pub mod row_rules;
