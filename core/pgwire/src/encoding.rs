@@ -141,8 +141,8 @@ impl Encoding {
     /// sequence.
     pub fn decode(self, bytes: &[u8]) -> SqlResult<Cow<'_, [u8]>> {
         match self.conversion {
-            _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
             Conversion::Identity => Ok(Cow::Borrowed(bytes)),
+            _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
             Conversion::Latin1 => {
                 let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
                 Ok(Cow::Owned(text.into_bytes()))

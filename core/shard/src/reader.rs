@@ -366,13 +366,25 @@ impl Reader for StoreReader<'_> {
         let Some(own) = self.overlay.filter(|_| probe.reads_table) else {
             return probe.filter(|bucket, key| Ok(self.get(table, bucket, key)?.is_some()));
         };
-        let reads = &mut *own.reads.borrow_mut();
+        let (shard, reads) = (self.shard(table)?, &mut *own.reads.borrow_mut());
         let columns = self.columns_of(table.id);
         reads.add_range(ReadSource { table: table.id, index: None, columns }, &[], None);
-        for same_bucket in probe.keys.chunk_by(|a, b| a.0 == b.0) {
-            reads.add_bucket(same_bucket[0].0);
+        let (mut found, mut start) = (Vec::new(), 0);
+        for keys in probe.keys.chunk_by(|a, b| a.0 == b.0) {
+            let (bucket, first) = keys[0];
+            reads.add_bucket(bucket);
+            // A load in key order needs one lookup per bucket.
+            let mut stores = self.own_store(table.id).into_iter().chain([&shard.store]);
+            let is_appended = !shard.store.is_cold(table.id)
+                && stores.all(|store| store.is_past_last_key(table.id, bucket, first));
+            for (at, (_, key)) in
+                keys.iter().enumerate().take(if is_appended { 1 } else { keys.len() })
+            {
+                found.extend(self.get_unvalidated(table, bucket, key)?.map(|_| start + at));
+            }
+            start += keys.len();
         }
-        probe.filter(|bucket, key| Ok(self.get_unvalidated(table, bucket, key)?.is_some()))
+        Ok(found)
     }
 
     fn lock_before_error(&self, table: &TableDef, bucket: BucketId, key: &[u8], mode: RowLock) {

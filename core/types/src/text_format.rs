@@ -211,6 +211,9 @@ fn value_out_of_range(ty: SqlType, text: &str) -> SqlError {
 }
 
 fn parse_integer<T: std::str::FromStr>(text: &str, ty: SqlType) -> SqlResult<T> {
+    if let Ok(value) = text.parse() {
+        return Ok(value);
+    }
     let body = trim_blanks(text);
     if is_integer_syntax(body) {
         return body.parse().map_err(|_| value_out_of_range(ty, text));

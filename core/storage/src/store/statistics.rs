@@ -6,6 +6,7 @@ use basalt_types::RowWrite;
 use basalt_types::bucket::BucketUsage;
 
 use super::{Store, WrittenKey};
+use crate::ordered_map::ALL_KEYS;
 use crate::table::Table;
 
 /// An upper bound on the per-row overhead in a tree, in bytes.
@@ -43,6 +44,13 @@ impl Store {
         let flushed = table.cold.iter().flat_map(|cold| cold.counts().values().copied());
         let spilled = table.spilled.as_ref().map(|spilled| spilled.versions());
         table.buckets().map(|(_, tree)| tree.len() as u64).chain(flushed).chain(spilled).sum()
+    }
+
+    /// Returns whether `key` sorts after all keys that `bucket` of `table` has in memory.
+    pub fn is_past_last_key(&self, table: TableId, bucket: BucketId, key: &[u8]) -> bool {
+        let tree = self.tables.get(&table).and_then(|table| table.bucket(bucket));
+        let last = tree.and_then(|tree| tree.range(ALL_KEYS).next_back());
+        last.is_none_or(|(last, _)| last < key.into())
     }
 
     /// Returns the number of row versions written to a table since this store created or loaded it.

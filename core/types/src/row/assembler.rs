@@ -56,38 +56,42 @@ impl RowAssembler {
     pub fn encode(&self, layout: &RowLayout, out: &mut Vec<u8>) -> SqlResult<()> {
         let count = layout.len();
         assert_eq!(self.values.len(), count, "values of a row");
-        let value = |column: usize| self.values[column].map(|(start, end)| &self.bytes[start..end]);
-        let variable = || {
-            let is_variable = |at: &usize| matches!(layout.slots[*at], ColumnSlot::Variable { .. });
-            (0..count).filter(is_variable).map(|column| value(column).unwrap_or_default())
-        };
         let (fixed_bytes, variable_count) = layout.sizes[count];
-        let ends = || variable().take(variable_count.saturating_sub(1)).map(<[u8]>::len);
-        let (has_nulls, width) = (self.values.contains(&None), end_width(ends().sum()));
-        let (bitmap, bitmap_bytes) =
-            (out.len() + HEADER_BYTES, usize::from(has_nulls) * count.div_ceil(8));
-        let variable_bytes: usize = variable().map(<[u8]>::len).sum();
+        // The last variable-width value ends with the row, so its end is not stored.
+        let (mut has_nulls, mut variable_bytes, mut last_start) = (false, 0, 0);
+        for (value, slot) in self.values.iter().zip(&layout.slots) {
+            has_nulls |= value.is_none();
+            if let ColumnSlot::Variable { .. } = slot {
+                last_start = variable_bytes;
+                variable_bytes += value.map_or(0, |(start, end)| end - start);
+            }
+        }
+        let (width, bitmap_bytes) =
+            (end_width(last_start), usize::from(has_nulls) * count.div_ceil(8));
         row_end(
             HEADER_BYTES + bitmap_bytes + fixed_bytes + variable_count * END_BYTES + variable_bytes,
         )?;
         out.extend_from_slice(&layout.header(width, has_nulls));
-        let fixed = bitmap + bitmap_bytes;
-        out.resize(fixed + fixed_bytes, 0);
-        for (column, slot) in layout.slots.iter().enumerate() {
-            match (value(column), *slot) {
+        let (bitmap, fixed) = (out.len(), out.len() + bitmap_bytes);
+        let ends = fixed + fixed_bytes;
+        let variable = ends + (variable_count.saturating_sub(1) << width);
+        out.resize(variable, 0);
+        for (column, (value, slot)) in self.values.iter().zip(&layout.slots).enumerate() {
+            let bytes = value.map(|(start, end)| &self.bytes[start..end]);
+            match (bytes, *slot) {
                 (None, _) => out[bitmap + column / 8] |= 1 << (column % 8),
                 (Some(bytes), ColumnSlot::Fixed { offset, width }) => {
                     out[fixed + offset..][..width].copy_from_slice(bytes);
                 }
-                (Some(_), ColumnSlot::Variable { .. }) => {}
+                (Some(bytes), ColumnSlot::Variable { .. }) => out.extend_from_slice(bytes),
+            }
+            if let ColumnSlot::Variable { index } = *slot
+                && index + 1 < variable_count
+            {
+                let end = ((out.len() - variable) as u32).to_le_bytes();
+                out[ends + (index << width)..][..1 << width].copy_from_slice(&end[..1 << width]);
             }
         }
-        let mut end = 0;
-        for length in ends() {
-            end += length as u32;
-            out.extend_from_slice(&end.to_le_bytes()[..1 << width]);
-        }
-        variable().for_each(|bytes| out.extend_from_slice(bytes));
         Ok(())
     }
 }
