@@ -236,7 +236,9 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         Decide { .. } => ProtocolStep::Decide,
         End { commit: Some(_), .. } => ProtocolStep::End,
         End { .. } | ResolveOutcome { .. } => ProtocolStep::Resolve,
-        Freeze { .. } | Thaw { .. } => ProtocolStep::Snapshot,
+        OpenSnapshot { .. } | ListCommitted { .. } | Freeze { .. } | Thaw { .. } => {
+            ProtocolStep::Snapshot
+        }
         PinSnapshot { .. } => ProtocolStep::PinSnapshot,
         IngestRows { .. } => ProtocolStep::IngestRows,
         TakeOwnership { .. } => ProtocolStep::TakeOwnership,

@@ -38,6 +38,9 @@ pub struct TransactionProgress {
     /// Whether the transaction reads a global snapshot. At READ COMMITTED, the leader releases its
     /// part of that snapshot when it receives a request without this flag.
     pub has_global_snapshot: bool,
+    /// The transaction that holds the global snapshot, if it is shared. A leader copies that
+    /// snapshot when it first serves this transaction, and leaves it once this is `None`.
+    pub snapshot_holder: Option<TransactionId>,
     pub snapshot: SnapshotRef,
 }
 
@@ -83,6 +86,7 @@ impl Wire for TransactionProgress {
         w.bool(self.has_other_participants);
         w.bool(self.is_read_committed);
         w.bool(self.has_global_snapshot);
+        self.snapshot_holder.write(w);
         Some(self.snapshot).filter(|snapshot| *snapshot != SnapshotRef::NEWEST).write(w);
     }
 
@@ -99,6 +103,7 @@ impl Wire for TransactionProgress {
             has_other_participants: r.bool()?,
             is_read_committed: r.bool()?,
             has_global_snapshot: r.bool()?,
+            snapshot_holder: Wire::read(r)?,
             snapshot: Option::read(r)?.unwrap_or(SnapshotRef::NEWEST),
         })
     }

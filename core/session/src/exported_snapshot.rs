@@ -13,7 +13,10 @@ use crate::transaction::Transaction;
 /// Returns the identifier of the snapshot of the session `context`. Outside a transaction block, the
 /// snapshot ends with the statement, so the identifier names no transaction.
 pub fn identifier(context: &SessionContext) -> String {
-    identifier_of(context.transaction.as_deref().map(Transaction::id), context.database)
+    identifier_of(
+        context.transaction.as_deref().map(Transaction::export_snapshot),
+        context.database,
+    )
 }
 
 /// Returns the identifier of the snapshot that the transaction `id` has of `database`.

@@ -95,6 +95,7 @@ pub struct Settings {
     tracking: TrackingSettings,
     read_only: bool,
     is_read_committed: bool,
+    is_repeatable_read: bool,
     is_replica_session: bool,
     planner: PlannerSettings,
     read_preference: ReadPreference,
@@ -195,6 +196,7 @@ impl Settings {
             tracking: TrackingSettings::DEFAULT,
             read_only: false,
             is_read_committed: false,
+            is_repeatable_read: false,
             is_replica_session: false,
             planner: PlannerSettings::default(),
             read_preference: ReadPreference::Leader,
@@ -611,9 +613,15 @@ impl Settings {
     }
 
     /// Returns whether the current transaction, or a statement outside of one, runs at READ
-    /// COMMITTED. This includes READ UNCOMMITTED, and the other levels run as SERIALIZABLE.
+    /// COMMITTED. This includes READ UNCOMMITTED.
     pub fn is_read_committed(&self) -> bool {
         self.is_read_committed
+    }
+
+    /// Returns whether the current transaction runs at REPEATABLE READ. Once it writes or locks
+    /// rows, it continues as a serializable one.
+    pub fn is_repeatable_read(&self) -> bool {
+        self.is_repeatable_read
     }
 
     /// Returns whether the transaction is serializable and `READ ONLY`. It then reads one global
@@ -742,6 +750,7 @@ impl Settings {
         let read_only = self.raw(definitions::position("transaction_read_only")) == "on";
         let isolation = self.raw(definitions::position("transaction_isolation"));
         let is_read_committed = matches!(&*isolation, "read committed" | "read uncommitted");
+        let is_repeatable_read = isolation == "repeatable read";
         let encoding = Encoding::from_name(&self.raw(definitions::position("client_encoding")));
         let encoding = encoding.unwrap_or(Encoding::UTF8);
         let style = value::text_style(|name| self.raw(definitions::position(name)));
@@ -763,7 +772,7 @@ impl Settings {
         self.version += 1;
         self.timeouts = timeouts;
         self.read_only = read_only;
-        self.is_read_committed = is_read_committed;
+        (self.is_read_committed, self.is_repeatable_read) = (is_read_committed, is_repeatable_read);
         self.is_replica_session =
             self.raw(definitions::position(definitions::REPLICATION_ROLE)) == "replica";
         self.style = style;

@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Weak;
+use std::rc::{Rc, Weak};
 
 use basalt_base::{
     ConstraintId, GroupId, SnapshotRef, TableId, Timestamp, TransactionId, TransactionProgress,
@@ -12,6 +12,7 @@ use basalt_cluster::draft::Draft;
 use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Prepared;
+use basalt_runtime::Resolver;
 
 use crate::audit::PendingRecord;
 use crate::context::SessionContext;
@@ -32,6 +33,16 @@ pub struct ViolatedKey {
     pub transaction: Weak<Transaction>,
 }
 
+/// A global snapshot that another transaction holds on the leaders.
+#[derive(Clone, Debug)]
+pub struct SharedSnapshot {
+    pub holder: TransactionId,
+    /// The replica sets that it includes, if they are known.
+    pub groups: Rc<[GroupId]>,
+    /// The guard that keeps the holder open, or `None` if a client's session controls it.
+    pub guard: Option<Rc<Resolver<()>>>,
+}
+
 /// The session-side state of a multi-statement transaction.
 #[derive(Debug)]
 pub struct Transaction {
@@ -49,6 +60,9 @@ pub struct Transaction {
     /// was restarted before the client saw any result.
     void_attempts: Cell<(u64, u64)>,
     reads: Cell<ReadConsistency>,
+    shared_snapshot: RefCell<Option<SharedSnapshot>>,
+    /// The guard of a shared snapshot that the transaction has exported, and may since have left.
+    exported_guard: RefCell<Option<Rc<Resolver<()>>>>,
     /// The positions of the leaders before the instant at which consistent reads were current.
     horizon: RefCell<Horizon>,
     /// The report on the reads of the last statement that ran on one replica set.
@@ -163,6 +177,8 @@ impl Transaction {
             statement_first_attempt: Cell::new(0),
             void_attempts: Cell::default(),
             reads: Cell::default(),
+            shared_snapshot: RefCell::default(),
+            exported_guard: RefCell::default(),
             horizon: RefCell::default(),
             last_report: Cell::default(),
             is_read_committed: Cell::new(false),
@@ -205,6 +221,9 @@ impl Transaction {
         if progress.has_global_snapshot {
             transaction.take_global_snapshot();
         }
+        if let Some(holder) = progress.snapshot_holder {
+            transaction.share_snapshot(SharedSnapshot { holder, groups: [].into(), guard: None });
+        }
         let last = (progress.last_statement > 0)
             .then_some((progress.last_statement, progress.has_written));
         let (first_answered, statements) = (progress.first_answered, last.into_iter().collect());
@@ -235,6 +254,7 @@ impl Transaction {
     pub fn progress(&self, group: GroupId) -> TransactionProgress {
         let parts = self.participants.borrow();
         let part = parts.get(&group);
+        let snapshot_holder = self.shared_snapshot.borrow().as_ref().map(|shared| shared.holder);
         TransactionProgress {
             id: self.id,
             began: self.began,
@@ -244,7 +264,7 @@ impl Transaction {
                 .map_or(0, |(last, _)| *last),
             attempt: self.attempt.get(),
             first_answered: match part {
-                None if self.reads.get() == ReadConsistency::GlobalSnapshot => Some(NO_ATTEMPT),
+                None if self.has_global_snapshot() && snapshot_holder.is_none() => Some(NO_ATTEMPT),
                 _ => part.and_then(|part| part.first_answered),
             },
             void_attempts: self.void_attempts.get(),
@@ -253,6 +273,7 @@ impl Transaction {
                 || parts.keys().any(|other| *other != group),
             is_read_committed: self.is_read_committed.get(),
             has_global_snapshot: self.has_global_snapshot(),
+            snapshot_holder,
             snapshot: self.snapshot.get(),
         }
     }
@@ -557,6 +578,40 @@ impl Transaction {
         self.reads.set(ReadConsistency::GlobalSnapshot);
     }
 
+    /// Records that the transaction reads the snapshot `shared` from now on.
+    pub fn share_snapshot(&self, shared: SharedSnapshot) {
+        self.take_global_snapshot();
+        self.shared_snapshot.replace(Some(shared));
+    }
+
+    /// Ends the use of a shared snapshot, if there is one, so that the transaction can write or
+    /// lock rows. After `SET TRANSACTION SNAPSHOT`, the participants keep their copies of it.
+    /// Otherwise they check that the rows that they have served are still current, and move to the
+    /// present.
+    #[inline]
+    pub fn leave_shared_snapshot(&self) {
+        if self.shared_snapshot.take().is_some_and(|shared| shared.guard.is_some()) {
+            self.reads.set(ReadConsistency::Consistent);
+        }
+    }
+
+    /// Returns the replica sets on which the transaction can read its global snapshot, the
+    /// participants first. Without such a snapshot, returns only the participants.
+    pub fn usable_groups(&self) -> Vec<GroupId> {
+        let (parts, shared) = (self.participants.borrow(), self.shared_snapshot.borrow());
+        let others = shared.iter().flat_map(|shared| shared.groups.iter());
+        parts.keys().chain(others.filter(|group| !parts.contains_key(group))).copied().collect()
+    }
+
+    /// Returns a transaction that has this one's global snapshot on all replica sets, and keeps it
+    /// until this one ends.
+    pub fn export_snapshot(&self) -> TransactionId {
+        let shared = self.shared_snapshot.borrow().clone().filter(|shared| shared.guard.is_some());
+        let Some(SharedSnapshot { holder, guard, .. }) = shared else { return self.id };
+        self.exported_guard.replace(guard);
+        holder
+    }
+
     /// Returns whether the transaction reads a global snapshot.
     pub fn has_global_snapshot(&self) -> bool {
         self.reads.get() == ReadConsistency::GlobalSnapshot
@@ -572,6 +627,7 @@ impl Transaction {
     /// Abandons the global snapshot, if any, so that a new one can be taken, possibly over
     /// different replica sets.
     pub fn drop_global_snapshot(&self) {
+        self.shared_snapshot.take();
         self.reads.set(ReadConsistency::Unverified);
     }
 

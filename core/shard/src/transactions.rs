@@ -61,6 +61,7 @@ mod shared_snapshot;
 mod snapshot_switch;
 mod spill;
 mod spill_state;
+mod stamp_snapshot;
 mod statements;
 mod table_uses;
 mod validation;
@@ -71,7 +72,8 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use basalt_base::{
-    InstanceId, LogIndex, SqlResult, TableId, Term, Timestamp, TransactionId, TransactionProgress,
+    BucketId, InstanceId, LogIndex, SqlResult, TableId, Term, Timestamp, TransactionId,
+    TransactionProgress,
 };
 use basalt_cluster::activity::LockHolder;
 use basalt_exec::{ConstraintModes, DeferredFkCheck, Memory};
@@ -120,6 +122,9 @@ pub struct Transactions {
     /// The transactions that are about to take a global snapshot, each with the time at which it
     /// pinned the buckets.
     bucket_pins: BTreeMap<TransactionId, Mono>,
+    /// The transactions that are taking a snapshot by stamp, each with the commits that it may
+    /// need.
+    opening: BTreeMap<TransactionId, stamp_snapshot::RecentCommits>,
     /// The [`BucketHold`]s, some of which may have been dropped.
     holds: Vec<Weak<(TransactionId, Mono)>>,
     /// The maximum number of rows in one log entry, or `None` for [`TURN_ROWS`].
@@ -186,9 +191,13 @@ struct OpenTransaction {
     /// At READ COMMITTED, the number of bucket ownership changes that are known not to have moved
     /// any locked row.
     locks_checked_at: u64,
-    /// Whether the snapshot is part of a global snapshot, taken while writers were paused on all
-    /// replica sets. Such a snapshot is never refreshed.
+    /// Whether the snapshot is part of a global snapshot, which is never refreshed.
     is_pinned: bool,
+    /// The transaction from which the global snapshot was copied, if any.
+    snapshot_holder: Option<TransactionId>,
+    /// The difference between a snapshot by stamp and the rows at `snapshot_ts`, if there is any.
+    /// While a transaction reads the snapshot of a holder, `writes` has the rows of this patch.
+    patch: Option<Rc<stamp_snapshot::SnapshotPatch>>,
     /// The read set, excluding the latest attempt's reads while that attempt may still be retried.
     reads: ReadSet,
     latest: LatestReads,
@@ -291,6 +300,8 @@ impl OpenTransaction {
             has_unlocked_writes: false,
             locks_checked_at: shard.ledger.changes(),
             is_pinned: false,
+            snapshot_holder: None,
+            patch: None,
             reads: ReadSet::default(),
             latest: LatestReads::default(),
             retained: Default::default(),
@@ -342,6 +353,16 @@ impl OpenTransaction {
 
     /// Validates the read set against the writes and bucket migrations since the snapshot.
     fn validity(&mut self, shard: &ShardReplica) -> ReadValidity {
+        self.validity_despite(shard, |_| false)
+    }
+
+    /// Like [`OpenTransaction::validity`], but ignores the writes to the rows that `is_seen`
+    /// accepts.
+    fn validity_despite(
+        &mut self,
+        shard: &ShardReplica,
+        is_seen: impl Fn(&(TableId, BucketId, &[u8])) -> bool,
+    ) -> ReadValidity {
         let holds = |reads: &ReadSet| {
             let has_moved =
                 || shard.ledger.changed_since(self.bucket_changes, |at| reads.depends_on(at));
@@ -350,7 +371,7 @@ impl OpenTransaction {
             reads.is_empty()
                 || !shard.tables_being_replaced().any(is_replaced)
                     && !has_moved()
-                    && reads.is_valid_since(&shard.store, self.snapshot_ts)
+                    && reads.is_valid_despite(&shard.store, self.snapshot_ts, &is_seen)
         };
         self.is_invalidated = self.is_invalidated || !holds(&self.reads);
         match (self.is_invalidated, holds(&self.latest.reads)) {
@@ -375,7 +396,7 @@ impl OpenTransaction {
     /// Those of [`OpenTransaction::continue_read_committed`].
     fn continue_at(
         &mut self,
-        shard: &ShardReplica,
+        shard: &mut ShardReplica,
         locks: &RowLocks,
         progress: TransactionProgress,
     ) -> SqlResult<()> {
@@ -383,6 +404,9 @@ impl OpenTransaction {
             return self.continue_read_committed(shard, locks, progress);
         }
         self.merge_latest_reads(progress);
+        if progress.snapshot_holder.is_none() && self.snapshot_holder.is_some() {
+            self.leave_shared_snapshot(shard, progress.has_global_snapshot);
+        }
         Ok(())
     }
 
@@ -434,15 +458,19 @@ impl OpenTransaction {
         Ok(())
     }
 
-    /// Returns the size in bytes of the write set after adding `writes`.
+    /// Returns the size in bytes of the write set after adding `writes`. Beyond
+    /// [`LARGE_WRITE_BYTES`], where no decision depends on it, it is only an upper bound.
     fn write_bytes_with(&self, writes: &[RowWrite]) -> usize {
+        let bytes = self.write_bytes + writes.iter().map(size_of_write).sum::<usize>();
+        if self.write_bytes >= LARGE_WRITE_BYTES {
+            return bytes;
+        }
         let newest = |w: &RowWrite| self.writes.get(w.table, w.bucket, &w.key, Timestamp::MAX);
         let replaced = writes.iter().filter_map(|write| {
             let row = newest(write)?.row;
             Some(write.key.len() + row.map_or(0, <[u8]>::len))
         });
-        let added: usize = writes.iter().map(size_of_write).sum();
-        (self.write_bytes + added).saturating_sub(replaced.sum())
+        bytes.saturating_sub(replaced.sum())
     }
 }
 
@@ -583,6 +611,7 @@ impl Transactions {
     pub fn close(&mut self, id: TransactionId) {
         self.open.remove(&id);
         self.bucket_pins.remove(&id);
+        self.opening.remove(&id);
         self.locks.release(id);
         self.table_locks.release(id);
     }
@@ -648,14 +677,15 @@ impl Transactions {
     }
 
     pub fn has_written(&self, id: TransactionId) -> bool {
-        self.open.get(&id).is_some_and(|open| open.writes.tables().next().is_some())
+        let own = self.open.get(&id).filter(|open| open.snapshot_holder.is_none());
+        own.is_some_and(|open| open.writes.tables().next().is_some())
     }
 
     /// Returns the transaction's state after applying the rollbacks implied by `progress`. Fails
     /// with `40001` if the state is missing or incomplete, or the request is stale.
     fn resume(
         &mut self,
-        shard: &ShardReplica,
+        shard: &mut ShardReplica,
         progress: TransactionProgress,
     ) -> SqlResult<&mut OpenTransaction> {
         self.complete_rollback(progress.id);

@@ -232,6 +232,9 @@ impl Owners<'_> {
         wait: LockWait,
     ) -> SqlResult<bool> {
         self.wait_for_schema(&Placement::of(table)).await?;
+        if mode >= TableLockMode::ShareUpdateExclusive {
+            self.transaction.leave_shared_snapshot();
+        }
         self.transaction.next_attempt();
         self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
         let acquired = self.acquire(pid, table, mode, wait).await;

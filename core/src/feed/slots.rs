@@ -214,7 +214,8 @@ impl SlotClient<'_> {
             Ok(stamp)
         };
         let request = global_snapshot::SnapshotRequest::default();
-        global_snapshot::take_with(instance, transaction, request, self.interrupt, barrier).await
+        let open = global_snapshot::open(instance, transaction, request, self.interrupt).await?;
+        open.pin(barrier).await
     }
 
     async fn call_all(self, groups: &BTreeSet<GroupId>, request: FeedRequest) -> SqlResult<()> {

@@ -30,6 +30,7 @@ use basalt_types::lock_tag::TableLockMode;
 use super::attempt::StatementResult;
 use super::dispatch::Outcome::{PointDeclined, Routed};
 use super::dispatch::{Attempts, Placement, Step, next_step};
+use super::distributed::coordinator::is_read_only;
 use super::planning::{needs_host, reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
 use super::side_effects::SideEffects;
@@ -190,6 +191,7 @@ impl Engine for InstanceEngine {
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
+        leave_snapshot_to_write(call);
         if needs_host(call.prepared)
             || definitions::may_postdate_snapshot(call)
             || state.must_wait_for_catalog(call.prepared)
@@ -234,6 +236,7 @@ impl Engine for InstanceEngine {
             if let Some(transaction) = &call.context.transaction {
                 self.wait_for_rollback(transaction).await;
             }
+            leave_snapshot_to_write(call);
             let better =
                 self.instance.borrow_mut().specialize(call.context, call.prepared, call.params);
             let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };
@@ -457,6 +460,18 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
             own.needs_validation_after(state.own_group()) && depends_on_rows(prepared)
         })
         && state.may_be_local(statement)
+}
+
+/// Takes the transaction of `call` off a shared snapshot, unless the statement only reads.
+#[inline]
+fn leave_snapshot_to_write(call: &Call<'_>) {
+    if let Some(transaction) = &call.context.transaction
+        && transaction.has_global_snapshot()
+        && (!is_read_only(call.prepared)
+            || matches!(call.prepared.plan, Plan::Ddl(..) | Plan::Access(_)))
+    {
+        transaction.leave_shared_snapshot();
+    }
 }
 
 /// Returns whether a locking clause could find the locks of a transaction that has just ended.

@@ -118,9 +118,9 @@ impl State {
         predict()
     }
 
-    /// Returns whether `statement` must take a global snapshot for its `READ ONLY` transaction. A
-    /// later statement may read any replica set, and by then it would be too late to take a snapshot
-    /// that agrees with this statement's result.
+    /// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE
+    /// READ` transaction. A later statement may read any replica set, and by then it would be too
+    /// late to take a snapshot that agrees with this statement's result.
     pub fn must_take_global_snapshot(&self, statement: &Statement<'_>) -> bool {
         // The replica set's own log can report a second replica set before the ring does.
         let has_unlisted_copy = || {
@@ -132,7 +132,12 @@ impl State {
             statement.context.settings.borrow().read_preference() == ReadPreference::Leader
                 && self.owner_of_home(statement.context.database).is_some()
         };
-        statement.context.settings.borrow().requires_snapshot()
+        let (settings, context) = (statement.context.settings.borrow(), statement.context);
+        let is_first_query = || {
+            let transaction = context.transaction.as_ref().filter(|_| !context.is_remote);
+            transaction.is_some_and(|own| own.participants().is_empty())
+        };
+        (settings.requires_snapshot() || settings.is_repeatable_read() && is_first_query())
             && super::distributed::coordinator::may_take_snapshot(statement)
             && !reads_ring_only(statement.prepared)
             && (self.bucket_map.sole_owner().is_none() || has_unlisted_copy())
@@ -182,14 +187,12 @@ impl State {
     /// replica sets without buckets, and cannot be extended to them.
     fn nearest_group(&self, statement: &Statement<'_>) -> GroupId {
         let own = self.own_group();
-        match &statement.context.transaction {
-            Some(transaction)
-                if transaction.has_global_snapshot() && !transaction.has_participant(own) =>
-            {
-                transaction.participants().first().map_or(own, |(group, _)| *group)
-            }
-            _ => own,
-        }
+        let transaction = statement.context.transaction.as_ref();
+        let usable = transaction.filter(|of| of.has_global_snapshot()).map(|of| of.usable_groups());
+        usable
+            .filter(|groups| !groups.contains(&own))
+            .and_then(|of| of.first().copied())
+            .unwrap_or(own)
     }
 
     /// Returns the replica sets that `statement` reads if it makes the predicted `access`.

@@ -17,6 +17,7 @@ use super::delegation::Delegation;
 use super::distributed::held_writes::HeldWrites;
 use super::scheduler::SliceScheduler;
 use super::shared_resources::StatementResources;
+use crate::txn::shared_snapshot::WaitingReaders;
 
 /// The identity of a parsed routine body, which keeps the plans of its statements.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +45,7 @@ pub struct QueryState {
     pub programs: BTreeMap<ProgramKey, (Arc<FunctionDef>, Rc<Program>)>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
     pub delegation: Delegation,
+    pub snapshot_readers: WaitingReaders,
 }
 
 impl QueryState {
@@ -58,6 +60,7 @@ impl QueryState {
             programs: BTreeMap::new(),
             held_writes: BTreeMap::new(),
             delegation: Delegation::default(),
+            snapshot_readers: WaitingReaders::default(),
         }
     }
 }

@@ -78,13 +78,13 @@ impl State {
     /// already uses, so that it gains no participant, or else the nearest one that has a quorum.
     pub fn global_copy_for(&self, transaction: Option<&Transaction>) -> GroupId {
         let (copies, own) = (self.bucket_map.global_copies(), self.own_group());
-        let participants = transaction.map(Transaction::participants).unwrap_or_default();
+        let usable = transaction.map(Transaction::usable_groups).unwrap_or_default();
         let is_available = |group: &GroupId| {
             let knows_leader = self.shard.as_ref().is_some_and(|s| s.group.leader().is_some());
             *group == own && knows_leader
                 || self.ring.as_ref().is_some_and(|ring| ring.state.has_online_majority(*group))
         };
-        let used = || participants.iter().map(|(group, _)| *group);
+        let used = || usable.iter().copied();
         let others = std::iter::once(own).chain(copies.iter().copied()).filter(is_available);
         let mut candidates = used().filter(|group| *group == own).chain(used()).chain(others);
         candidates.find(|group| copies.contains(group)).unwrap_or(copies[0])

@@ -430,6 +430,7 @@ mod tests {
                 slots_in_use: 2,
             },
             has_global_snapshot: false,
+            snapshot_holder: Some(TransactionId { instance: InstanceId(2), number: 9 }),
         }
     }
 

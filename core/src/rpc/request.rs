@@ -511,6 +511,12 @@ pub enum ResponseKind {
     Applied {
         index: LogIndex,
     },
+    /// A ring index that lists the replica sets to which the sender has copied the global tables,
+    /// and the sender's clock.
+    BucketsPinned {
+        ring_index: LogIndex,
+        clock: Timestamp,
+    },
     ReadIndex(ReadIndex),
     SnapshotPosition(SnapshotPosition),
     Done,
@@ -605,6 +611,11 @@ impl ResponseKind {
             ResponseKind::Applied { index } => {
                 w.u8(2);
                 w.varint(index.0);
+            }
+            ResponseKind::BucketsPinned { ring_index, clock } => {
+                w.u8(21);
+                ring_index.write(w);
+                clock.write(w);
             }
             ResponseKind::ReadIndex(index) => {
                 w.u8(60);
@@ -733,6 +744,7 @@ impl ResponseKind {
                 changes: Wire::read(r)?,
                 report: Wire::read(r)?,
             },
+            21 => ResponseKind::BucketsPinned { ring_index: Wire::read(r)?, clock: Wire::read(r)? },
             2 => ResponseKind::Applied { index: LogIndex(r.varint()?) },
             60 => ResponseKind::ReadIndex(Wire::read(r)?),
             61 => ResponseKind::SnapshotPosition(Wire::read(r)?),

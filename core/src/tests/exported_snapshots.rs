@@ -11,8 +11,13 @@ const TOTAL: &str = "select 'total=' || sum(balance) || '.' from account";
 
 /// Exports a snapshot in a new transaction on node 0, and returns the statement that imports it.
 fn export(world: &mut World) -> String {
+    export_after(world, BEGIN)
+}
+
+/// Like [`export`], in a transaction that starts with the statements `begin`.
+fn export_after(world: &mut World, begin: &str) -> String {
     let sql = "select '<' || pg_export_snapshot() || '>'";
-    world.expect(0, EXPORTER, &[(BEGIN, "BEGIN"), (sql, "SELECT 1")]);
+    world.expect(0, EXPORTER, &[(begin, "BEGIN"), (sql, "SELECT 1")]);
     let (response, _) = world.response(0, EXPORTER).unwrap();
     let (_, rest) = response.rsplit_once('<').unwrap();
     format!("set transaction snapshot '{}'", rest.split_once('>').unwrap().0)
@@ -90,4 +95,17 @@ fn importer_is_subject_to_the_usual_rules() {
             world.expect(sets - 1, IMPORTER, &[(&sql, expected), ("rollback", "ROLLBACK")]);
         }
     }
+}
+
+#[test]
+fn a_snapshot_stays_importable_after_its_exporter_has_written() {
+    let mut world = replica_sets(3);
+    world.connect(0, EXPORTER);
+    world.connect(2, IMPORTER);
+    let first = "begin isolation level repeatable read; select id from account where id = 1";
+    let import = export_after(&mut world, first);
+    world.expect(0, EXPORTER, &[("update account set balance = 0 where id = 2", "UPDATE 1")]);
+    let read = "select 'n', balance from account where id = 2";
+    let sql = format!("begin isolation level repeatable read; {import}; {read}");
+    world.expect(2, IMPORTER, &[(&sql, "n100")]);
 }

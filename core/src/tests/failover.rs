@@ -5,7 +5,7 @@ use basalt_base::TransactionId;
 
 use super::*;
 use crate::advisory::message::AdvisoryRequest;
-use crate::txn::global_snapshot;
+use crate::txn::freeze;
 
 const CONN: ConnId = ConnId(7);
 const UPDATE: &str = "update t set v = 2 where id = 1";
@@ -397,8 +397,7 @@ fn write_freeze_is_invalidated_by_an_interim_leader() {
         let reader = TransactionId { instance: InstanceId(1), number: 1 };
         let instance = world.nodes[first].instance.as_ref().unwrap().state.clone();
         let frozen = instance.clone();
-        let freeze =
-            async move { global_snapshot::freeze(&frozen, reader, Default::default()).await };
+        let freeze = async move { freeze::begin(&frozen, reader, Default::default()).await };
         instance.borrow().spawner.spawn(freeze);
         world.run(Duration::from_millis(50));
         if is_interrupted {

@@ -11,7 +11,8 @@ use super::distributed::{accounts_in, one_account_per_set, replica_sets, transfe
 use super::*;
 use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::txn::global_snapshot::take;
+use crate::txn::freeze;
+use crate::txn::global_snapshot::{open, take};
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
@@ -178,6 +179,7 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
                         ShardRequest::PinSnapshot {
                             transaction: transaction.progress(groups[0]),
                             coverage: Default::default(),
+                            stamp: None,
                         },
                         ShardRequest::Thaw { transaction: id },
                     ] {
@@ -338,7 +340,7 @@ fn freeze_does_not_delay_a_large_prepare_outside_the_primary() {
     let (frozen, instance) = (shared.clone(), world.state(0, State::instance_id));
     let reader = shared.borrow_mut().transactions.next_id(instance);
     shared.borrow().spawner.spawn(async move {
-        crate::txn::global_snapshot::freeze(&frozen, reader, Default::default()).await;
+        freeze::begin(&frozen, reader, Default::default()).await;
     });
     world.query(0, A, "commit");
     world.run(Duration::from_millis(300));
@@ -348,7 +350,6 @@ fn freeze_does_not_delay_a_large_prepare_outside_the_primary() {
 
 #[test]
 fn late_freeze_of_an_earlier_attempt_does_not_hide_a_lapse() {
-    use crate::txn::global_snapshot::{freeze, take_with};
     let mut world = replica_sets(1);
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let own = world.state(0, State::instance_id);
@@ -356,20 +357,121 @@ fn late_freeze_of_an_earlier_attempt_does_not_hide_a_lapse() {
     let outcome = Rc::new(RefCell::new(None));
     let (spawner, taken) = (shared.borrow().spawner.clone(), outcome.clone());
     spawner.spawn(async move {
-        let interrupt = &Default::default();
+        let interrupt = Default::default();
+        let open = async || open(&shared, &transaction, Default::default(), &interrupt).await;
         let read_id = async {
             let state = shared.borrow();
             Ok(*state.current_leader_state().unwrap().freezes.by_transaction.keys().next().unwrap())
         };
-        let first = take_with(&shared, &transaction, Default::default(), interrupt, read_id).await;
+        let first = open().await.unwrap().pin(read_id).await;
         let lapse = async {
             crate::wait::pause_for(&shared, Duration::from_millis(600)).await;
-            freeze(&shared, first.unwrap(), Default::default()).await;
+            freeze::begin(&shared, first.unwrap(), Default::default()).await;
             Ok(())
         };
-        let second = take_with(&shared, &transaction, Default::default(), interrupt, lapse).await;
+        let second = open().await.unwrap().pin(lapse).await;
         taken.replace(Some(second.map_err(|error| error.state)));
     });
     world.run(Duration::from_secs(2));
     assert_eq!(outcome.take(), Some(Err(SqlState::SerializationFailure)));
+}
+
+const REPEATABLE_READ: &str = "begin isolation level repeatable read";
+
+/// Runs transfers on every instance for one second, while a reader starts `reader` every two
+/// milliseconds. Each must receive `expected`. Returns the numbers of transfers and of readers that
+/// have ended, and whether commits were ever frozen.
+fn transfer_beside_readers(world: &mut World, reader: &str, expected: &str) -> (u32, u32, bool) {
+    let instances = world.nodes.len();
+    let readers: Vec<_> = (0..120).map(|n| (n % instances, ConnId(10 + n as u64))).collect();
+    readers.iter().for_each(|(at, conn)| world.connect(*at, *conn));
+    let (mut idle, mut busy) = (readers, Vec::new());
+    let (mut transfers, mut reads, mut was_frozen) = (0, 0, false);
+    for step in 0..4_000 {
+        for at in 0..instances {
+            if step == 0 || world.is_ready(at, A) {
+                transfers += u32::from(step > 0 && world.received(at, A, "UPDATE 2"));
+                let from = 1 + (step * 7 + at as u32 * 331) % 500;
+                world.query(at, A, &transfer(from, 500 + (from * 13) % 500 + 1));
+            }
+            was_frozen |= world.state(at, State::has_freeze);
+        }
+        for (at, conn) in busy.extract_if(.., |(at, conn)| world.is_ready(*at, *conn)) {
+            assert!(world.received(at, conn, expected), "{:?}", world.response(at, conn));
+            assert!(world.received(at, conn, "COMMIT"), "{:?}", world.response(at, conn));
+            idle.insert(0, (at, conn));
+            reads += 1;
+        }
+        if let Some((at, conn)) = idle.pop_if(|_| step % 8 == 0) {
+            world.query(at, conn, reader);
+            busy.push((at, conn));
+        }
+        world.run(Duration::from_micros(250));
+    }
+    (transfers, reads, was_frozen)
+}
+
+#[test]
+fn a_repeatable_read_reader_neither_fails_nor_stops_writers() {
+    let read = |ids| format!("select 'n', count(*) from account where id {ids} and balance > 0");
+    let sum = "select 's', sum(balance) from account";
+    let reader = format!("{REPEATABLE_READ}; {}; {sum}; commit", read("in (1, 2, 3)"));
+    let (transfers, reads, was_frozen) =
+        transfer_beside_readers(&mut replica_sets(3), &reader, "s100000");
+    assert!(transfers > 100 && reads > 400 && !was_frozen, "{transfers} {reads} {was_frozen}");
+}
+
+#[test]
+fn writers_keep_their_rate_beside_500_read_only_transactions_per_second() {
+    let rate = |begin: &str| {
+        let reader = format!("{begin}; select 'n', id from account where id = 1; commit");
+        let (transfers, reads, _) = transfer_beside_readers(&mut replica_sets(3), &reader, "n1");
+        assert!(reads > 400, "{reads} readers have ended");
+        transfers
+    };
+    let (plain, read_only) = (rate("begin"), rate("begin read only"));
+    println!("transfers per second: {plain} with BEGIN, {read_only} with BEGIN READ ONLY");
+    assert!(read_only * 100 >= plain * 85, "{read_only} against {plain}");
+}
+
+/// Checks that a snapshot by stamp has a transaction whose primary participant has committed it,
+/// although the other participant applies it after the stamp, and that its rows can then be
+/// updated.
+#[test]
+fn a_snapshot_by_stamp_has_a_commit_that_a_participant_applies_late() {
+    let mut world = replica_sets(2);
+    world.connect(1, B);
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
+    let set = |id, balance| format!("update account set balance = {balance} where id = {id}");
+    let read = |id| format!("select 'n', balance, 'n' from account where id = {id}");
+    world.expect(0, A, &[("begin", "BEGIN"), (&set(a, 7), "UPDATE 1"), (&set(b, 7), "UPDATE 1")]);
+    world.query(0, A, "commit");
+    while !world.state(1, |state| state.shard.as_ref().unwrap().ledger.has_prepared()) {
+        world.run(Duration::from_micros(100));
+    }
+    world.nodes[0].delay_requests_to = Some(1);
+    world.run(Duration::from_millis(20));
+    assert!(world.state(1, |state| state.shard.as_ref().unwrap().ledger.has_prepared()));
+    world.query(1, B, &format!("{REPEATABLE_READ}; {}", read(a)));
+    world.run(Duration::from_millis(20));
+    world.nodes[0].delay_requests_to = None;
+    world.deliver_delayed();
+    world.run(Duration::from_millis(100));
+    assert!(world.received(1, B, "n7n"), "{:?}", world.response(1, B));
+    world.expect(1, B, &[(&read(b), "n7n"), (&set(b, 8), "UPDATE 1"), ("commit", "COMMIT")]);
+    world.expect(0, A, &[(&read(b), "n8n")]);
+}
+
+#[test]
+fn a_repeatable_read_transaction_cannot_overwrite_a_row_that_changed_after_its_snapshot() {
+    let mut world = replica_sets(2);
+    world.connect(0, B);
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
+    let read = |id| format!("select 'n', balance, 'n' from account where id = {id}");
+    let add = |id| format!("update account set balance = balance + 1 where id = {id}");
+    world.expect(0, A, &[(REPEATABLE_READ, "BEGIN"), (&read(a), "n100n")]);
+    world.expect(0, B, &[(&add(b), "UPDATE 1")]);
+    world.expect(0, A, &[(&read(b), "n100n")]);
+    assert!(world.returns(0, A, &format!("{}; commit", add(b)), "40001"));
+    world.expect(0, B, &[(&read(b), "n101n")]);
 }

@@ -90,7 +90,7 @@ pub(super) fn on_both(test: impl Fn(&mut Cluster)) {
 
 /// The anomalies that Kleppmann's Hermitage suite examines, as defined by Adya and by Bailis et al.
 /// A result `x | y | z` is `x` at READ COMMITTED, and at SERIALIZABLE `y` on one replica set and `z`
-/// on several.
+/// on several. It is always `y` at REPEATABLE READ.
 const ANOMALIES: [&str; 10] = [
     // G0, write cycles
     "a: update h set v = 11 where id = $1 => UPDATE 1
@@ -182,8 +182,8 @@ fn choose_results(script: &str, chosen: usize) -> String {
 fn each_level_permits_only_its_own_anomalies() {
     on_both(|cluster| {
         for level in ["read uncommitted", READ_COMMITTED, "repeatable read", SERIALIZABLE] {
-            let is_serializable = !level.starts_with("read");
-            let chosen = if is_serializable { 1 + usize::from(cluster.is_sharded) } else { 0 };
+            let may_fail_to_read = cluster.is_sharded && level == SERIALIZABLE;
+            let chosen = usize::from(!level.starts_with("read")) + usize::from(may_fail_to_read);
             for script in ANOMALIES {
                 cluster.run_case([level; 2], &choose_results(script, chosen));
             }

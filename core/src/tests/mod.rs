@@ -501,6 +501,13 @@ impl World {
         Some((printable.map(|byte| char::from(*byte)).collect(), *when))
     }
 
+    /// Returns whether the connection's output since the last request ends with `ReadyForQuery`.
+    fn is_ready(&self, at: usize, conn: ConnId) -> bool {
+        let output = self.nodes[at].output.get(&conn);
+        let last = output.and_then(|(bytes, _)| bytes.last_chunk::<6>());
+        last.is_some_and(|message| message.starts_with(b"Z\0\0\0\x05"))
+    }
+
     /// Sends a query, runs the cluster for one second and returns whether the response contains
     /// `text`.
     fn returns(&mut self, at: usize, conn: ConnId, sql: &str, text: &str) -> bool {

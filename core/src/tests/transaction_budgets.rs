@@ -95,11 +95,8 @@ impl World {
         self.send(at, conn, request);
         loop {
             self.run(Duration::from_micros(100));
-            if let Some((bytes, time)) = self.nodes[at].output.get(&conn)
-                && bytes.len() >= 6
-                && bytes[bytes.len() - 6..].starts_with(b"Z\0\0\0\x05")
-            {
-                return time - began;
+            if self.is_ready(at, conn) {
+                return self.nodes[at].output[&conn].1 - began;
             }
             assert!(self.now < began + 20_000 * MS, "no reply: {:?}", self.response(at, conn));
         }

@@ -113,6 +113,7 @@ pub async fn commit(
 /// has ended.
 pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
     follower::client::close(instance, transaction);
+    transaction.leave_shared_snapshot();
     let transactions = &mut instance.borrow_mut().transactions;
     transactions.ended(transaction.id());
     transactions.close(transaction.id());

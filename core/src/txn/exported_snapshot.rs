@@ -6,8 +6,7 @@
 //! the exporter's pins still protect the row versions and keep the buckets in place.
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
-use basalt_exec::Memory;
-use basalt_session::{Call, Transaction};
+use basalt_session::{Call, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotRequest, call_expecting_done};
@@ -80,35 +79,31 @@ pub async fn import(
         (state.bucket_map.clone(), state.leader_wait_deadline())
     };
     transaction.next_attempt();
+    let groups = routes.groups().iter().copied().collect();
+    transaction.share_snapshot(SharedSnapshot { holder: exporter, groups, guard: None });
     let import_on = |group: &GroupId| {
         let transaction = transaction.progress(*group);
-        let request = ShardRequest::ImportSnapshot { transaction, exporter };
+        let request = ShardRequest::ImportSnapshot { transaction };
         call_expecting_done(instance, *group, request, deadline)
     };
     let imported = wait::join(routes.groups().iter().map(import_on)).await;
     routes.groups().iter().for_each(|group| transaction.record_response(*group));
-    match imported.into_iter().collect::<SqlResult<()>>() {
-        Ok(()) => transaction.take_global_snapshot(),
-        Err(error) if error.state == SqlState::UndefinedObject => return Ok(false),
-        Err(error) => return Err(error),
-    }
-    Ok(true)
+    let Err(error) = imported.into_iter().collect::<SqlResult<()>>() else { return Ok(true) };
+    transaction.drop_global_snapshot();
+    if error.state == SqlState::UndefinedObject { Ok(false) } else { Err(error) }
 }
 
 impl State {
-    /// Pins the transaction that `progress` identifies at the snapshot of `exporter` on this
+    /// Pins the transaction that `progress` identifies at the snapshot of its holder on this
     /// replica set.
     ///
     /// # Errors
     /// `42704` if there is no such snapshot, or `40001`.
-    pub fn import_snapshot(
-        &mut self,
-        progress: TransactionProgress,
-        exporter: TransactionId,
-    ) -> SqlResult<()> {
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let memory =
-            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
-        self.transactions.import_snapshot(shard, progress, exporter, self.now.mono, memory)
+    pub fn import_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        if !progress.snapshot_holder.is_some_and(|id| self.transactions.holds_snapshot(shard, id)) {
+            return Err(SqlError::new(SqlState::UndefinedObject, "the snapshot does not exist"));
+        }
+        self.begin_statement(progress, std::iter::empty()).map(drop)
     }
 }

@@ -1,17 +1,34 @@
 //! Global snapshots: a consistent read point across all replica sets, for read-only statements.
 //!
-//! A distributed statement normally validates its reads when it ends, so a large read of busy
-//! tables may never succeed. It then falls back to briefly blocking all commits while each replica
-//! set pins its own snapshot:
+//! Both kinds begin by pinning the buckets, so that handovers wait until the reader ends. A replica
+//! set that is down is left out, unless the statement needs it.
+//!
+//! # By stamp
+//!
+//! This kind serves `REPEATABLE READ`, and delays no writer:
 //!
 //! ```text
-//!   0  pin buckets    handovers wait until the reader ends; waits for running handovers,
-//!                     and until writers have had as long as the last freeze cost them
-//!   1  freeze         no commits to the tables, and no prepares on a primary participant;
-//!                     each primary waits until its prepared transactions are decided
-//!   2  pin snapshot   ask the primaries which prepared transactions have committed, wait until
-//!                     those are applied, then read as of now
-//!   3  thaw           commits resume; the response confirms that the freeze lasted
+//!   1  open    each leader keeps its row versions and reports its clock; the highest is the stamp
+//!   2  pin     each leader advances its clock to the stamp, asks the primaries which of its
+//!              prepared transactions have committed, and waits until those are applied
+//! ```
+//! The snapshot has exactly the transactions whose stamps do not exceed its own. Those include all
+//! that were acknowledged before it, and all whose writes they have read or replaced. A transaction
+//! that is prepared after step 2 gets a higher stamp. So does one that its primary reports as
+//! undecided, because the primary first logs the snapshot's stamp, which binds its next leader too.
+//! Of two unrelated commits during the two steps, the snapshot can have only the later.
+//!
+//! # Strict
+//!
+//! This kind is the state at one instant of the serial order. It serves serializable `READ ONLY`
+//! transactions, and statements whose reads keep failing validation:
+//!
+//! ```text
+//!   1  freeze  no commits to the tables, and no prepares on a primary participant;
+//!              each primary waits until its prepared transactions are decided
+//!   2  pin     ask the primaries which prepared transactions have committed, wait until
+//!              those are applied, then read as of now
+//!   3  thaw    commits resume; the response confirms that the freeze lasted
 //! ```
 //! Consider the instant at which the last replica set froze. Every transaction committed before it
 //! is in the snapshots: a local one because it is in its replica set's log, and a distributed one
@@ -24,9 +41,9 @@
 //! the serial order when its last participant prepares, and once its reads are validated, others can
 //! overwrite them. A snapshot that has such a later write must also have the transaction.
 //!
-//! A replica set that is down is left out, unless the statement needs it. It may still be deciding
-//! transactions, though. The others therefore prepare none for it during the freeze, and the
-//! snapshot fails if one that they have prepared earlier writes to its tables.
+//! A replica set that is left out may still be deciding transactions. The others therefore prepare
+//! none for it during the freeze, and the snapshot fails if one that they have prepared earlier
+//! writes to its tables.
 //!
 //! A replica set thaws by itself after [`FREEZE_MAX`], and a new leader does not know of the
 //! freeze. In either case step 3 fails, and so does the attempt.
@@ -36,37 +53,57 @@ use std::pin::pin;
 use std::time::Duration;
 
 use basalt_base::{
-    GroupId, LogIndex, SqlError, SqlResult, TableId, TransactionId, TransactionProgress,
+    GroupId, InstanceId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId,
+    TransactionProgress,
 };
+use basalt_exec::Memory;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
-use super::leader_state::Freeze;
-use super::write_admission::{self, wait_for_resolution};
+use super::freeze::{self, FREEZE_MAX};
+use super::write_admission::wait_for_resolution;
 use crate::errors::no_leader;
 use crate::follower;
+use crate::rebalance::admission;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest, SnapshotCoverage};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::wait::{self, unless_interrupted};
+use crate::wait::{self, respond_when_committed, unless_interrupted};
 
-/// The maximum duration of a freeze.
-const FREEZE_MAX: Duration = Duration::from_millis(500);
-/// The longest that a freeze is delayed for the sake of this replica set's writers, because other
-/// replica sets may already be frozen.
-const FREEZE_DELAY_MAX: Duration = Duration::from_millis(20);
 /// The interval at which a snapshot checks whether a silent replica set has been found to be down.
 const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The rows that a global snapshot must include. The default is all rows of the cluster.
+/// The protocol by which a global snapshot is taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SnapshotKind {
+    #[default]
+    Strict,
+    ByStamp,
+}
+
+/// The rows that a global snapshot must include. The default is a strict one of the whole cluster.
 #[derive(Debug, Default)]
 pub struct SnapshotRequest {
+    pub kind: SnapshotKind,
     /// The tables that will be read, or none for all.
     pub tables: Vec<TableId>,
     /// The replica sets that may be left out if they are down. A read of one of them then fails.
     pub optional: BTreeSet<GroupId>,
+}
+
+/// A global snapshot whose buckets are pinned.
+pub struct OpenSnapshot<'a> {
+    instance: &'a InstanceHandle,
+    transaction: &'a Transaction,
+    /// The replica sets that it includes.
+    groups: BTreeSet<GroupId>,
+    coverage: SnapshotCoverage,
+    /// The followers that are prepared to copy it.
+    followers: BTreeMap<GroupId, InstanceId>,
+    /// The stamp, if it is a snapshot by stamp.
+    stamp: Option<Timestamp>,
 }
 
 /// Takes a global snapshot for `transaction`.
@@ -80,21 +117,20 @@ pub async fn take(
     request: SnapshotRequest,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    take_with(instance, transaction, request, interrupt, async { Ok(()) }).await
+    open(instance, transaction, request, interrupt).await?.pin(async { Ok(()) }).await
 }
 
-/// Takes a global snapshot as [`take`] does, and awaits `while_frozen` before commits resume.
-pub async fn take_with<T>(
-    instance: &InstanceHandle,
-    transaction: &Transaction,
+/// Performs the first step of [`take`], which has the same errors.
+pub async fn open<'a>(
+    instance: &'a InstanceHandle,
+    transaction: &'a Transaction,
     request: SnapshotRequest,
     interrupt: &Interrupt,
-    while_frozen: impl Future<Output = SqlResult<T>>,
-) -> SqlResult<T> {
+) -> SqlResult<OpenSnapshot<'a>> {
     basalt_runtime::sometimes!("statement: global snapshot");
     transaction.drop_global_snapshot();
     transaction.next_attempt();
-    let SnapshotRequest { tables, mut optional } = request;
+    let SnapshotRequest { kind, tables, mut optional } = request;
     let mut groups = instance.borrow().bucket_map.groups().clone();
     // A participant must validate the earlier reads, even if it has been drained since.
     for (group, _) in transaction.participants() {
@@ -103,55 +139,79 @@ pub async fn take_with<T>(
     }
     groups.iter().for_each(|group| transaction.record_request(*group));
     let mut followers = follower::client::begin_copies(instance, transaction, &groups).await;
-    let pinning = pin_buckets(instance, transaction.id(), &groups, &optional);
-    let omitted = unless_interrupted(interrupt, pinning).await;
+    let request = |group| match kind {
+        SnapshotKind::Strict => ShardRequest::PinBuckets { transaction: transaction.id() },
+        SnapshotKind::ByStamp => {
+            ShardRequest::OpenSnapshot { transaction: transaction.progress(group) }
+        }
+    };
+    let pinning = pin_all_buckets(instance, &request, &groups, &optional);
+    let pinned = unless_interrupted(interrupt, pinning).await;
     interrupt.check()?;
-    let coverage = SnapshotCoverage { tables, omitted: omitted.expect("it was not interrupted")? };
-    groups.retain(|group| !coverage.omitted.contains(group));
+    let (omitted, clock) = pinned.expect("it was not interrupted")?;
+    groups.retain(|group| !omitted.contains(group));
     followers.retain(|group, _| groups.contains(group));
-
-    // Each attempt freezes under an ID of its own. A late request of an earlier attempt could
-    // otherwise renew a freeze that has lapsed, and the thaw would succeed.
-    let id = instance.borrow_mut().transactions.next_id(transaction.id().instance);
-    let deadline = instance.borrow().leader_wait_deadline();
-    let call_all = async |request: &dyn Fn(GroupId) -> ShardRequest| {
-        let call =
-            |group: &GroupId| call_expecting_done(instance, *group, request(*group), deadline);
-        wait::join(groups.iter().map(call)).await.into_iter().collect::<SqlResult<()>>()
-    };
-    let pinned = async {
-        // Wait for all freezes first, because a transaction decided before the last freeze must be
-        // in every snapshot.
-        call_all(&|_| ShardRequest::Freeze { transaction: id, coverage: coverage.clone() }).await?;
-        call_all(&|group| ShardRequest::PinSnapshot {
-            transaction: transaction.progress(group),
-            coverage: coverage.clone(),
-        })
-        .await?;
-        while_frozen.await
-    };
-    let pinned = pinned.await;
-    groups.iter().for_each(|group| transaction.record_response(*group));
-    let thawed = call_all(&|_| ShardRequest::Thaw { transaction: id }).await;
-    let result = pinned?;
-    thawed?;
-    transaction.take_global_snapshot();
-    follower::client::finish_copies(instance, transaction, &followers).await;
-    Ok(result)
+    let (coverage, stamp) =
+        (SnapshotCoverage { tables, omitted }, (kind == SnapshotKind::ByStamp).then_some(clock));
+    Ok(OpenSnapshot { instance, transaction, groups, coverage, followers, stamp })
 }
 
-/// Makes the handovers of `groups` wait for `transaction`, and checks that no other replica set can
-/// have buckets. Returns the `optional` replica sets that are down.
-async fn pin_buckets(
+impl OpenSnapshot<'_> {
+    /// Performs the remaining steps of [`take`]. A strict snapshot awaits `while_frozen` before
+    /// commits resume.
+    pub async fn pin<T>(self, while_frozen: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
+        let OpenSnapshot { instance, transaction, groups, coverage, followers, stamp } = self;
+        // Each attempt freezes under an ID of its own. A late request of an earlier attempt could
+        // otherwise renew a freeze that has lapsed, and the thaw would succeed.
+        let id = instance.borrow_mut().transactions.next_id(transaction.id().instance);
+        let deadline = instance.borrow().leader_wait_deadline();
+        let call_all = async |request: &dyn Fn(GroupId) -> ShardRequest| {
+            let call =
+                |group: &GroupId| call_expecting_done(instance, *group, request(*group), deadline);
+            wait::join(groups.iter().map(call)).await.into_iter().collect::<SqlResult<()>>()
+        };
+        let pinned = async {
+            if stamp.is_none() {
+                // Wait for all freezes first, because a transaction decided before the last freeze
+                // must be in every snapshot.
+                call_all(&|_| ShardRequest::Freeze { transaction: id, coverage: coverage.clone() })
+                    .await?;
+            }
+            call_all(&|group| ShardRequest::PinSnapshot {
+                transaction: transaction.progress(group),
+                coverage: coverage.clone(),
+                stamp,
+            })
+            .await?;
+            while_frozen.await
+        };
+        let mut result = pinned.await;
+        groups.iter().for_each(|group| transaction.record_response(*group));
+        if stamp.is_none() {
+            let thawed = call_all(&|_| ShardRequest::Thaw { transaction: id }).await;
+            result = result.and_then(|output| thawed.map(|()| output));
+        }
+        if result.is_ok() {
+            transaction.take_global_snapshot();
+            follower::client::finish_copies(instance, transaction, &followers).await;
+        }
+        result
+    }
+}
+
+/// Sends each of `groups` the `request` that makes its handovers wait, and checks that no other
+/// replica set can have buckets. Returns the `optional` replica sets that are down, and the highest
+/// clock of the others.
+async fn pin_all_buckets(
     instance: &InstanceHandle,
-    transaction: TransactionId,
+    request: &dyn Fn(GroupId) -> ShardRequest,
     groups: &BTreeSet<GroupId>,
     optional: &BTreeSet<GroupId>,
-) -> SqlResult<Vec<GroupId>> {
+) -> SqlResult<(Vec<GroupId>, Timestamp)> {
     let deadline = instance.borrow().leader_wait_deadline();
-    // Returns the ring index that the replica set reports, or `None` to leave it out.
+    // Returns the ring index and the clock that the replica set reports, or `None` to leave it out.
     let pin = async |group: GroupId| {
-        let request = ShardRequest::PinBuckets { transaction };
+        let request = request(group);
         let mut call = pin!(async { Some(call_shard(instance, group, request, deadline).await) });
         let outcome = loop {
             if optional.contains(&group) && instance.borrow().is_down(group) {
@@ -164,7 +224,9 @@ async fn pin_buckets(
             }
         };
         match outcome {
-            RpcOutcome::Response(ResponseKind::Applied { index }) => Ok(Some(index)),
+            RpcOutcome::Response(ResponseKind::BucketsPinned { ring_index, clock }) => {
+                Ok(Some((ring_index, clock)))
+            }
             RpcOutcome::NotExecuted if optional.contains(&group) => Ok(None),
             RpcOutcome::NotExecuted => Err(no_leader(group)),
             RpcOutcome::Unknown if instance.borrow().is_down(group) => Err(no_leader(group)),
@@ -174,9 +236,13 @@ async fn pin_buckets(
     let responses = wait::join(groups.iter().copied().map(pin)).await;
     let map = instance.borrow().bucket_map.clone();
     let (mut omitted, mut is_complete) = (Vec::new(), map.groups().is_subset(groups));
+    let mut highest = Timestamp(0);
     for (group, response) in groups.iter().zip(responses) {
         match response? {
-            Some(index) => is_complete &= index <= map.ring_index(),
+            Some((ring_index, clock)) => {
+                is_complete &= ring_index <= map.ring_index();
+                highest = highest.max(clock);
+            }
             None => {
                 basalt_runtime::sometimes!("statement: a global snapshot omits a replica set");
                 omitted.push(*group);
@@ -184,7 +250,7 @@ async fn pin_buckets(
         }
     }
     if is_complete {
-        return Ok(omitted);
+        return Ok((omitted, highest));
     }
     basalt_runtime::sometimes!("statement: a replica set joins during a global snapshot");
     wait::pause(instance).await;
@@ -204,19 +270,53 @@ pub(super) async fn call_expecting_done(
     }
 }
 
-/// Pins the transaction's snapshot on this replica set, after applying the prepared transactions
-/// that their primaries have committed. Returns the log index that must commit before the response
-/// is sent.
+/// Makes this leader's handovers wait for the transaction `id`. Opens a snapshot by stamp for
+/// `by_stamp`, and otherwise waits until a freeze is allowed.
+pub async fn pin_buckets(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    by_stamp: Option<TransactionProgress>,
+    interrupt: &Interrupt,
+) -> SqlResult<ResponseKind> {
+    wait_for_schema_changes(instance).await;
+    if by_stamp.is_none() {
+        freeze::wait_for_turn(instance).await;
+    }
+    let ring_index = admission::pin_buckets(instance, id, interrupt).await?;
+    let state = &mut *instance.borrow_mut();
+    if !state.is_shard_leader() {
+        return Ok(ResponseKind::NotLeader(None));
+    }
+    let shard = state.shard.as_mut().ok_or_else(transaction_lost)?;
+    if let Some(progress) = by_stamp {
+        let memory =
+            || Memory::new(state.config.limits.statement_memory, &state.query.resources.memory);
+        state.transactions.open_for_stamp(shard, progress, state.now.mono, memory)?;
+    }
+    Ok(ResponseKind::BucketsPinned { ring_index, clock: shard.clock.last() })
+}
+
+/// Pins the transaction's snapshot on this replica set at `stamp`, or else at the current time,
+/// after applying the prepared transactions that their primaries have committed. Returns the log
+/// index that must commit before the response is sent.
 pub async fn pin_snapshot(
     instance: &InstanceHandle,
     progress: TransactionProgress,
     coverage: &SnapshotCoverage,
+    stamp: Option<Timestamp>,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<LogIndex>> {
     let (mut by_primary, deadline) = {
-        let state = instance.borrow();
-        state.check_omitted_primaries(coverage)?;
-        (state.prepared_by_primary(), state.now.mono + FREEZE_MAX)
+        let state = &mut *instance.borrow_mut();
+        let mut by_primary = state.prepared_by_primary();
+        match (stamp, &mut state.shard) {
+            (Some(stamp), Some(shard)) => {
+                shard.clock.observe(stamp);
+                by_primary.remove(&state.own_group());
+            }
+            _ => state.check_omitted_primaries(coverage)?,
+        }
+        (by_primary, state.now.mono + FREEZE_MAX)
     };
     by_primary.retain(|primary, _| !coverage.omitted.contains(primary));
     if by_primary.contains_key(&GroupId::RING) {
@@ -225,9 +325,8 @@ pub async fn pin_snapshot(
         return Err(transaction_lost());
     }
     let committed = by_primary.into_iter().map(async |(primary, transactions)| {
-        match call_shard(instance, primary, ShardRequest::ListCommitted { transactions }, deadline)
-            .await
-        {
+        let request = ShardRequest::ListCommitted { transactions, stamp };
+        match call_shard(instance, primary, request, deadline).await {
             RpcOutcome::Response(ResponseKind::Transactions(committed)) => Ok(committed),
             other => Err(outcome_to_error(other)),
         }
@@ -241,12 +340,42 @@ pub async fn pin_snapshot(
         }
     }
     let state = &mut *instance.borrow_mut();
-    state.pin_global_snapshot(progress)?;
-    Ok(state.shard.as_ref().and_then(|shard| shard.uncommitted_index()))
+    if let Some(stamp) = stamp {
+        let (transactions, shard) = state.transactions_and_shard()?;
+        transactions.pin_at_stamp(shard, progress.id, stamp, &coverage.omitted)?;
+    } else {
+        state.pin_global_snapshot(progress)?;
+    }
+    Ok(state.last_uncommitted_index())
+}
+
+/// Responds with those of `transactions` that this replica set has committed as their primary
+/// participant. If `stamp` is given, no leader will commit the others at or below it.
+pub async fn list_committed(
+    instance: &InstanceHandle,
+    mut transactions: Vec<TransactionId>,
+    stamp: Option<Timestamp>,
+) -> ResponseKind {
+    let index = {
+        let state = &mut *instance.borrow_mut();
+        let (asked, now, is_leader) = (transactions.len(), state.now, state.is_shard_leader());
+        transactions.retain(|id| state.has_committed(*id));
+        match stamp.filter(|_| transactions.len() < asked) {
+            Some(stamp) => {
+                let shard = state.shard.as_mut().filter(|_| is_leader);
+                if shard.is_none_or(|shard| shard.advance_stamp(now, stamp).is_err()) {
+                    return ResponseKind::NotLeader(None);
+                }
+                state.last_uncommitted_index()
+            }
+            None => None,
+        }
+    };
+    respond_when_committed(instance, index, ResponseKind::Transactions(transactions)).await
 }
 
 /// Waits, with a timeout, until no schema change is prepared on this replica set.
-pub async fn wait_for_schema_changes(instance: &InstanceHandle) {
+async fn wait_for_schema_changes(instance: &InstanceHandle) {
     let deadline = instance.borrow().now.mono + 4 * FREEZE_MAX;
     let is_waiting = |state: &State| {
         let mut drafts = state.shard.iter().flat_map(|shard| shard.drafts().values());
@@ -254,57 +383,6 @@ pub async fn wait_for_schema_changes(instance: &InstanceHandle) {
     };
     while is_waiting(&instance.borrow()) {
         wait::pause(instance).await;
-    }
-}
-
-/// Waits until writers have had as much time as the last freeze cost them. This differs between
-/// replica sets, so a reader waits for all of them before it freezes any.
-pub async fn wait_for_freeze_cooldown(instance: &InstanceHandle) {
-    let not_before =
-        instance.borrow().current_leader_state().map(|leader| leader.freezes.not_before);
-    if let Some(not_before) = not_before {
-        sleep_until(instance, not_before).await;
-    }
-}
-
-async fn sleep_until(instance: &InstanceHandle, time: Mono) {
-    if instance.borrow().now.mono < time {
-        let sleep = instance.borrow_mut().sleep_until(time);
-        sleep.await;
-    }
-}
-
-/// Blocks commits to the tables of `coverage` until the thaw or [`FREEZE_MAX`].
-/// Returns once this replica set has decided the transactions that it has prepared as their primary
-/// participant. Returns early if leadership is lost or the freeze expires, and the thaw then fails.
-pub async fn freeze(
-    instance: &InstanceHandle,
-    transaction: TransactionId,
-    coverage: SnapshotCoverage,
-) {
-    let (term, until) = {
-        let state = instance.borrow();
-        let (Ok(term), Some(leader)) = (state.leading_term(), state.current_leader_state()) else {
-            return;
-        };
-        (term, leader.freezes.not_before.min(state.now.mono + FREEZE_DELAY_MAX))
-    };
-    sleep_until(instance, until).await;
-    let since = instance.borrow().now.mono;
-    let until = since + FREEZE_MAX;
-    let undecided = {
-        let state = &mut *instance.borrow_mut();
-        let Some(leader) = state.leader_state_in(term) else { return };
-        let freeze = Freeze { coverage, since, until };
-        leader.freezes.by_transaction.insert(transaction, freeze);
-        state.prepared_by_primary().remove(&state.own_group()).unwrap_or_default()
-    };
-    let is_draining = |state: &State| {
-        state.now.mono < until && undecided.iter().any(|id| state.has_prepared(*id))
-    };
-    while is_draining(&instance.borrow()) {
-        basalt_runtime::sometimes!("statement: global snapshot waits for a commit decision");
-        write_admission::pause(instance).await;
     }
 }
 
@@ -329,31 +407,11 @@ impl State {
 
     /// Returns the transactions that are prepared on this replica set, grouped by their primary
     /// participant.
-    fn prepared_by_primary(&self) -> BTreeMap<GroupId, Vec<TransactionId>> {
+    pub(super) fn prepared_by_primary(&self) -> BTreeMap<GroupId, Vec<TransactionId>> {
         let mut by_primary: BTreeMap<GroupId, Vec<TransactionId>> = BTreeMap::new();
         for (id, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
             by_primary.entry(prepared.primary).or_default().push(id);
         }
         by_primary
-    }
-
-    /// Returns the subset of `transactions` that this replica set has committed as their primary
-    /// participant.
-    pub fn filter_committed(&self, transactions: Vec<TransactionId>) -> Vec<TransactionId> {
-        transactions.into_iter().filter(|id| self.has_committed(*id)).collect()
-    }
-
-    /// Ends the freeze of `transaction`.
-    ///
-    /// # Errors
-    /// `40001` if the freeze has already expired or leadership has changed, so that writes may have
-    /// committed during it.
-    pub fn thaw(&mut self, transaction: TransactionId) -> SqlResult<()> {
-        let now = self.now.mono;
-        let freezes = &mut self.current_leader_state_mut().ok_or_else(transaction_lost)?.freezes;
-        let freeze = freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
-        freezes.by_transaction.retain(|_, freeze| freeze.until > now);
-        freezes.not_before = now + freeze.until.min(now).since(freeze.since);
-        if freeze.until > now { Ok(()) } else { Err(transaction_lost()) }
     }
 }

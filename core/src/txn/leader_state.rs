@@ -93,8 +93,7 @@ pub struct DeadlockDetectorState {
 pub struct CommitFreezes {
     /// The freezes, by the transaction that is taking the snapshot.
     pub by_transaction: BTreeMap<TransactionId, Freeze>,
-    /// The earliest time for the next freeze. Writers get as much time as the last freeze cost
-    /// them.
+    /// The earliest time for the next freeze.
     pub not_before: Mono,
 }
 
@@ -112,6 +111,7 @@ pub struct Freeze {
     pub coverage: SnapshotCoverage,
     pub since: Mono,
     pub until: Mono,
+    pub has_delayed_writer: bool,
 }
 
 /// The tables locked by the large transaction that is committing, of which there is at most one.

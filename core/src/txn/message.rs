@@ -113,21 +113,27 @@ pub enum ShardRequest {
     /// To the primary participant: returns the transaction's stamp if it committed, aborting it if it is
     /// undecided (presumed abort).
     ResolveOutcome { transaction: TransactionId },
-    /// Makes bucket handovers wait until the transaction ends. Responds once none is in progress,
-    /// with a ring index that lists the replica sets to which this one has copied the global
-    /// tables.
+    /// Makes bucket handovers wait until the transaction ends. Responds with `BucketsPinned` once
+    /// none is in progress and writers have had their share of time since the last `Freeze`.
     PinBuckets { transaction: TransactionId },
+    /// Like `PinBuckets`, but does not wait for writers, and opens a snapshot by stamp.
+    OpenSnapshot { transaction: TransactionProgress },
     /// Briefly blocks the commits that could otherwise be only partly in a global snapshot.
     Freeze { transaction: TransactionId, coverage: SnapshotCoverage },
-    /// To the primary participant: returns the subset of these transactions that have committed.
-    ListCommitted { transactions: Vec<TransactionId> },
+    /// To the primary participant: returns the subset of these transactions that have committed. If
+    /// `stamp` is given, the others can only get higher stamps.
+    ListCommitted { transactions: Vec<TransactionId>, stamp: Option<Timestamp> },
     /// Lists `transaction` if the recipient has committed it as told by `primary`, which is gone.
     RecallCommit { transaction: TransactionId, primary: GroupId },
-    /// Pins the transaction's snapshot at the current time, after applying the prepared
-    /// transactions that have already committed on their primary.
-    PinSnapshot { transaction: TransactionProgress, coverage: SnapshotCoverage },
-    /// Pins the transaction's snapshot at the global snapshot of the transaction `exporter`.
-    ImportSnapshot { transaction: TransactionProgress, exporter: TransactionId },
+    /// Pins the transaction's snapshot at `stamp`, or else at the current time, after applying the
+    /// prepared transactions that have already committed on their primary.
+    PinSnapshot {
+        transaction: TransactionProgress,
+        coverage: SnapshotCoverage,
+        stamp: Option<Timestamp>,
+    },
+    /// Copies the snapshot of the transaction's holder. Fails with `42704` if there is none.
+    ImportSnapshot { transaction: TransactionProgress },
     /// Ends a `Freeze`. Fails if the freeze expired or leadership changed in between.
     Thaw { transaction: TransactionId },
     /// Migrates buckets to another replica set.
@@ -420,13 +426,12 @@ impl Wire for ShardRequest {
             ShardRequest::RecallCommit { transaction, primary } => {
                 put!(w, 80, transaction, primary)
             }
-            ShardRequest::ListCommitted { transactions } => put!(w, 13, transactions),
-            ShardRequest::PinSnapshot { transaction, coverage } => {
-                put!(w, 14, transaction, coverage)
+            ShardRequest::ListCommitted { transactions, stamp } => put!(w, 13, transactions, stamp),
+            ShardRequest::OpenSnapshot { transaction } => put!(w, 27, transaction),
+            ShardRequest::PinSnapshot { transaction, coverage, stamp } => {
+                put!(w, 14, transaction, coverage, stamp)
             }
-            ShardRequest::ImportSnapshot { transaction, exporter } => {
-                put!(w, 40, transaction, exporter)
-            }
+            ShardRequest::ImportSnapshot { transaction } => put!(w, 40, transaction),
             ShardRequest::Thaw { transaction } => put!(w, 15, transaction),
             ShardRequest::Prepare { transaction, primary } => put!(w, 3, transaction, primary),
             ShardRequest::Validate { transaction } => put!(w, 4, transaction),
@@ -515,14 +520,16 @@ impl Wire for ShardRequest {
             80 => {
                 ShardRequest::RecallCommit { transaction: Wire::read(r)?, primary: Wire::read(r)? }
             }
-            13 => ShardRequest::ListCommitted { transactions: Wire::read(r)? },
-            14 => {
-                ShardRequest::PinSnapshot { transaction: Wire::read(r)?, coverage: Wire::read(r)? }
+            13 => {
+                ShardRequest::ListCommitted { transactions: Wire::read(r)?, stamp: Wire::read(r)? }
             }
-            40 => ShardRequest::ImportSnapshot {
+            27 => ShardRequest::OpenSnapshot { transaction: Wire::read(r)? },
+            14 => ShardRequest::PinSnapshot {
                 transaction: Wire::read(r)?,
-                exporter: Wire::read(r)?,
+                coverage: Wire::read(r)?,
+                stamp: Wire::read(r)?,
             },
+            40 => ShardRequest::ImportSnapshot { transaction: Wire::read(r)? },
             15 => ShardRequest::Thaw { transaction: Wire::read(r)? },
             17 => ShardRequest::PinBuckets { transaction: Wire::read(r)? },
             16 => ShardRequest::RunFragment {
@@ -622,10 +629,11 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::ApplyWrites { transaction, waiter },
         ShardRequest::Freeze { transaction: id, coverage: coverage.clone() },
         ShardRequest::PinBuckets { transaction: id },
-        ShardRequest::ListCommitted { transactions: vec![id] },
+        ShardRequest::ListCommitted { transactions: vec![id], stamp: Some(clock) },
+        ShardRequest::OpenSnapshot { transaction },
         ShardRequest::RecallCommit { transaction: id, primary: other },
-        ShardRequest::PinSnapshot { transaction, coverage },
-        ShardRequest::ImportSnapshot { transaction, exporter: id },
+        ShardRequest::PinSnapshot { transaction, coverage, stamp: Some(clock) },
+        ShardRequest::ImportSnapshot { transaction },
         ShardRequest::Thaw { transaction: id },
         ShardRequest::MigrateBuckets { buckets: buckets.clone(), to: other },
         ShardRequest::IngestRows {

@@ -3,9 +3,9 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
+//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
 //! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`large_commit`] |
-//! | waiting | [`write_admission`], [`table_admission`], [`lock_wait`], [`deadlocks`] |
+//! | waiting | [`write_admission`], [`table_admission`], `freeze`, [`lock_wait`], [`deadlocks`] |
 //! | recovery | [`in_doubt`], [`forwarded_write`] |
 //!
 //! State that is valid for one leader term lives in [`leader_state`] and is dropped when the term
@@ -20,6 +20,7 @@ pub mod definitions;
 pub mod exported_snapshot;
 pub mod forwarded_write;
 pub mod fragment_message;
+pub mod freeze;
 pub mod global_snapshot;
 pub mod in_doubt;
 pub mod large_commit;
@@ -30,6 +31,7 @@ pub mod open_transactions;
 pub mod participant;
 mod read_age;
 pub mod remote_read;
+pub mod shared_snapshot;
 pub mod table_admission;
 pub mod unsent_writes;
 pub mod write_admission;

@@ -21,16 +21,16 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::{RowWrite, row};
 use bytes::Bytes;
 
-use super::global_snapshot;
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
 use super::message::StatementShare;
 use super::remote_read::{ReadMode, read};
 use super::write_admission::{self, WriteDelay};
+use super::{freeze, global_snapshot};
 use crate::cold::spill::wait_until_spilled;
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
-use crate::rebalance::{admission, destination, migration};
+use crate::rebalance::{destination, migration};
 use crate::rpc::message::{ResponseKind, ShardRequest, WaitingSession};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed};
@@ -182,15 +182,16 @@ pub async fn handle_request(
             return respond_when_committed(instance, index, response).await;
         }
         ShardRequest::PinBuckets { transaction } => {
-            global_snapshot::wait_for_schema_changes(instance).await;
-            global_snapshot::wait_for_freeze_cooldown(instance).await;
-            match admission::pin_buckets(instance, transaction, interrupt).await {
-                Ok(index) => return ResponseKind::Applied { index },
-                Err(error) => Err(error),
-            }
+            let pinned = global_snapshot::pin_buckets(instance, transaction, None, interrupt).await;
+            return pinned.unwrap_or_else(ResponseKind::Failed);
+        }
+        ShardRequest::OpenSnapshot { transaction: progress } => {
+            let pinned =
+                global_snapshot::pin_buckets(instance, progress.id, Some(progress), interrupt);
+            return pinned.await.unwrap_or_else(ResponseKind::Failed);
         }
         ShardRequest::Freeze { transaction, coverage } => {
-            global_snapshot::freeze(instance, transaction, coverage).await;
+            freeze::begin(instance, transaction, coverage).await;
             Ok(None)
         }
         ShardRequest::RecallCommit { transaction, primary } => {
@@ -201,14 +202,14 @@ pub async fn handle_request(
                 has_committed.then_some(transaction).into_iter().collect(),
             );
         }
-        ShardRequest::ListCommitted { transactions } => {
-            return ResponseKind::Transactions(instance.borrow().filter_committed(transactions));
+        ShardRequest::ListCommitted { transactions, stamp } => {
+            return global_snapshot::list_committed(instance, transactions, stamp).await;
         }
-        ShardRequest::PinSnapshot { transaction, coverage } => {
-            global_snapshot::pin_snapshot(instance, transaction, &coverage, interrupt).await
+        ShardRequest::PinSnapshot { transaction, coverage, stamp } => {
+            global_snapshot::pin_snapshot(instance, transaction, &coverage, stamp, interrupt).await
         }
-        ShardRequest::ImportSnapshot { transaction, exporter } => {
-            instance.borrow_mut().import_snapshot(transaction, exporter).map(|()| None)
+        ShardRequest::ImportSnapshot { transaction } => {
+            instance.borrow_mut().import_snapshot(transaction).map(|()| None)
         }
         ShardRequest::Thaw { transaction } => {
             instance.borrow_mut().thaw(transaction).map(|()| None)
@@ -733,7 +734,16 @@ impl State {
             .as_mut()
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
+        let late = match (&outcome, shard.ledger.transaction(id)) {
+            (PreparedOutcome::Commit(stamp), Some(TwoPhaseRecord::Prepared(prepared))) => {
+                Some((prepared.clone(), *stamp))
+            }
+            _ => None,
+        };
         let index = shard.end_prepared(now, id, outcome).map_err(|_| transaction_lost())?;
+        if let Some((prepared, stamp)) = late {
+            self.transactions.note_commit(&prepared, stamp, shard.clock.last());
+        }
         let is_decision = self.has_committed(id);
         self.transactions.close(id);
         if let Some(leader) = self.current_leader_state_mut() {

@@ -16,7 +16,7 @@ use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
 
 /// The interval at which a delayed writer checks whether it may proceed.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The reason that a write must wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -215,10 +215,8 @@ impl State {
 /// Sleeps briefly before a delayed writer checks again. The sleep is shorter during a freeze
 /// and while writers are throttled, because both are brief.
 pub async fn pause(instance: &InstanceHandle) {
-    if instance
-        .borrow()
-        .current_leader_state()
-        .is_none_or(|leader| leader.freezes.by_transaction.is_empty())
+    let is_frozen = instance.borrow_mut().note_delayed_writer();
+    if !is_frozen
         && !instance.borrow().is_throttled()
         && !instance.borrow().cold.throttle.is_delaying
     {
@@ -231,7 +229,7 @@ pub async fn pause(instance: &InstanceHandle) {
 /// Waits until no freeze is active, so that this replica set may prepare as a primary participant.
 pub async fn wait_until_thawed(instance: &InstanceHandle) {
     while instance.borrow().has_freeze() {
-        wait::pause_for(instance, POLL_INTERVAL).await;
+        pause(instance).await;
     }
 }
 

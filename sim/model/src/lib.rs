@@ -18,14 +18,15 @@
 //! The production counterparts are the two-phase commit coordinator and the participant's record of
 //! prepared transactions and bucket ownership. The model has no tables: each key is a bucket with
 //! one row, which lists the transactions that wrote to it. One key is global, and has a copy on
-//! every replica set.
+//! every replica set. Snapshots by stamp have a smaller model of their own, in `snapshots`.
 
 mod client;
 mod follower;
 mod replica_set;
+mod snapshots;
 mod world;
 
-pub use world::{RunStats, run};
+pub use world::RunStats;
 
 /// A key. Each key is a separate bucket.
 pub type Key = u8;
@@ -79,11 +80,27 @@ rules! {
     ReadIndexCoversPrepares "a read index includes prepare entries that are not committed yet";
     FollowerWaitsForPrepared "a follower does not read past a prepared write";
     ValidateWithReadIndex "a follower needs a new read index to validate reads";
+    PinAtHighestClock "the stamp of a snapshot is the highest clock of the replica sets";
+    AdvanceToStamp "a replica set advances its clock to the stamp of a snapshot";
+    AwaitCommitted "a snapshot waits for the prepared transactions that have committed";
+    LogStamp "a primary logs the stamp of a snapshot before it reports a transaction as undecided";
+    PatchLateCommits "a snapshot includes the commits that are applied after its stamp";
 }
 
 impl Rule {
     fn concerns_global_key(self) -> bool {
         matches!(self, Rule::WriteAllCopies | Rule::ValidateGlobalRead)
+    }
+
+    fn concerns_snapshots(self) -> bool {
+        matches!(
+            self,
+            Rule::PinAtHighestClock
+                | Rule::AdvanceToStamp
+                | Rule::AwaitCommitted
+                | Rule::LogStamp
+                | Rule::PatchLateCommits
+        )
     }
 
     fn concerns_followers(self) -> bool {
@@ -108,6 +125,20 @@ impl Rules {
     pub fn is_enabled(self, rule: Rule) -> bool {
         self.without != Some(rule)
     }
+}
+
+/// Runs the models with `seed` and `rules`.
+///
+/// # Errors
+/// A description of the anomaly, if there is one.
+pub fn run(seed: u64, rules: Rules) -> Result<RunStats, String> {
+    if rules.without.is_none_or(Rule::concerns_snapshots) {
+        snapshots::run(seed, rules)?;
+    }
+    if rules.without.is_some_and(Rule::concerns_snapshots) {
+        return Ok(RunStats::default());
+    }
+    world::run(seed, rules)
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 //!
 //! A client may act on rows before `COMMIT`, or never commit at all. The reads of a transaction
 //! that fails, rolls back or is abandoned therefore enter the history as an additional read-only
-//! transaction over the same interval.
+//! transaction over the same interval, unless it runs at REPEATABLE READ, whose snapshot is not
+//! strict.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +77,9 @@ fn uncommitted_reads(history: &History) -> Result<BTreeMap<usize, Vec<MicroOp>>,
             let facts = transaction.external_reads(reads.steps, &reads.rows).map_err(|reason| {
                 format!("c{} {transaction:?}: {reason}", operation.invocation.client)
             })?;
-            uncommitted.insert(index, facts);
+            if !transaction.is_repeatable_read() {
+                uncommitted.insert(index, facts);
+            }
         }
     }
     Ok(uncommitted)

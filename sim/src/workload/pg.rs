@@ -328,7 +328,7 @@ fn start_multi_statement(
         }
         Op::BulkBlock => Box::new(ScriptedTransaction::new(BulkScript::new(client))),
         Op::Race { race } => Box::new(ScriptedTransaction::new(RaceScript::new(race))),
-        Op::Snapshot => Box::new(ScriptedTransaction::new(SnapshotScript::default())),
+        Op::Snapshot => Box::new(ScriptedTransaction::new(SnapshotScript::new(client))),
         Op::ExportSnapshot { name } => Box::new(ScriptedTransaction::new(ExportScript::new(name))),
         Op::ImportSnapshot => Box::new(ScriptedTransaction::new(ImportScript::default())),
         Op::NotifyBlock { id, commits } => {

@@ -6,19 +6,29 @@ use super::history::Rows;
 use super::multi_statement::{Script, Statement};
 use super::pg::rows;
 
+const BEGIN: [&str; 2] = ["BEGIN READ ONLY", "BEGIN ISOLATION LEVEL REPEATABLE READ"];
 const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
 
 /// The script of the read-only transaction.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct SnapshotScript {
+    begin: &'static str,
     /// The result of the first read.
     seen: Rows,
+}
+
+impl SnapshotScript {
+    /// Returns the script of `client`, which determines the kind of snapshot.
+    pub fn new(client: u16) -> SnapshotScript {
+        let begin = BEGIN[usize::from(client) % BEGIN.len()];
+        SnapshotScript { begin, seen: Rows::new() }
+    }
 }
 
 impl Script for SnapshotScript {
     fn statement(&self, at: usize) -> Option<Statement> {
         let read = || Statement { is_read: true, ..Statement::plain(READ) };
-        let begin = Statement::plain("BEGIN READ ONLY");
+        let begin = Statement::plain(self.begin);
         [begin, read(), read(), Statement::plain("COMMIT")].into_iter().nth(at)
     }
 

@@ -275,8 +275,8 @@ impl Interpreter<'_> {
         Ok(Value::Plain(column.ty, first.row.and_then(|mut row| row.pop()).unwrap_or(Datum::Null)))
     }
 
-    /// Evaluates the expression of `RETURN`. If that is a variable, takes its value instead of copying
-    /// it.
+    /// Evaluates the expression of `RETURN`. If that is a variable, takes its value instead of
+    /// copying it.
     pub(super) fn evaluate_last(&mut self, sql: &Sql) -> SqlResult<Value> {
         match &sql.references[..] {
             [Reference { slot, field: None, .. }] if sql.is_reference => {

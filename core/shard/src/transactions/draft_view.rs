@@ -104,7 +104,7 @@ impl Transactions {
     /// `40001` if the transaction cannot commit.
     pub fn finish_draft(
         &mut self,
-        shard: &ShardReplica,
+        shard: &mut ShardReplica,
         progress: TransactionProgress,
         tables: &BTreeMap<TableId, Option<TableId>>,
     ) -> SqlResult<bool> {

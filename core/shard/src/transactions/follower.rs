@@ -68,14 +68,15 @@ impl Transactions {
     }
 
     /// Returns the timestamp of the global snapshot that the attempt in `progress` has pinned on
-    /// the leader `shard`, or `None` if there is no such snapshot.
+    /// the leader `shard`, or `None` if there is no such snapshot or a timestamp does not describe
+    /// it.
     pub fn pinned_timestamp(
         &self,
         shard: &ShardReplica,
         progress: TransactionProgress,
     ) -> Option<Timestamp> {
         let open = self.open.get(&progress.id).filter(|open| open.attempt == progress.attempt)?;
-        open.is_pinned_on_leader(shard).then_some(open.snapshot_ts)
+        (open.is_pinned_on_leader(shard) && open.patch.is_none()).then_some(open.snapshot_ts)
     }
 
     /// Moves the snapshot of the transaction `id` forward to `at`, where the leader of `term` has

@@ -48,7 +48,7 @@ impl Transactions {
     /// transaction has lost its locks or a table has changed.
     pub fn validate_statement(
         &mut self,
-        shard: &ShardReplica,
+        shard: &mut ShardReplica,
         progress: TransactionProgress,
     ) -> SqlResult<()> {
         let id = progress.id;

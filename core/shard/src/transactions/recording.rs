@@ -93,6 +93,9 @@ impl Transactions {
         if writes.is_empty() {
             return Ok(());
         }
+        if open.snapshot_holder.is_some() {
+            return Err(SqlError::internal("a transaction on a shared snapshot writes"));
+        }
         let number = progress.completed_statements + 1;
         if open.write_bytes_before.last().is_none_or(|(statement, _)| *statement < number) {
             open.write_bytes_before.push((number, open.write_bytes));

@@ -1,42 +1,89 @@
-//! Lets a transaction read the global snapshot of another transaction.
+//! Lets a transaction read the global snapshot of another transaction, its *holder*.
+//!
+//! The snapshot is copied when the reader first uses this leader, and lasts even if the holder
+//! ends. A reader must leave it before it writes or locks a row.
 
-use basalt_base::{SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
-use basalt_exec::Memory;
-use basalt_runtime::Mono;
+use std::rc::Rc;
+
+use basalt_base::{SqlResult, Timestamp, TransactionId, TransactionProgress};
 use basalt_storage::AsOf;
 
-use super::{Transactions, transaction_lost};
+use super::stamp_snapshot::SnapshotPatch;
+use super::{OpenTransaction, ReadValidity, Transactions, transaction_lost};
 use crate::ShardReplica;
+use crate::write_buffer::WriteBuffer;
+
+/// This replica set's part of the snapshot of `holder`.
+pub(super) struct HeldSnapshot {
+    holder: TransactionId,
+    snapshot_ts: Timestamp,
+    table_changes: u64,
+    bucket_changes: u64,
+    patch: Option<Rc<SnapshotPatch>>,
+}
 
 impl Transactions {
-    /// Opens the transaction that `progress` identifies, with the reservation that `memory`
-    /// creates, and pins it at the snapshot of `exporter`. It keeps the snapshot after `exporter`
-    /// ends.
+    /// Returns whether the transaction `id` has a global snapshot on the leader `shard`.
+    pub fn holds_snapshot(&self, shard: &ShardReplica, id: TransactionId) -> bool {
+        self.open.get(&id).is_some_and(|open| open.is_pinned_on_leader(shard))
+    }
+
+    /// Returns the snapshot of the holder in `progress`, unless the transaction already has it.
+    /// Discards the state of earlier attempts then, whose results the client has not seen.
     ///
     /// # Errors
-    /// SQLSTATE `42704` if `exporter` has no global snapshot on this leader, or `40001` if the
-    /// transaction cannot be opened.
-    pub fn import_snapshot(
+    /// SQLSTATE `40001` if this leader does not have the snapshot, or the request is stale.
+    pub(super) fn snapshot_to_copy(
         &mut self,
-        shard: &mut ShardReplica,
+        shard: &ShardReplica,
         progress: TransactionProgress,
-        exporter: TransactionId,
-        now: Mono,
-        memory: impl FnOnce() -> Memory,
-    ) -> SqlResult<()> {
-        let source = self.open.get(&exporter);
-        let source = source.filter(|open| open.is_pinned_on_leader(shard));
-        let Some(source) = source else {
-            return Err(SqlError::new(SqlState::UndefinedObject, "the snapshot does not exist"));
-        };
-        let (snapshot_ts, had_prepared) = (source.snapshot_ts, source.had_prepared);
-        let (table_changes, bucket_changes) = (source.table_changes, source.bucket_changes);
-        let gc_pin = shard.store.pin(AsOf::ts(snapshot_ts));
-        self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
-        let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        (open.snapshot_ts, open.had_prepared) = (snapshot_ts, had_prepared);
-        (open.table_changes, open.bucket_changes) = (table_changes, bucket_changes);
-        (open.gc_pin, open.is_pinned) = (Some(gc_pin), true);
-        Ok(())
+    ) -> SqlResult<Option<HeldSnapshot>> {
+        let Some(holder) = progress.snapshot_holder else { return Ok(None) };
+        let own = self.open.get(&progress.id);
+        if own.is_some_and(|own| own.snapshot_holder == Some(holder)) {
+            return Ok(None);
+        }
+        let is_first = progress.first_answered.is_none()
+            && own.is_none_or(|own| own.attempt < progress.attempt);
+        let held = self.open.get(&holder).filter(|of| is_first && of.is_pinned_on_leader(shard));
+        let &OpenTransaction { snapshot_ts, table_changes, bucket_changes, ref patch, .. } =
+            held.ok_or_else(transaction_lost)?;
+        let patch = patch.clone();
+        self.open.remove(&progress.id);
+        Ok(Some(HeldSnapshot { holder, snapshot_ts, table_changes, bucket_changes, patch }))
+    }
+}
+
+impl OpenTransaction {
+    /// Gives this new transaction the snapshot `held`.
+    pub(super) fn copy_shared_snapshot(&mut self, shard: &mut ShardReplica, held: HeldSnapshot) {
+        (self.snapshot_holder, self.is_pinned) = (Some(held.holder), true);
+        (self.table_changes, self.bucket_changes) = (held.table_changes, held.bucket_changes);
+        self.snapshot_ts = held.snapshot_ts;
+        self.gc_pin = Some(shard.store.pin(AsOf::ts(held.snapshot_ts)));
+        if let Some(patch) = &held.patch {
+            patch.copy_to(&mut self.writes, &shard.store);
+        }
+        self.patch = held.patch;
+    }
+
+    /// Moves the transaction from its shared snapshot to the newest commit, unless it `keeps_copy`.
+    /// If one of its reads is no longer current, or the copy has a patch, its next statement fails.
+    pub(super) fn leave_shared_snapshot(&mut self, shard: &mut ShardReplica, keeps_copy: bool) {
+        basalt_runtime::sometimes!("transaction: leaves a shared snapshot");
+        self.snapshot_holder = None;
+        if keeps_copy && self.patch.is_none() {
+            return;
+        }
+        (self.is_pinned, self.writes) = (false, WriteBuffer::new(shard.store.work()));
+        let patch = self.patch.take().unwrap_or_default();
+        if !keeps_copy
+            && self.validity_despite(shard, |row| patch.has_newest(&shard.store, row))
+                == ReadValidity::Valid
+        {
+            return self.advance_snapshot(shard);
+        }
+        // Without its patch, the old snapshot lacks commits that are visible elsewhere.
+        (self.is_invalidated, self.had_prepared) = (true, true);
     }
 }

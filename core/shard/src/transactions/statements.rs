@@ -50,6 +50,7 @@ impl Transactions {
             self.close(id);
         }
         self.complete_rollback(id);
+        let shared = self.snapshot_to_copy(shard, progress)?;
         let newest = shard.newest_timestamp();
         let open = match self.open.get_mut(&id) {
             Some(open) => open,
@@ -60,6 +61,9 @@ impl Transactions {
         };
         if progress.attempt < open.attempt || !open.is_complete(progress) {
             return Err(transaction_lost());
+        }
+        if let Some(shared) = shared {
+            open.copy_shared_snapshot(shard, shared);
         }
         if progress.first_answered.is_none() && term.is_some() {
             open.started_by = progress.attempt;
@@ -100,6 +104,7 @@ impl Transactions {
         open.writes.build_directories(TURN_ROWS);
         let mut newest_table = 0;
         for table in tables.filter(|table| !open.draft.is_private(*table)) {
+            open.patch.iter().try_for_each(|patch| patch.check_readable(table))?;
             newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));
             open.table_versions.entry(table).or_insert_with(|| incompatible_since(&table));
             // `table_versions` lasts only for one statement at this level.

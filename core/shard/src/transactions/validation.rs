@@ -1,6 +1,6 @@
 //! Checks whether a transaction's reads, locks and writes still allow it to commit.
 
-use basalt_base::{SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
 use basalt_types::RowWrite;
 
 use super::{ReadValidity, Transactions, check_not_moved, conflict};
@@ -53,7 +53,7 @@ impl Transactions {
     /// set.
     pub fn check_intact(
         &mut self,
-        shard: &ShardReplica,
+        shard: &mut ShardReplica,
         progress: TransactionProgress,
     ) -> SqlResult<()> {
         let moves = self.resume(shard, progress)?.bucket_changes;
@@ -67,10 +67,13 @@ impl Transactions {
     /// conflicts with a committed or prepared write.
     pub fn validate(
         &mut self,
-        shard: &ShardReplica,
+        shard: &mut ShardReplica,
         progress: TransactionProgress,
     ) -> SqlResult<&WriteBuffer> {
         let open = self.resume(shard, progress)?;
+        if open.snapshot_holder.is_some() {
+            return Err(SqlError::internal("a transaction on a shared snapshot is validated"));
+        }
         let changed = |(table, version): (&TableId, &Option<u64>)| {
             shard.store.incompatible_since(*table) != *version
         };

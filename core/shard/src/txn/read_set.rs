@@ -239,11 +239,22 @@ impl ReadSet {
     /// reads. Conservatively returns `false` if there are too many writes to check. The caller must
     /// have kept that snapshot pinned against garbage collection.
     pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
+        self.is_valid_despite(store, at, |_| false)
+    }
+
+    /// Like [`ReadSet::is_valid_since`], but ignores the writes to the rows that `is_seen` accepts.
+    pub fn is_valid_despite(
+        &self,
+        store: &Store,
+        at: Timestamp,
+        is_seen: impl Fn(&(TableId, BucketId, &[u8])) -> bool,
+    ) -> bool {
         if store.has_cold_tables() && self.tables().any(|table| store.is_flushed_after(table, at)) {
             basalt_runtime::sometimes!("cold: reads are invalid because a flush has passed them");
             return false;
         }
-        let mut written = store.written_after(at, |table| self.has_read(table));
+        let written = store.written_after(at, |table| self.has_read(table));
+        let mut written = written.filter(|row| !is_seen(row));
         self.first_conflict(store, at, written.by_ref().take(WRITES_MAX)).is_none()
             && written.next().is_none()
     }
@@ -427,8 +438,8 @@ impl RangeSet {
         self.insert(start, end);
     }
 
-    /// Inserts a range that overlaps no different one, and widens the set to all keys if it grows too
-    /// large.
+    /// Inserts a range that overlaps no different one, and widens the set to all keys if it grows
+    /// too large.
     fn insert(&mut self, start: Key, end: RangeEnd) {
         let key_bytes = start.heap_bytes() + end.key_bytes();
         if self.ends.insert(start, end).is_none() {

@@ -34,8 +34,9 @@ use crate::query::fiber::FiberHost;
 use crate::query::statement::Statement;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
+use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
 use crate::txn::unsent_writes::UnsentWrites;
-use crate::txn::{commit, coordinator, deferred_fk, global_snapshot};
+use crate::txn::{commit, coordinator, deferred_fk, global_snapshot, shared_snapshot};
 use crate::wait::{self, next_turn};
 
 /// The number of optimistic attempts before a query takes a global snapshot.
@@ -170,7 +171,8 @@ async fn back_off(instance: &InstanceHandle, attempts: u32) {
     wait::pause_for(instance, pause).await;
 }
 
-fn is_read_only(prepared: &Prepared) -> bool {
+/// Returns whether `prepared` neither writes nor locks rows.
+pub fn is_read_only(prepared: &Prepared) -> bool {
     prepared.access.writes.is_empty() && !prepared.access.locks_any_rows()
 }
 
@@ -185,12 +187,26 @@ pub fn may_take_snapshot(statement: &Statement<'_>) -> bool {
         })
 }
 
+/// Returns the kind of shared snapshot that the transaction of `statement` takes at its first
+/// query, if any. Followers copy only a snapshot that belongs to one transaction.
+fn kind_to_share(statement: &Statement<'_>) -> Option<SnapshotKind> {
+    let (settings, transaction) =
+        (statement.context.settings.borrow(), statement.context.transaction.as_ref()?);
+    if transaction.followers.borrow().policy().is_some() || transaction.has_draft() {
+        None
+    } else if settings.is_repeatable_read() {
+        Some(SnapshotKind::ByStamp)
+    } else {
+        settings.read_only().then_some(SnapshotKind::Strict)
+    }
+}
+
 /// Runs a statement of a transaction block, and validates that its result is consistent with all
 /// earlier results of the transaction.
 ///
 /// The statement is retried if only its own reads have changed. If it [may](may_take_snapshot), it
-/// then falls back to a global snapshot, which a `READ ONLY` transaction takes immediately. The
-/// statement fails with `40001` if the reads of an earlier statement have changed.
+/// then falls back to a global snapshot, which a `READ ONLY` or `REPEATABLE READ` transaction takes
+/// immediately. The statement fails with `40001` if the reads of an earlier statement have changed.
 async fn run_in_transaction(
     instance: &InstanceHandle,
     statement: Statement<'_>,
@@ -214,8 +230,14 @@ async fn run_in_transaction(
     // Once a page has been sent, a conflict with it would fail the whole `COPY`.
     let is_report =
         statement.context.settings.borrow().read_only() || statement.prepared.access.is_page;
+    let shared_kind = kind_to_share(&statement).filter(|_| may_start_over);
     loop {
-        let result = if may_take_snapshot && (is_report || retry.retries() >= OPTIMISTIC_ATTEMPTS) {
+        let result = if let Some(kind) = shared_kind {
+            match shared_snapshot::join(instance, transaction, kind, interrupt).await {
+                Ok(()) => run_once(instance, statement, transaction, interrupt, rows).await,
+                Err(error) => Err(error),
+            }
+        } else if may_take_snapshot && (is_report || retry.retries() >= OPTIMISTIC_ATTEMPTS) {
             run_on_global_snapshot(instance, statement, transaction, interrupt, Vec::new(), rows)
                 .await
         } else {
@@ -344,7 +366,7 @@ async fn run_on_global_snapshot(
         let needed = state.predict_buckets(&statement).unwrap_or_default();
         state.bucket_map.groups() - &state.predicted_groups(&needed, &statement)
     };
-    let request = global_snapshot::SnapshotRequest { tables, optional };
+    let request = SnapshotRequest { kind: SnapshotKind::Strict, tables, optional };
     global_snapshot::take(instance, transaction, request, interrupt).await?;
     run_once(instance, statement, transaction, interrupt, rows).await
 }

@@ -70,6 +70,9 @@ impl MultiStatementOp for TransactionDriver {
             self.state == DriverState::End && self.transaction.ending == Ending::Commit;
         match self.state {
             DriverState::Begin if self.is_read_only => Statement::plain("BEGIN READ ONLY"),
+            DriverState::Begin if self.transaction.is_repeatable_read() => {
+                Statement::plain("BEGIN ISOLATION LEVEL REPEATABLE READ")
+            }
             DriverState::Begin => Statement::plain("BEGIN"),
             DriverState::Step(index, step) => step_statement(step, self.transaction.element(index)),
             DriverState::Insert(index, key) => insert(key, "", self.transaction.element(index)),

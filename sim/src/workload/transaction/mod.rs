@@ -170,6 +170,17 @@ impl Transaction {
         self.steps().any(|(_, step)| step.appends_to().is_some())
     }
 
+    /// Returns whether the transaction runs at REPEATABLE READ. Those that do start with a query
+    /// and keep an append, so that they are strictly serializable if they commit.
+    pub fn is_repeatable_read(&self) -> bool {
+        let starts_with_query =
+            matches!(self.steps[0], Some(Step::Read(_) | Step::ReadRange(..) | Step::ReadGroup(_)));
+        starts_with_query
+            && self.ending == Ending::Commit
+            && self.appends()
+            && self.steps().all(|(_, step)| step != Step::RollBack)
+    }
+
     /// Returns whether the transaction starts by locking the only row that it accesses, so that it
     /// cannot have a serialization conflict.
     pub fn locks_its_only_row(&self) -> bool {

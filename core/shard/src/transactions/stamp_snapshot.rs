@@ -1,0 +1,171 @@
+//! A leader's part of a snapshot *by stamp*, which has exactly the transactions whose
+//! [stamps](crate::feed) do not exceed a given one.
+//!
+//! A local commit has its stamp as its timestamp. A participant other than the primary applies a
+//! distributed transaction later, and at a higher timestamp. The snapshot therefore consists of the
+//! rows at its stamp and a *patch* of the commits that have crossed it:
+//!
+//! ```text
+//!   log     Write 70   Prepare A   Write 90   End A at 95, stamp 80   Write 99
+//!   snapshot at 85:    the rows at 85, which have Write 70, and the writes of A
+//! ```
+//!
+//! No other commit up to the stamp can follow one of the patch on the same row, so a reader overlays
+//! the patch like writes of its own.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use basalt_base::{
+    BucketId, GroupId, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
+    TransactionProgress,
+};
+use basalt_exec::Memory;
+use basalt_runtime::Mono;
+use basalt_storage::{AsOf, Store};
+
+use super::{Transactions, transaction_lost, write_position};
+use crate::replica::{ShardReplica, TURN_ROWS};
+use crate::txn::ledger::PreparedTransaction;
+use crate::write_buffer::WriteBuffer;
+
+/// The number of written rows that are kept for a snapshot whose stamp is not known yet.
+const RECENT_ROWS_MAX: usize = 64 * TURN_ROWS;
+/// The maximum number of rows in a patch, which each reader copies in one turn.
+const PATCH_ROWS_MAX: usize = 4 * TURN_ROWS;
+
+/// This replica set's share of a distributed transaction that has committed.
+#[derive(Clone, Debug)]
+struct Commit {
+    stamp: Timestamp,
+    /// The timestamp of its row versions.
+    applied_at: Timestamp,
+    prepared: Rc<PreparedTransaction>,
+}
+
+/// The distributed transactions that have committed since a snapshot was opened, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct RecentCommits {
+    commits: Vec<Commit>,
+    rows: usize,
+}
+
+/// The difference between a snapshot by stamp and the rows at that timestamp.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotPatch {
+    commits: Vec<Commit>,
+    /// The tables with writes that may belong to the snapshot, but whose primary was not asked.
+    unreadable: BTreeSet<TableId>,
+}
+
+impl SnapshotPatch {
+    /// Fails with SQLSTATE `57P03` if the snapshot does not determine the rows of `table`.
+    pub(super) fn check_readable(&self, table: TableId) -> SqlResult<()> {
+        if !self.unreadable.contains(&table) {
+            return Ok(());
+        }
+        let message = "a replica set that is down has yet to report the outcome of a transaction";
+        Err(SqlError::new(SqlState::CannotConnectNow, message).with_hint("Retry the transaction."))
+    }
+
+    /// Adds the rows to the empty buffer `writes`, where they precede the first statement.
+    pub(super) fn copy_to(&self, writes: &mut WriteBuffer, store: &Store) {
+        for (part, Commit { prepared, .. }) in (1..).zip(&self.commits) {
+            let tables = prepared.writes.iter().filter_map(|write| store.table(write.table));
+            tables.for_each(|table| writes.add_table(table));
+            writes.apply(write_position(0, part), &prepared.writes);
+        }
+    }
+
+    /// Returns whether the newest version of `row` in `store` belongs to the patch.
+    pub(super) fn has_newest(&self, store: &Store, row: &(TableId, BucketId, &[u8])) -> bool {
+        let newest = || store.versions(row.0, row.1, row.2).next_back();
+        let is_patched = |ts| self.commits.binary_search_by_key(&ts, |of| of.applied_at).is_ok();
+        !self.commits.is_empty() && newest().is_some_and(|newest| is_patched(newest.ts))
+    }
+}
+
+impl Transactions {
+    /// Opens the transaction of `progress` with the reservation that `memory` creates, so that it can
+    /// later be [pinned](Transactions::pin_at_stamp) at any stamp from the current one.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if this replica is not the leader.
+    pub fn open_for_stamp(
+        &mut self,
+        shard: &mut ShardReplica,
+        progress: TransactionProgress,
+        now: Mono,
+        memory: impl FnOnce() -> Memory,
+    ) -> SqlResult<()> {
+        // A repeated request must not move the snapshot past the stamp.
+        if self.open.get(&progress.id).is_none_or(|open| !open.is_served_by(shard)) {
+            self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
+            self.opening.insert(progress.id, RecentCommits::default());
+        }
+        Ok(())
+    }
+
+    /// Records for the snapshots that are being taken that `prepared` has committed with `stamp`, and
+    /// that its rows have the timestamp `applied_at`.
+    pub fn note_commit(
+        &mut self,
+        prepared: &Rc<PreparedTransaction>,
+        stamp: Timestamp,
+        applied_at: Timestamp,
+    ) {
+        self.opening.retain(|_, recent| {
+            recent.commits.push(Commit { stamp, applied_at, prepared: prepared.clone() });
+            recent.rows += prepared.writes.len().max(1);
+            recent.rows <= RECENT_ROWS_MAX && prepared.primary != GroupId::RING
+        });
+    }
+
+    /// Fixes the snapshot of the transaction `id` at `stamp`. The clock of `shard` must have reached
+    /// it, and no transaction that is still prepared may get a stamp up to it, unless its primary is
+    /// among the `omitted` replica sets.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if the snapshot must be taken again, because the leader, a table or the owner
+    /// of a bucket has changed since it was opened, or because its patch would be too large.
+    pub fn pin_at_stamp(
+        &mut self,
+        shard: &mut ShardReplica,
+        id: TransactionId,
+        stamp: Timestamp,
+        omitted: &[GroupId],
+    ) -> SqlResult<()> {
+        let open = self.open.get_mut(&id).filter(|open| open.is_served_by(shard));
+        let open = open.ok_or_else(transaction_lost)?;
+        if open.is_pinned {
+            return Ok(());
+        }
+        let RecentCommits { mut commits, .. } =
+            self.opening.remove(&id).ok_or_else(transaction_lost)?;
+        assert!(shard.clock.last() >= stamp, "a snapshot is pinned ahead of the clock");
+        let later = commits.iter().filter(|of| of.stamp > stamp).map(|of| &*of.prepared);
+        let undecided = shard.ledger.prepared().map(|(_, prepared)| prepared);
+        let mut unreadable = BTreeSet::new();
+        for prepared in later.chain(undecided).filter(|of| omitted.contains(&of.primary)) {
+            unreadable.extend(prepared.writes.iter().map(|write| write.table));
+            unreadable.extend(&prepared.intents);
+        }
+        commits.retain(|of| of.stamp <= stamp && stamp < of.applied_at);
+        let rows: usize = commits.iter().map(|of| of.prepared.writes.len().max(1)).sum();
+        if open.snapshot_ts > stamp
+            || open.table_changes != shard.store.table_changes()
+            || open.bucket_changes != shard.ledger.changes()
+            || rows > PATCH_ROWS_MAX
+            || commits.iter().any(|of| !of.prepared.intents.is_empty())
+        {
+            return Err(transaction_lost());
+        }
+        if !commits.is_empty() || !unreadable.is_empty() {
+            basalt_runtime::sometimes!("transaction: a snapshot by stamp has a patch");
+            open.patch = Some(Rc::new(SnapshotPatch { commits, unreadable }));
+        }
+        open.gc_pin = Some(shard.store.pin(AsOf::ts(stamp)));
+        (open.snapshot_ts, open.is_pinned) = (stamp, true);
+        Ok(())
+    }
+}

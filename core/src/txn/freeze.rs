@@ -1,0 +1,94 @@
+//! The pause of a leader's commits during a strict [global snapshot](super::global_snapshot).
+//!
+//! Freezes are paced, so that readers pay for them: after one that has delayed a writer, the next
+//! waits [`PAUSES_PER_FREEZE`] times as long. The readers that arrive meanwhile
+//! [share](super::shared_snapshot) it.
+
+use std::time::Duration;
+
+use basalt_base::{SqlResult, TransactionId};
+use basalt_runtime::Mono;
+use basalt_shard::transactions::transaction_lost;
+
+use super::leader_state::Freeze;
+use super::message::SnapshotCoverage;
+use super::write_admission::POLL_INTERVAL;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The maximum duration of a freeze, and of the pause after it.
+pub const FREEZE_MAX: Duration = Duration::from_millis(500);
+/// The ratio of the pause after a freeze to its duration, if it has delayed a writer.
+const PAUSES_PER_FREEZE: u32 = 15;
+
+/// Waits until the freezes in progress and the pause after them are over. That time differs between
+/// replica sets, so a reader waits for all of them before it freezes any.
+pub async fn wait_for_turn(instance: &InstanceHandle) {
+    let deadline = instance.borrow().now.mono + FREEZE_MAX;
+    while instance.borrow().has_freeze() && instance.borrow().now.mono < deadline {
+        wait::pause_for(instance, POLL_INTERVAL).await;
+    }
+    let not_before =
+        instance.borrow().current_leader_state().map(|leader| leader.freezes.not_before);
+    sleep_until(instance, not_before.unwrap_or_default()).await;
+}
+
+/// Waits until `time`, unless that has passed.
+pub async fn sleep_until(instance: &InstanceHandle, time: Mono) {
+    if instance.borrow().now.mono < time {
+        let sleep = instance.borrow_mut().sleep_until(time);
+        sleep.await;
+    }
+}
+
+/// Blocks commits to the tables of `coverage` until the thaw or [`FREEZE_MAX`].
+/// Returns once this replica set has decided the transactions that it has prepared as their primary
+/// participant. Returns early if leadership is lost or the freeze expires, and the thaw then fails.
+pub async fn begin(
+    instance: &InstanceHandle,
+    transaction: TransactionId,
+    coverage: SnapshotCoverage,
+) {
+    let since = instance.borrow().now.mono;
+    let until = since + FREEZE_MAX;
+    let undecided = {
+        let state = &mut *instance.borrow_mut();
+        let Some(leader) = state.current_leader_state_mut() else { return };
+        let freeze = Freeze { coverage, since, until, has_delayed_writer: false };
+        leader.freezes.by_transaction.insert(transaction, freeze);
+        state.prepared_by_primary().remove(&state.own_group()).unwrap_or_default()
+    };
+    let is_draining = |state: &State| {
+        state.now.mono < until && undecided.iter().any(|id| state.has_prepared(*id))
+    };
+    while is_draining(&instance.borrow()) {
+        basalt_runtime::sometimes!("statement: global snapshot waits for a commit decision");
+        wait::pause_for(instance, POLL_INTERVAL).await;
+    }
+}
+
+impl State {
+    /// Records that a writer is waiting. Returns whether there is a freeze that may be the reason.
+    pub fn note_delayed_writer(&mut self) -> bool {
+        let Some(leader) = self.current_leader_state_mut() else { return false };
+        let freezes = &mut leader.freezes.by_transaction;
+        freezes.values_mut().for_each(|freeze| freeze.has_delayed_writer = true);
+        !freezes.is_empty()
+    }
+
+    /// Ends the freeze of `transaction`.
+    ///
+    /// # Errors
+    /// `40001` if the freeze has already expired or leadership has changed, so that writes may have
+    /// committed during it.
+    pub fn thaw(&mut self, transaction: TransactionId) -> SqlResult<()> {
+        let now = self.now.mono;
+        let freezes = &mut self.current_leader_state_mut().ok_or_else(transaction_lost)?.freezes;
+        let freeze = freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
+        freezes.by_transaction.retain(|_, freeze| freeze.until > now);
+        let pauses = if freeze.has_delayed_writer { PAUSES_PER_FREEZE } else { 1 };
+        let pause = FREEZE_MAX.min(pauses * freeze.until.min(now).since(freeze.since));
+        freezes.not_before = freezes.not_before.max(now + pause);
+        if freeze.until > now { Ok(()) } else { Err(transaction_lost()) }
+    }
+}
