@@ -4,7 +4,7 @@
 use basalt_base::SqlError;
 use basalt_expr::foreign_key_types::comparison_type;
 use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
-use basalt_types::{Datum, SqlType, quote_identifier};
+use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
 use crate::constraint_errors;
 
@@ -92,7 +92,9 @@ impl Constraint {
                 let pairs = (0..own.len()).map(|at| {
                     let child = self.table.columns[usize::from(key.columns[at])].ty;
                     let parent = parent.columns[usize::from(key.referenced[at])].ty;
-                    format!("{}{} = {}", own[at], comparison_cast(child, parent), other[at])
+                    let (cast, equals) =
+                        (comparison_cast(child, parent), stored_name::operator("=", parent));
+                    format!("{}{cast} {equals} {}", own[at], other[at])
                 });
                 let pairs = pairs.collect::<Vec<_>>().join(" AND ");
                 let conditions = not_null_conditions(&self.table, &key.columns, "c");
@@ -115,8 +117,10 @@ fn exclusion_query(table: &TableDef, index: &IndexDef) -> (String, Vec<ColumnInd
     let both = |columns: &[ColumnIndex]| ["a", "b"].map(|alias| names(table, columns, alias));
     let ([first, second], [first_key, second_key]) = (both(&columns), both(&table.primary_key));
     let elements = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements).enumerate();
-    let conflicts =
-        elements.map(|(at, of)| format!("{} {} {}", first[at], of.operator, second[at]));
+    let conflicts = elements.map(|(at, of)| {
+        let ty = table.columns[usize::from(columns[at])].ty;
+        format!("{} {} {}", first[at], stored_name::operator(&of.operator, ty), second[at])
+    });
     let are_distinct = format!("ROW({}) < ROW({})", first_key.join(", "), second_key.join(", "));
     let are_indexed = both(index.predicate().as_slice()).concat();
     let conditions: Vec<String> = conflicts.chain(are_indexed).chain([are_distinct]).collect();

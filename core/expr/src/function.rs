@@ -188,7 +188,9 @@ pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
 /// Returns the function with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Function> {
     let versions = functions::collated_case::ROWS.iter().chain(functions::regexp::ASCII_ROWS);
-    all().chain(versions).chain(of_extensions()).find(|f| f.oid == oid)
+    let found = all().chain(versions).chain(of_extensions()).find(|f| f.oid == oid);
+    let listed_oid = oid.checked_sub(functions::regexp::ASCII_OID_OFFSET);
+    found.or_else(|| functions::c_locale::version_of(listed_oid?))
 }
 
 #[cfg(test)]

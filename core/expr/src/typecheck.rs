@@ -104,6 +104,8 @@ pub struct ExprBuilder {
     /// Whether an untyped parameter has become an interval with a modifier. Unlike a literal, it is
     /// parsed without regard to the modifier's fields.
     pub has_restricted_interval_param: bool,
+    /// Whether a literal has been parsed whose value can depend on the format settings.
+    pub has_styled_literal: bool,
 }
 
 fn mismatch(message: String) -> SqlError {
@@ -324,7 +326,22 @@ impl ExprBuilder {
         {
             args[0] = self.coerce(args[0].clone(), array, -1, CastContext::Implicit)?;
         }
+        // An immutable function cannot read a setting, but plans are cached per format settings.
+        if let ("quote_ident", true, [name]) =
+            (name, self.style.quotes_all_identifiers, &mut args[..])
+        {
+            return self.quoted_identifier(take(name));
+        }
         self.call_function(function, args)
+    }
+
+    /// Builds `quote_ident(name)` under `quote_all_identifiers`.
+    fn quoted_identifier(&mut self, name: Expr) -> SqlResult<Expr> {
+        let text = |text: &str| Expr::constant(Datum::text(text), SqlType::Text);
+        let name = self.coerce(name, SqlType::Text, -1, CastContext::Implicit)?;
+        let escaped = self.call("replace", vec![name, text("\""), text("\"\"")])?;
+        let opened = self.binary("||", text("\""), escaped)?;
+        self.binary("||", opened, text("\""))
     }
 
     /// Interprets the call `name(args)` as a cast of its only argument to the type `name`. Fails

@@ -66,7 +66,8 @@ impl Expr {
         })
     }
 
-    fn has_call(&self, is_wanted: impl Fn(&Function) -> bool) -> bool {
+    /// Returns whether the expression calls a function that satisfies `is_wanted`.
+    pub fn has_call(&self, is_wanted: impl Fn(&Function) -> bool) -> bool {
         let mut is_found = false;
         self.walk(&mut |part| {
             is_found |= matches!(part, Expr::Call { function, .. } if is_wanted(function));

@@ -742,7 +742,7 @@ pub enum Maintenance {
     Cluster,
 }
 
-/// A relation that `VACUUM` or `ANALYZE` names, and its listed columns.
+/// A relation that a maintenance command names, and its listed columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaintenanceTarget {
     pub name: QualifiedName,

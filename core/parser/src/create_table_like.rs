@@ -26,6 +26,8 @@ pub struct LikeClause {
 /// The properties that `LIKE` copies in addition to the column names and types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LikeOptions {
+    /// Whether the comments on columns are copied.
+    pub comments: bool,
     /// Whether `CHECK` constraints are copied.
     pub constraints: bool,
     pub defaults: bool,
@@ -35,7 +37,7 @@ pub struct LikeOptions {
 }
 
 /// The `INCLUDING` and `EXCLUDING` options that are accepted but have no effect.
-const WITHOUT_EFFECT: [&str; 4] = ["COMMENTS", "COMPRESSION", "STATISTICS", "STORAGE"];
+const WITHOUT_EFFECT: [&str; 3] = ["COMPRESSION", "STATISTICS", "STORAGE"];
 /// The keywords that start a table constraint rather than a column definition.
 const CONSTRAINTS: [&str; 6] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "EXCLUDE"];
 
@@ -121,6 +123,7 @@ fn clause<'t>(
         }
         let all = is_word(option, "ALL");
         let fields = [
+            ("COMMENTS", &mut including.comments),
             ("CONSTRAINTS", &mut including.constraints),
             ("DEFAULTS", &mut including.defaults),
             ("GENERATED", &mut including.generated),

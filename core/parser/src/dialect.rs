@@ -425,7 +425,7 @@ fn level_of_next(parser: &Parser) -> Option<NonAssocLevel> {
 
 /// An operator followed by `ANY`, `SOME` or `ALL`.
 struct QuantifiedOperator {
-    operator: String,
+    operator: BinaryOperator,
     quantifier: Keyword,
     is_subquery: bool,
 }
@@ -440,14 +440,18 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
         _ => Keyword::NoKeyword,
     };
     let negated = word(0) == Keyword::NOT;
-    let offset = usize::from(negated);
+    let is_qualified = word(0) == Keyword::OPERATOR
+        && [token(1), token(3), token(5)] == [&Token::LParen, &Token::Period, &Token::RParen];
+    // The position of the operator's last token.
+    let offset = if is_qualified { 5 } else { usize::from(negated) };
     let quantifier = word(offset + 1);
     if !matches!(quantifier, Keyword::ANY | Keyword::ALL | Keyword::SOME)
         || *token(offset + 2) != Token::LParen
     {
         return None;
     }
-    let operator = match (token(offset), word(offset), negated) {
+    let name = match (token(offset), word(offset), negated) {
+        _ if is_qualified => token(4).to_string(),
         (_, Keyword::LIKE, false) => "~~".to_owned(),
         (_, Keyword::LIKE, true) => "!~~".to_owned(),
         (_, Keyword::ILIKE, false) => "~~*".to_owned(),
@@ -458,6 +462,11 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
         }
         (_, _, true) => return None,
         (operator, ..) => operator.to_string(),
+    };
+    let operator = if is_qualified {
+        BinaryOperator::PGCustomBinaryOperator(vec![token(2).to_string(), name])
+    } else {
+        BinaryOperator::Custom(name)
     };
     let is_subquery = matches!(word(offset + 3), Keyword::SELECT | Keyword::WITH);
     Some((offset + 2, QuantifiedOperator { operator, quantifier, is_subquery }))
@@ -482,7 +491,7 @@ impl QuantifiedOperator {
             right
         };
         let (left, right) = (Box::new(left.clone()), Box::new(right));
-        let compare_op = BinaryOperator::Custom(self.operator);
+        let compare_op = self.operator;
         Ok(match self.quantifier {
             Keyword::ALL => Expr::AllOp { left, compare_op, right },
             _ => Expr::AnyOp { left, compare_op, right, is_some: false },

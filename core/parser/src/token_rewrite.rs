@@ -944,7 +944,9 @@ impl<'a> TokenRewriter<'a> {
         let Some(close) = self.closing(at + 1) else { return };
         let is_quantified =
             [Keyword::ANY, Keyword::ALL, Keyword::SOME].contains(&self.keyword(close + 1));
-        if is_quantified {
+        // Another schema can select an operator that is not on the search path.
+        let is_built_in = close != at + 5 || is_word(self.tokens[at + 2], "pg_catalog");
+        if is_quantified && is_built_in {
             (at..close - 1).chain([close]).for_each(|at| self.remove(at));
         }
     }

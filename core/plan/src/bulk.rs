@@ -107,6 +107,7 @@ impl Prepared {
             && !access.may_wait
             && !access.has_lasting_effects
             && !access.notifies
+            && !access.reads_statement_time
     }
 
     /// Converts an `INSERT` that [may be batched](Prepared::may_be_batched) to one that inserts a

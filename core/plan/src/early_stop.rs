@@ -4,7 +4,7 @@
 //! therefore also determines which rows are locked. That holds through *streaming* operators, which
 //! produce each output row from one input row. Below a join, it depends on the plan.
 
-use basalt_expr::Expr;
+use basalt_expr::{Expr, SessionUse};
 use basalt_types::{Datum, SqlType};
 
 use crate::hosted::PART_PARAM;
@@ -83,6 +83,27 @@ impl Physical {
 }
 
 impl Prepared {
+    /// Returns whether the statement is a query that calls user code, locks rows or uses its
+    /// session, so that it can matter which of its rows are computed, and when.
+    pub fn depends_on_demand(&self) -> bool {
+        let Plan::Query(plan) = &self.plan else { return false };
+        let uses_session = match self.access.session_use {
+            None => false,
+            // Policies often read a setting, but a condition is not evaluated on demand.
+            Some(SessionUse::Reads) => {
+                std::iter::successors(Some(plan), |plan| plan.streamed_input()).any(|plan| {
+                    let Physical::Project { exprs, .. } = plan else { return false };
+                    exprs.iter().any(Expr::uses_session)
+                })
+            }
+            Some(_) => true,
+        };
+        (uses_session
+            || self.hosted.is_some() && self.access.is_volatile
+            || self.access.locks_any_rows())
+            && self.access.direct_writes.is_empty()
+    }
+
     /// Returns whether `plan`, which belongs to this statement, locks rows as they are read from
     /// it.
     pub fn locks_on_demand(&self, plan: &Physical) -> bool {

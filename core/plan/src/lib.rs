@@ -86,7 +86,7 @@ use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
 use basalt_catalog::ddl::generation_expr;
 use basalt_catalog::ddl::partition_bounds::partition_constraint;
-use basalt_expr::Expr;
+use basalt_expr::{Expr, SessionUse};
 use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, ForwardMode, PluginStmt, SessionStmt};
 use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::row::RowLayout;
@@ -255,6 +255,12 @@ pub struct TableAccess {
     pub has_lasting_effects: bool,
     /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
+    /// The strongest use that the statement's built-in functions make of the session, if any.
+    pub session_use: Option<SessionUse>,
+    /// Whether the statement calls `statement_timestamp`.
+    pub reads_statement_time: bool,
+    /// Whether the statement has a literal whose value can depend on the format settings.
+    pub has_styled_literal: bool,
     /// Whether `ON CONFLICT` locks the existing rows that it finds, because it may not write them at
     /// once.
     pub locks_conflicts: bool,

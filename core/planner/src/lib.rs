@@ -37,5 +37,5 @@ mod prepare;
 mod system_relation;
 
 pub use bind::BindContext;
-pub use prepare::prepare;
+pub use prepare::{prepare, with_canonical_literals};
 pub use system_relation::built_in_relation;

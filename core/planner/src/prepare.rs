@@ -49,6 +49,19 @@ pub fn prepare(
     Ok(prepared)
 }
 
+/// Returns the text of a statement with its date and time literals in a form that has, under any
+/// format settings, the value that they have in `context`. Returns `None` if the statement is not a
+/// valid query or data change.
+pub fn with_canonical_literals(
+    stmt: &Stmt,
+    source: &Source<'_>,
+    context: BindContext<'_>,
+    params: Vec<SqlType>,
+) -> Option<String> {
+    let Stmt::Sql(statement) = stmt else { return None };
+    Binder::new(context, source, params).with_canonical_literals(statement).ok()
+}
+
 /// The reasons, other than user code, for which a statement is hosted. They follow from its first
 /// plan.
 #[derive(Default)]
@@ -95,6 +108,7 @@ fn prepare_with(
     binder.check_schema_usage(stmt)?;
     let mut prepared = finish_requirements(prepared?);
     prepared.converts_params |= binder.parses_params_differently();
+    prepared.access.has_styled_literal = binder.has_styled_literal();
     prepared.access.changes_only_temporary_tables =
         changes_only_temporary_tables(&prepared, context.catalog);
     Ok(prepared)

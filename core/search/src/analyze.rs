@@ -24,12 +24,16 @@ fn for_each_word(
     budget: &dyn Budget,
     visit: &mut dyn FnMut(Option<String>) -> Result<()>,
 ) -> Result<()> {
-    for token in Parser::new(text, budget) {
+    for token in Parser::new(text, budget).with_c_locale(configuration.is_c_locale) {
         let token = token?;
         if let Some(dictionary) = dictionary_of(configuration, token) {
             budget.charge(STEPS_PER_WORD)?;
             // A few letters get longer in lowercase.
-            visit(dictionary.lexeme(token.text).filter(|word| word.len() <= LEXEME_BYTES_MAX))?;
+            visit(
+                dictionary
+                    .lexeme(token.text, configuration.is_c_locale)
+                    .filter(|word| word.len() <= LEXEME_BYTES_MAX),
+            )?;
         }
     }
     Ok(())

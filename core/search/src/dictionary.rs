@@ -160,9 +160,14 @@ impl Dictionary {
         }
     }
 
-    /// Returns the lexeme of `word`, which is never empty, or `None` for a stop word.
-    pub fn lexeme(self, word: &str) -> Option<String> {
-        let word = if self == Dictionary::Unaccent { unaccent(word) } else { lowercase(word) };
+    /// Returns the lexeme of `word`, which is never empty, or `None` for a stop word. In the locale
+    /// `C`, only A to Z have a lowercase form.
+    pub fn lexeme(self, word: &str, is_c_locale: bool) -> Option<String> {
+        let word = match self {
+            Dictionary::Unaccent => unaccent(word),
+            _ if is_c_locale => word.to_ascii_lowercase(),
+            _ => lowercase(word),
+        };
         match self {
             _ if word.is_empty() => None,
             Dictionary::Snowball(language) if word.len() <= STEMMED_BYTES_MAX => {
@@ -179,13 +184,21 @@ impl Dictionary {
 
 /// A text search configuration: `simple`, or that of a language.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Configuration(Option<Language>);
+pub struct Configuration {
+    language: Option<Language>,
+    /// Whether words are recognized and normalized as in a database with the locale `C`.
+    pub is_c_locale: bool,
+}
 
 impl Configuration {
-    pub const ENGLISH: Configuration = Configuration(Some(ENGLISH));
+    pub const ENGLISH: Configuration = Configuration::new(Some(ENGLISH));
+
+    const fn new(language: Option<Language>) -> Configuration {
+        Configuration { language, is_c_locale: false }
+    }
 
     pub fn all() -> impl Iterator<Item = Configuration> {
-        [None].into_iter().chain(Language::all().map(Some)).map(Configuration)
+        [None].into_iter().chain(Language::all().map(Some)).map(Configuration::new)
     }
 
     pub fn by_oid(oid: u32) -> Option<Configuration> {
@@ -193,11 +206,12 @@ impl Configuration {
     }
 
     pub fn oid(self) -> u32 {
-        self.0.map_or(SIMPLE_CONFIGURATION_OID, |language| Dictionary::Snowball(language).oid() + 1)
+        self.language
+            .map_or(SIMPLE_CONFIGURATION_OID, |language| Dictionary::Snowball(language).oid() + 1)
     }
 
     pub fn name(self) -> &'static str {
-        self.0.map_or("simple", Language::name)
+        self.language.map_or("simple", Language::name)
     }
 
     /// Returns the dictionary for tokens of this kind, or `None` if they are not indexed.
@@ -212,7 +226,7 @@ impl Configuration {
                 Some(ENGLISH)
             }
             K::AsciiWord | K::AsciiCompound | K::AsciiPart | K::Word | K::Compound | K::Part => {
-                self.0
+                self.language
             }
             _ => None,
         };

@@ -65,14 +65,15 @@ pub fn headline(
 ) -> Result<String> {
     let terms = query.0.as_ref().map(Node::terms).unwrap_or_default();
     let (mut items, mut hits, mut occurrences, mut words) = (vec![], vec![], vec![], 0);
-    for token in Parser::new(text, budget) {
+    for token in Parser::new(text, budget).with_c_locale(configuration.is_c_locale) {
         let token = token?;
         if token.text.len() > LEXEME_BYTES_MAX {
             continue;
         }
         let dictionary = dictionary_of(configuration, token);
         words += usize::from(dictionary.is_some());
-        let lexeme = dictionary.and_then(|dictionary| dictionary.lexeme(token.text));
+        let lexeme = dictionary
+            .and_then(|dictionary| dictionary.lexeme(token.text, configuration.is_c_locale));
         let first = items.len();
         for term in terms.iter().filter(|term| lexeme.as_ref().is_some_and(|l| term.matches(l))) {
             hits.push(items.len());

@@ -151,7 +151,9 @@ fn stemmers_accept_words_of_any_script() {
     let words = texts(&pieces, 5, 1_500);
     for dictionary in Dictionary::all() {
         assert_eq!(Dictionary::by_oid(dictionary.oid()), Some(dictionary));
-        assert!(words.iter().all(|word| dictionary.lexeme(word).is_none_or(|l| !l.is_empty())));
+        assert!(
+            words.iter().all(|word| dictionary.lexeme(word, false).is_none_or(|l| !l.is_empty()))
+        );
     }
 }
 

@@ -373,9 +373,13 @@ impl ClientStream {
     pub fn notice(&mut self, notice: &Notice) {
         // INFO messages are always sent.
         let rank = ["NOTICE", "WARNING"].iter().position(|known| *known == notice.severity);
-        if rank.is_some_and(|rank| rank < self.min_notice_level) {
-            return;
+        if rank.is_none_or(|rank| rank >= self.min_notice_level) {
+            self.routine_notice(notice);
         }
+    }
+
+    /// Sends a notice that has passed the `client_min_messages` under which a routine raised it.
+    pub fn routine_notice(&mut self, notice: &Notice) {
         self.message(|out| backend::notice_response(out, notice.severity, &notice.message));
     }
 

@@ -11,8 +11,12 @@
 //!
 //! The last case arises only at `READ COMMITTED`. To find the new version, the query runs again. It
 //! then sees the commits of other transactions, but not the later writes of its own.
+//!
+//! A row is stored under its primary key, so a change of that key looks like a deletion and an
+//! insertion. The fetch fails with 40001 if its row is gone and a new key has the row's other
+//! values.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::codec::Writer;
@@ -68,6 +72,8 @@ struct NewerRows {
     rows: ValueRows,
     /// The positions of the unused `rows`, by the primary keys of the locked tables.
     by_keys: BTreeMap<Bytes, VecDeque<usize>>,
+    /// For each locked table, the [`other_values`] of its rows whose keys no candidate has.
+    under_new_keys: Vec<BTreeSet<Bytes>>,
 }
 
 impl DeferredLocks {
@@ -117,12 +123,22 @@ impl DeferredLocks {
         self.candidates.rows.len()
     }
 
+    /// Returns the locked tables, by their positions in a row.
+    pub fn tables(&self) -> &[LockedTable] {
+        &self.tables
+    }
+
+    /// Allows `rows` more rows, in place of as many that were returned and then omitted.
+    pub fn extend_limit(&mut self, rows: u64) {
+        self.remaining.limit = self.remaining.limit.saturating_add(rows);
+    }
+
     /// Locks and returns between 1 and `wanted` further rows, or none at the end. `command_id` is
     /// the last statement whose writes the cursor sees.
     ///
     /// # Errors
-    /// 55P03 for `NOWAIT`, 40P01, 40001 if the query cannot run again or a table has been altered,
-    /// and 55006 if the cursor's own transaction has altered it.
+    /// 55P03 for `NOWAIT`, 40P01, 40001 if the query cannot run again, a table has been altered or
+    /// a primary key has changed, and 55006 if the cursor's own transaction has altered it.
     pub async fn next_rows(
         &mut self,
         frontend: &mut impl Frontend,
@@ -148,7 +164,7 @@ impl DeferredLocks {
                 self.add_candidates(frontend, Some(command_id)).await?;
                 continue;
             }
-            let statuses = self.lock(frontend, count, None).await?;
+            let statuses = self.lock(frontend, &self.tables, count, None).await?;
             let is_changed = |status: &Datum| *status == Datum::Bool(false);
             let valid = statuses.iter().position(is_changed).unwrap_or(count);
             for status in &statuses[..valid] {
@@ -163,7 +179,11 @@ impl DeferredLocks {
             // A write that the transaction has spilled shows only in the values. The row is then
             // unchanged without the transaction's later writes.
             let is_replaced = valid == 0
-                && self.lock(frontend, 1, Some(command_id)).await?.iter().any(is_changed)
+                && self
+                    .lock(frontend, &self.tables, 1, Some(command_id))
+                    .await?
+                    .iter()
+                    .any(is_changed)
                 && self.replace_next(frontend, command_id, versions).await?;
             versions = if is_replaced { versions + 1 } else { 0 };
             self.passed += usize::from(valid == 0 && !is_replaced);
@@ -209,28 +229,96 @@ impl DeferredLocks {
                         frontend.yield_if_needed().await?;
                     }
                 }
-                NewerRows { rows, by_keys }
+                let under_new_keys = self.rows_under_new_keys(frontend, &rows.rows).await?;
+                NewerRows { rows, by_keys, under_new_keys }
             }
         };
         let keys = self.keys_of(&self.candidates.rows[self.passed]);
         let found = newer.by_keys.get_mut(&keys).and_then(VecDeque::pop_front);
         if let Some(at) = found {
             self.candidates.rows[self.passed] = std::mem::take(&mut newer.rows.rows[at]);
+        } else {
+            self.check_key_is_unchanged(frontend, &newer, command_id).await?;
         }
         self.newer = Some(newer);
         Ok(found.is_some())
     }
 
-    /// Locks the next `count` candidates, and returns their [statuses](LockPhase::Recheck). With a
-    /// `command_id`, the later writes of the transaction do not count as changes.
+    /// Returns [`NewerRows::under_new_keys`] for `rows`, a newer result of the query.
+    async fn rows_under_new_keys(
+        &self,
+        frontend: &mut impl Frontend,
+        rows: &[Row],
+    ) -> SqlResult<Vec<BTreeSet<Bytes>>> {
+        let mut all = Vec::with_capacity(self.tables.len());
+        for locked in &self.tables {
+            let key = |row: &Row| encode(key_values(locked, row));
+            let (mut known, mut found, mut recent) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+            for candidates in self.candidates.rows.chunks(ROWS_PER_YIELD) {
+                known.extend(candidates.iter().map(key));
+                frontend.yield_if_needed().await?;
+            }
+            for (count, row) in (1_usize..).zip(rows) {
+                if known.contains(&key(row)) {
+                    found.extend(recent.drain(..));
+                } else if locked.table.has_primary_key() {
+                    recent.push(other_values(locked, row));
+                }
+                if count.is_multiple_of(ROWS_PER_YIELD) {
+                    frontend.yield_if_needed().await?;
+                }
+            }
+            // The rows after the last candidate need not be new if a limit has excluded them. They
+            // are read when the candidates run out.
+            if !self.is_truncated {
+                found.extend(recent);
+            }
+            all.push(found);
+        }
+        Ok(all)
+    }
+
+    /// Fails with SQLSTATE 40001 if the next candidate, which is not among the `newer` rows, seems
+    /// to be there with another primary key.
+    async fn check_key_is_unchanged(
+        &self,
+        frontend: &mut impl Frontend,
+        newer: &NewerRows,
+        command_id: u64,
+    ) -> SqlResult<()> {
+        let row = &self.candidates.rows[self.passed];
+        for (locked, others) in self.tables.iter().zip(&newer.under_new_keys) {
+            if !others.contains(&other_values(locked, row)) {
+                continue;
+            }
+            // With only its key to compare, the row is unchanged if it still exists.
+            let mut by_key = locked.clone();
+            for (column, position) in (0..).zip(&mut by_key.positions) {
+                position.take_if(|_| {
+                    locked.routing.is_none() && !locked.table.primary_key.contains(&column)
+                });
+            }
+            if self.lock(frontend, &[by_key], 1, Some(command_id)).await? == [Datum::Bool(false)] {
+                let detail = "Another transaction has changed the primary key of a row that the \
+                              cursor has yet to lock.";
+                return Err(concurrent_update().with_detail(detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks the rows of `tables` in the next `count` candidates, and returns their
+    /// [statuses](LockPhase::Recheck). With a `command_id`, the later writes of the transaction do
+    /// not count as changes.
     async fn lock(
         &self,
         frontend: &mut impl Frontend,
+        tables: &[LockedTable],
         count: usize,
         command_id: Option<u64>,
     ) -> SqlResult<Vec<Datum>> {
         let rows = &self.candidates.rows[self.passed..][..count];
-        let plan = Plan::Query(Physical::recheck(rows, &self.tables, LockPhase::RecheckKeys));
+        let plan = Plan::Query(Physical::recheck(rows, tables, LockPhase::RecheckKeys));
         let mut request = Prepared { plan, ..self.request.clone() };
         if command_id.is_some() {
             request = request.into_hosted(command_id);
@@ -248,10 +336,7 @@ impl DeferredLocks {
         limit: u64,
         command_id: Option<u64>,
     ) -> SqlResult<ValueRows> {
-        let source = self.source.as_ref().ok_or_else(|| {
-            let message = "could not serialize access due to concurrent update";
-            SqlError::new(SqlState::SerializationFailure, message)
-        })?;
+        let source = self.source.as_ref().ok_or_else(concurrent_update)?;
         let statement = Arc::new(source.first_rows(limit).into_hosted(command_id));
         let mut rows = ValueRows::new(frontend.memory());
         frontend.collect(&statement, &self.params, &mut rows).await.map(|()| rows)
@@ -279,11 +364,30 @@ impl DeferredLocks {
 
     /// Returns the encoded primary keys of the locked tables in a candidate `row`.
     fn keys_of(&self, row: &[Datum]) -> Bytes {
-        encode(self.tables.iter().flat_map(|locked| {
-            let key = locked.table.declared_key().iter();
-            key.filter_map(|column| Some(&row[locked.positions[usize::from(*column)]?]))
-        }))
+        encode(self.tables.iter().flat_map(|locked| key_values(locked, row)))
     }
+}
+
+/// Iterates over the primary key values of the table `locked` in a candidate `row`.
+fn key_values<'r>(locked: &LockedTable, row: &'r [Datum]) -> impl Iterator<Item = &'r Datum> {
+    let key = locked.table.declared_key().iter();
+    key.filter_map(move |column| Some(&row[locked.positions[usize::from(*column)]?]))
+}
+
+/// Returns the encoded values of the table `locked` in `row` that do not change with its primary
+/// key.
+fn other_values(locked: &LockedTable, row: &[Datum]) -> Bytes {
+    let columns = (0..).zip(&locked.table.columns).zip(&locked.positions);
+    encode(columns.filter_map(|((at, column), position)| {
+        let is_derived = column.hidden || column.generated.is_some();
+        let is_key = locked.table.declared_key().contains(&at);
+        Some(&row[position.filter(|_| !is_derived && !is_key)?])
+    }))
+}
+
+fn concurrent_update() -> SqlError {
+    let message = "could not serialize access due to concurrent update";
+    SqlError::new(SqlState::SerializationFailure, message)
 }
 
 /// Returns the number of catalog changes that the current transaction has made.

@@ -11,29 +11,35 @@
 //! ```
 //!
 //! As in PostgreSQL, the rows come from the cursor's snapshot, and a volatile function sees the
-//! database as of the fetch. A call elsewhere, such as in `WHERE`, cannot be deferred, nor can a
-//! locking clause in a subquery. Such [eager](EagerWork) work is an error if its rows may never be
-//! fetched.
+//! database as of the fetch. Built-in functions that [use the session](SessionUse), such as
+//! `nextval`, are deferred in the same way. A call elsewhere, such as in `WHERE`, cannot be
+//! deferred, nor can a locking clause in a subquery. Such [eager](EagerWork) work is an error if
+//! its rows may never be fetched.
 
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::Expr;
 use basalt_expr::function::Body;
-use basalt_plan::{Physical, Plan, Prepared};
+use basalt_expr::{Expr, Function, SessionUse};
+use basalt_plan::hosted::HostedPlan;
+use basalt_plan::logical::LockedTable;
+use basalt_plan::physical::LockPhase;
+use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_types::{Datum, SqlType};
 
+use crate::context::SessionContext;
 use crate::cursors::ValueRows;
 use crate::deferred_locks::DeferredLocks;
 use crate::engine::Engine;
-use crate::locking_query::LockingQuery;
+use crate::follower_reads::ReadPreference;
+use crate::locking_query::{LockingQuery, compose, part_source, plan_of, use_arguments};
 use crate::runner::Frontend;
 
 /// The maximum number of rows that one statement computes.
 const BATCH_ROWS: usize = 256;
 
-/// A test of whether the routine with a given OID is declared `VOLATILE`.
-type IsVolatile<'a> = &'a dyn Fn(u32) -> bool;
+/// A test that selects the functions whose calls are of interest.
+type FunctionFilter<'a> = &'a dyn Fn(&Function) -> bool;
 
 /// The rows that a cursor or portal has yet to compute.
 #[derive(Debug)]
@@ -45,6 +51,8 @@ pub(crate) struct DeferredRows {
     inputs: Inputs,
     /// The last statement of the transaction whose writes the cursor sees.
     command_id: u64,
+    /// The number of input rows of the latest batch.
+    batch_rows: usize,
     /// The work that reading the inputs has done for all of them, if any.
     pub eager_work: Option<EagerWork>,
 }
@@ -81,8 +89,8 @@ impl DeferredRows {
         let effects_before = frontend.context().routines.side_effects.get();
         // Functions below the locks would also run for the spare candidates, and after a restart.
         let locking = LockingQuery::of(query, plan).filter(|locking| {
-            let is_volatile = volatility(frontend);
-            !(demand.is_loop && has_call_per_row(&mut locking.input.clone(), &is_volatile))
+            let is_volatile = volatile_routines(frontend.engine(), frontend.context());
+            !(demand.is_loop && has_call_per_row(query, &mut locking.input.clone(), &is_volatile))
         });
         let bounds = match &locking {
             Some(locking) => locking.bounds(frontend, query, params).await?,
@@ -94,7 +102,10 @@ impl DeferredRows {
             let columns = query.columns.iter().flatten().enumerate();
             let all_columns = || columns.map(|(at, column)| Expr::column(at, column.ty)).collect();
             let exprs = locking.exprs.clone().unwrap_or_else(all_columns);
-            let mut select_list = SelectList::divide(exprs, &volatility(frontend));
+            let mut select_list = SelectList::divide(
+                exprs,
+                &deferred_functions(frontend.engine(), frontend.context()),
+            );
             let mut tables = locking.tables.clone();
             for locked in &mut tables {
                 for (position, column) in locked.positions.iter_mut().zip(&locked.table.columns) {
@@ -107,10 +118,13 @@ impl DeferredRows {
             let locks = DeferredLocks::open(frontend, source, params, tables, bounds).await?;
             (select_list, statement, Inputs::Unlocked(Box::new(locks)))
         } else {
-            let Some((select_list, input)) = SelectList::of(plan, &volatility(frontend)) else {
-                return Ok(None);
-            };
-            let source = Arc::new(select_list.source(query, input));
+            let divided = SelectList::of(
+                query,
+                plan,
+                &deferred_functions(frontend.engine(), frontend.context()),
+            );
+            let Some((select_list, source)) = divided else { return Ok(None) };
+            let source = Arc::new(source);
             let mut rows = ValueRows::new(frontend.memory());
             frontend.collect(&source, params, &mut rows).await?;
             (select_list, source, Inputs::Ready(rows, 0))
@@ -126,12 +140,13 @@ impl DeferredRows {
             exprs: select_list.late,
             inputs,
             command_id: transaction.map_or(0, |transaction| transaction.completed_statements()),
+            batch_rows: 0,
             eager_work: EagerWork::of(frontend, &source, effects_before, count),
         })))
     }
 
     /// Returns the statement that computes the next rows, at most `wanted` of them, or `None` if no
-    /// row is wanted or left.
+    /// row is wanted or left. [`DeferredRows::end_batch`] must follow its execution.
     ///
     /// # Errors
     /// As [`DeferredLocks::next_rows`].
@@ -153,19 +168,76 @@ impl DeferredRows {
         if inputs.is_empty() {
             return Ok(None);
         }
+        self.batch_rows = inputs.len();
         let constants = |row: Vec<Datum>| {
             let values = row.into_iter().zip(&self.input_types);
             values.map(|(value, ty)| Expr::constant(value, *ty)).collect()
         };
         let input =
             Box::new(Physical::Values { rows: inputs.into_iter().map(constants).collect() });
-        let plan = Plan::Query(Physical::Project { input, exprs: self.exprs.clone() });
-        let statement = Prepared {
-            columns: self.query.columns.clone(),
-            hosted: Some(Arc::default()),
-            ..self.query.internal(plan, self.query.access.clone())
+        let is_volatile = volatile_routines(frontend.engine(), frontend.context());
+        let may_write = self.exprs.iter().any(|expr| expr.has_call(&is_volatile));
+        let (plan, is_row_by_row) = match &self.inputs {
+            Inputs::Unlocked(locks) if may_write => {
+                (self.without_changed_rows(input, locks.tables()), true)
+            }
+            _ => (Physical::Project { input, exprs: self.exprs.clone() }, false),
         };
-        Ok(Some(Arc::new(statement.into_hosted(Some(self.command_id)))))
+        let (query, plan) = (&self.query, Plan::Query(plan));
+        let statement = match &self.inputs {
+            // Built-in functions need neither a host nor the tables.
+            Inputs::Ready(..) if !self.exprs.iter().any(Expr::calls_user_code) => {
+                query.internal(plan, access_of_calls(&query.access))
+            }
+            _ => {
+                let command_id = Some(self.command_id);
+                let hosted = HostedPlan { is_row_by_row, command_id, ..HostedPlan::default() };
+                let hosted = Some(Arc::new(hosted));
+                Prepared { hosted, ..query.internal(plan, query.access.clone()) }
+            }
+        };
+        Ok(Some(Arc::new(Prepared { columns: query.columns.clone(), ..statement })))
+    }
+
+    /// Records that the latest batch has returned `rows` rows. Those that it has omitted do not
+    /// count toward the query's limit.
+    pub fn end_batch(&mut self, rows: usize) {
+        if let Inputs::Unlocked(locks) = &mut self.inputs {
+            locks.extend_limit(self.batch_rows.saturating_sub(rows) as u64);
+        }
+    }
+
+    /// Returns a plan that computes the select list for the locked rows `input`. As in PostgreSQL,
+    /// it omits a row if the functions have changed its part of `tables`.
+    fn without_changed_rows(&self, input: Box<Physical>, tables: &[LockedTable]) -> Physical {
+        let column = |(at, ty): (usize, SqlType)| Expr::column(at, ty);
+        let inputs = self.input_types.iter().copied().enumerate().map(column);
+        let exprs = self.exprs.iter().cloned().chain(inputs).collect();
+        let mut tables = tables.to_vec();
+        for position in tables.iter_mut().flat_map(LockedTable::positions_mut) {
+            *position += self.exprs.len();
+        }
+        let input = Box::new(Physical::Project { input, exprs });
+        let input =
+            Box::new(Physical::LockRows { input, tables, top: None, phase: LockPhase::Delegate });
+        let exprs = self.exprs.iter().map(Expr::ty).enumerate().map(column).collect();
+        Physical::Project { input, exprs }
+    }
+}
+
+/// Returns the accesses of a statement that calls the built-in functions of one with the accesses
+/// `whole`, and reads no table.
+fn access_of_calls(whole: &TableAccess) -> TableAccess {
+    TableAccess {
+        uses_sequences: whole.uses_sequences,
+        advanced_sequences: whole.advanced_sequences.clone(),
+        may_wait: whole.may_wait,
+        has_lasting_effects: whole.has_lasting_effects,
+        notifies: whole.notifies,
+        is_volatile: whole.is_volatile,
+        exports_snapshot: whole.exports_snapshot,
+        reads_channels: whole.reads_channels,
+        ..TableAccess::default()
     }
 }
 
@@ -178,28 +250,83 @@ struct SelectList {
 }
 
 impl SelectList {
-    /// Returns the select list of `plan` and its input, or `None` if it has no call to defer.
-    fn of(plan: &Physical, is_volatile: IsVolatile<'_>) -> Option<(SelectList, Physical)> {
-        let no_columns = Physical::Values { rows: vec![Vec::new()] };
-        let (input, exprs) = match plan {
-            Physical::Project { input, exprs } => (&**input, exprs),
-            Physical::Values { rows } if rows.len() == 1 => (&no_columns, &rows[0]),
-            _ => return None,
-        };
-        let has_call = exprs.iter().any(|expr| calls_volatile_routine(expr, is_volatile));
-        has_call.then(|| (SelectList::divide(exprs.clone(), is_volatile), input.clone()))
+    /// Returns the select list of `query`, whose plan is `plan`, and the statement that computes
+    /// its early values. Returns `None` if it has no call to defer.
+    fn of(
+        query: &Prepared,
+        plan: &Physical,
+        is_deferred: FunctionFilter<'_>,
+    ) -> Option<(SelectList, Prepared)> {
+        let Projection { exprs, input, part } = Projection::of(query, plan, is_deferred)?;
+        let (select_list, mut source) = (SelectList::divide(exprs, is_deferred), query.clone());
+        if let Some((at, plan)) = part {
+            *plan_of(&mut source, Some(at)) = Plan::Query(plan);
+        }
+        let (input, exprs) = (Box::new(input), select_list.early.clone());
+        source.plan = Plan::Query(Physical::Project { input, exprs });
+        // The plan no longer corresponds to the text, so the statement must not be forwarded.
+        Some((select_list, if source.hosted.is_some() { source } else { source.into_hosted(None) }))
     }
 
-    fn divide(mut late: Vec<Expr>, is_volatile: IsVolatile<'_>) -> SelectList {
+    fn divide(mut late: Vec<Expr>, is_deferred: FunctionFilter<'_>) -> SelectList {
         let mut early = Vec::new();
-        late.iter_mut().for_each(|expr| extract_early(expr, is_volatile, &mut early));
+        late.iter_mut().for_each(|expr| extract_early(expr, is_deferred, &mut early));
         SelectList { early, late }
     }
+}
 
-    /// Returns the variant of `query` that computes the early values for the rows of `input`.
-    fn source(&self, query: &Prepared, input: Physical) -> Prepared {
-        let plan = Physical::Project { input: Box::new(input), exprs: self.early.clone() };
-        Prepared { plan: Plan::Query(plan), ..query.clone() }
+/// A select list that has been taken out of its query.
+struct Projection {
+    /// The result columns, over those of `input`.
+    exprs: Vec<Expr>,
+    input: Physical,
+    /// The position and the remaining plan of the part that had the select list, if a part did.
+    part: Option<(usize, Physical)>,
+}
+
+impl Projection {
+    /// Returns the select list of `plan`, which belongs to `query`, if it has a call to defer.
+    fn of(
+        query: &Prepared,
+        plan: &Physical,
+        is_deferred: FunctionFilter<'_>,
+    ) -> Option<Projection> {
+        let has_call = |exprs: &[Expr]| exprs.iter().any(|expr| expr.has_call(is_deferred));
+        match plan {
+            Physical::Project { input, exprs } if has_call(exprs) => {
+                Some(Projection { exprs: exprs.clone(), input: (**input).clone(), part: None })
+            }
+            Physical::Values { rows } if rows.len() == 1 && has_call(&rows[0]) => {
+                let input = Physical::Values { rows: vec![Vec::new()] };
+                Some(Projection { exprs: rows[0].clone(), input, part: None })
+            }
+            Physical::Project { input, exprs } => {
+                let below = Projection::of(query, input, is_deferred)?;
+                // A call must not be lost, or become conditional.
+                let is_output = |at: usize| {
+                    exprs
+                        .iter()
+                        .any(|expr| matches!(expr, Expr::Column { index, .. } if *index == at))
+                };
+                let mut inner = below.exprs.iter().enumerate();
+                inner.all(|(at, expr)| is_output(at) || !expr.is_volatile()).then_some(())?;
+                Some(Projection { exprs: compose(exprs, &below.exprs)?, ..below })
+            }
+            // The functions must also run for the rows that an offset skips.
+            Physical::Limit { input, limit, offset: None } => {
+                let below = Projection::of(query, input, is_deferred)?;
+                let (input, limit) = (Box::new(below.input), limit.clone());
+                Some(Projection { input: Physical::Limit { input, limit, offset: None }, ..below })
+            }
+            Physical::CteScan(scan) => {
+                let (at, part, source) = part_source(query, scan)?;
+                let Projection { mut exprs, input, .. } =
+                    Projection::of(&part.statement, source, is_deferred)?;
+                exprs.iter_mut().for_each(|expr| use_arguments(expr, part));
+                Some(Projection { exprs, input: plan.clone(), part: Some((at, input)) })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -232,8 +359,13 @@ impl EagerWork {
         rows: usize,
     ) -> Option<EagerWork> {
         let plan = streamed_plan(query)?;
-        let is_effect = frontend.context().routines.side_effects.get() != effects_before
-            && calls_per_row(query, &volatility(frontend));
+        let (engine, context) = (frontend.engine(), frontend.context());
+        let changes =
+            |function: &Function| SessionUse::of(function.name) == Some(SessionUse::Changes);
+        let is_effect = context.routines.side_effects.get() != effects_before
+            && calls_per_row(query, &volatile_routines(engine, context))
+            || query.access.session_use == Some(SessionUse::Changes)
+                && calls_per_row(query, &changes);
         (is_effect || query.locks_on_demand(plan)).then_some(EagerWork { rows, is_effect })
     }
 
@@ -264,25 +396,41 @@ impl EagerWork {
     }
 }
 
-fn volatility(frontend: &impl Frontend) -> impl Fn(u32) -> bool {
-    |oid| frontend.engine().is_volatile(frontend.context(), oid)
+/// Returns a filter for the routines that are declared `VOLATILE`.
+fn volatile_routines(engine: &impl Engine, context: &SessionContext) -> impl Fn(&Function) -> bool {
+    |function| matches!(function.body, Body::User(_)) && engine.is_volatile(context, function.oid)
+}
+
+/// Returns a filter for the functions that a cursor calls only when it reaches their rows.
+pub(crate) fn deferred_functions(
+    engine: &impl Engine,
+    context: &SessionContext,
+) -> impl Fn(&Function) -> bool {
+    // A divided query cannot run on a follower. Outside a transaction, no other statement can
+    // change the session between two rows.
+    let defers_reads = context.transaction.is_some()
+        && context.settings.borrow().read_preference() == ReadPreference::Leader;
+    let is_volatile = volatile_routines(engine, context);
+    move |function| match SessionUse::of(function.name) {
+        Some(SessionUse::Reads) => defers_reads,
+        Some(_) => true,
+        None => is_volatile(function),
+    }
 }
 
 /// Moves the parts of `expr` that are computed when the cursor is opened to `early`, and leaves
 /// references to them.
-fn extract_early(expr: &mut Expr, is_volatile: IsVolatile<'_>, early: &mut Vec<Expr>) {
+fn extract_early(expr: &mut Expr, is_deferred: FunctionFilter<'_>, early: &mut Vec<Expr>) {
     let mut extract = |expr: &mut Expr| {
         *expr = Expr::column(add_early(expr.clone(), early), expr.ty());
     };
     match expr {
         Expr::Constant { .. } => {}
-        _ if !calls_volatile_routine(expr, is_volatile) && !expr.has_side_effects() => {
-            extract(expr)
-        }
+        _ if !expr.has_call(is_deferred) && !expr.has_side_effects() => extract(expr),
         Expr::Call { args, .. } => {
-            args.iter_mut().for_each(|arg| extract_early(arg, is_volatile, early))
+            args.iter_mut().for_each(|arg| extract_early(arg, is_deferred, early))
         }
-        Expr::Cast { input, .. } => extract_early(input, is_volatile, early),
+        Expr::Cast { input, .. } => extract_early(input, is_deferred, early),
         // An expression such as `CASE` may skip some of its operands, so only their inputs are
         // taken.
         _ => expr.rewrite(&mut |part| {
@@ -315,32 +463,34 @@ pub(crate) fn locks_per_row(query: &Prepared, count: usize) -> bool {
 }
 
 /// Returns whether the number of rows fetched from `query` determines how often it must call a
-/// volatile routine.
-pub(crate) fn calls_per_row(query: &Prepared, is_volatile: IsVolatile<'_>) -> bool {
-    streamed_plan(query).is_some_and(|plan| has_call_per_row(&mut plan.clone(), is_volatile))
+/// function that satisfies `is_wanted`.
+pub(crate) fn calls_per_row(query: &Prepared, is_wanted: FunctionFilter<'_>) -> bool {
+    streamed_plan(query).is_some_and(|plan| has_call_per_row(query, &mut plan.clone(), is_wanted))
 }
 
-fn has_call_per_row(plan: &mut Physical, is_volatile: IsVolatile<'_>) -> bool {
+fn has_call_per_row(query: &Prepared, plan: &mut Physical, is_wanted: FunctionFilter<'_>) -> bool {
     match plan {
         // These operators do all their work for their first row.
         Physical::Sort { .. } | Physical::Aggregate(_) => false,
+        Physical::CteScan(scan) => part_source(query, scan).is_some_and(|(_, part, source)| {
+            has_call_per_row(&part.statement, &mut source.clone(), is_wanted)
+        }),
         Physical::ProjectSet(_) if plan.inputs().into_iter().all(is_single_row) => false,
         _ if is_single_row(plan) => false,
         _ => {
-            plan.exprs_mut().into_iter().any(|expr| calls_volatile_routine(expr, is_volatile))
-                || plan.inputs_mut().into_iter().any(|input| has_call_per_row(input, is_volatile))
+            plan.exprs_mut().into_iter().any(|expr| expr.has_call(is_wanted))
+                || plan
+                    .inputs_mut()
+                    .into_iter()
+                    .any(|input| has_call_per_row(query, input, is_wanted))
         }
     }
 }
 
-/// Returns the plan of `query` if it calls user code or locks rows, and PostgreSQL would run it
-/// incrementally.
+/// Returns the plan of `query` if it matters which of its rows are computed, and PostgreSQL would
+/// run it incrementally.
 fn streamed_plan(query: &Prepared) -> Option<&Physical> {
-    let Plan::Query(plan) = &query.plan else { return None };
-    ((query.hosted.is_some() || query.access.locks_any_rows())
-        && query.analyze.is_none()
-        && query.access.direct_writes.is_empty())
-    .then_some(plan)
+    query.plan.source().filter(|_| query.depends_on_demand() && query.analyze.is_none())
 }
 
 fn is_single_row(plan: &Physical) -> bool {
@@ -349,14 +499,4 @@ fn is_single_row(plan: &Physical) -> bool {
         Physical::Project { input, .. } | Physical::Filter { input, .. } => is_single_row(input),
         _ => false,
     }
-}
-
-fn calls_volatile_routine(expr: &Expr, is_volatile: IsVolatile<'_>) -> bool {
-    let mut is_found = false;
-    expr.walk(&mut |part| {
-        if let Expr::Call { function, .. } = part {
-            is_found |= matches!(function.body, Body::User(_)) && is_volatile(function.oid);
-        }
-    });
-    is_found
 }

@@ -102,6 +102,14 @@ pub trait Engine: Authenticator + 'static {
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>>;
 
+    /// Returns the text of `prepared` with date and time literals that have their present values
+    /// under any format settings, or `None` if it can no longer be planned.
+    fn with_canonical_literals(
+        &self,
+        context: &SessionContext,
+        prepared: &Prepared,
+    ) -> Option<String>;
+
     /// Waits until the local catalog includes every schema change that was committed before this
     /// call. Sessions call it before reporting `cause`, an error that a stale catalog could
     /// explain, and then prepare the statement again.

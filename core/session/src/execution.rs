@@ -146,7 +146,8 @@ async fn run_into<E: Engine>(
         Some(_) => {}
     }
     runner::record_result(engine, context, prepared, &mut outcome.result);
-    apply_outcome(client, outcome, mark).inspect_err(|_| send_routine_notices(client, context))
+    apply_outcome(client, Some(prepared), outcome, mark)
+        .inspect_err(|_| send_routine_notices(client, context))
 }
 
 /// Runs a query of a transaction block like [`run`], but passes its rows to `rows` as values.
@@ -164,7 +165,8 @@ pub(super) async fn collect<E: Engine>(
         wait(engine, &client.shared, &client.sessions, timeout, engine.execute(&call, rows)).await;
     runner::record_result(engine, context, prepared, &mut outcome.result);
     let mark = client.out.bytes.len();
-    apply_outcome(client, outcome, mark).inspect_err(|_| send_routine_notices(client, context))
+    apply_outcome(client, Some(prepared), outcome, mark)
+        .inspect_err(|_| send_routine_notices(client, context))
 }
 
 /// Gives the transaction of `context` the isolation level of its settings, which a query fixes.
@@ -179,9 +181,18 @@ fn enter_statement(context: &SessionContext, prepared: &Prepared) {
     }
 }
 
+/// Returns whether `prepared` runs routines. A `COMMIT` is executed only to fire deferred triggers.
+fn runs_routines(prepared: &Prepared) -> bool {
+    prepared.hosted.is_some()
+        || matches!(
+            prepared.plan,
+            Plan::Call(_) | Plan::Session(basalt_parser::SessionStmt::Commit { .. })
+        )
+}
+
 /// Sends the notices that the routines of a failed statement have raised.
 fn send_routine_notices(client: &mut ClientStream, context: &SessionContext) {
-    context.routines.notices.take().iter().for_each(|notice| client.notice(notice));
+    context.routines.notices.take().iter().for_each(|notice| client.routine_notice(notice));
 }
 
 /// Returns whether `prepared` is a query that neither writes nor locks rows.
@@ -238,7 +249,7 @@ pub(super) async fn commit<E: Engine>(
     outcome.result = outcome
         .result
         .map_err(|error| engine.redact(client.current_user, client.database, None, &[], error));
-    apply_outcome(client, outcome, mark)
+    apply_outcome(client, None, outcome, mark)
 }
 
 /// Runs the foreign key checks that wait for the end of the running `COPY`. Fails with 23503.
@@ -302,15 +313,25 @@ async fn wait<E: Engine>(
 
 /// Applies a statement's outcome to its reply, which starts at offset `mark` of the reply buffer
 /// and is held until the outcome's commit barrier opens. On success, writes the notices and returns
-/// the command tag. On failure, discards the reply's rows and returns the error.
-fn apply_outcome(client: &mut ClientStream, outcome: Outcome, mark: usize) -> SqlResult<Tag> {
+/// the command tag. On failure, discards the reply's rows and returns the error. `statement` is
+/// `None` for a commit.
+fn apply_outcome(
+    client: &mut ClientStream,
+    statement: Option<&Prepared>,
+    outcome: Outcome,
+    mark: usize,
+) -> SqlResult<Tag> {
     if let Some(barrier) = &outcome.barrier {
         client.add_barrier(mark, barrier);
     }
     match outcome.result {
         Ok(done) => {
             for notice in &done.notices {
-                client.notice(notice);
+                if statement.is_some_and(runs_routines) {
+                    client.routine_notice(notice);
+                } else {
+                    client.notice(notice);
+                }
             }
             Ok(done.tag)
         }

@@ -16,7 +16,7 @@ use super::execution::{self, RowDestination, complete};
 use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
 use crate::deferred_rows::{
-    DeferredRows, Demand, EagerWork, calls_per_row, locks_per_row, with_limit,
+    DeferredRows, Demand, EagerWork, calls_per_row, deferred_functions, locks_per_row, with_limit,
 };
 use crate::engine::Tag;
 use crate::insert_batch::BatchState;
@@ -182,6 +182,10 @@ impl<E: Engine> Session<E> {
         portal.state = PortalState::Finished;
         let is_last = self.client.sync_follows().await;
         self.check_standalone(&prepared, false, "cannot be executed within a pipeline")?;
+        if prepared.access.reads_statement_time && self.block.is_some() {
+            // The clock stands still during a turn, in which the previous statement may have begun.
+            self.client.pause().await?;
+        }
         self.enter_transaction(&prepared, is_last).await?;
         let start = self.start_timing(&prepared);
         let result = self.run_bound(name, &prepared, max_rows, is_last).await;
@@ -269,9 +273,8 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
         let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
-        let is_per_row =
-            calls_per_row(prepared, &|oid| self.engine.is_volatile(&self.context, oid))
-                || locks_per_row(prepared, wanted);
+        let is_per_row = calls_per_row(prepared, &deferred_functions(&*self.engine, &self.context))
+            || locks_per_row(prepared, wanted);
         let mut prepared = prepared.clone();
         if is_per_row && self.block.is_none() {
             // The portal ends with this statement's transaction.
@@ -321,15 +324,19 @@ impl<E: Engine> Session<E> {
         // Earlier rows may have been sent, so the statement must not be repeated.
         let without_retry = |error| SqlError { retry_reason: None, ..error };
         let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
-        let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
-        let batch = Box::pin(deferred.next_batch(&mut frontend, wanted)).await;
-        if let Some(batch) = batch.map_err(without_retry)? {
+        // A batch can omit all of its rows.
+        while rows.count() == 0 {
+            let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
+            let batch = Box::pin(deferred.next_batch(&mut frontend, wanted)).await;
+            let Some(batch) = batch.map_err(without_retry)? else { break };
+            *rows = SpooledRows::new(&self.client.sessions.spools);
             let formats = &self.portals.get_mut(name)?.formats;
             let execution = execution(&self.context, &self.settings, &batch, &[], formats);
             let to = RowDestination::Portal(&mut rows);
             execution::run(&mut self.client, &*self.engine, execution, to)
                 .await
                 .map_err(without_retry)?;
+            deferred.end_batch(rows.count() as usize);
         }
         let deferred = Some(deferred);
         self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
-use basalt_plan::hosted::PART_PARAM;
+use basalt_plan::hosted::{PART_PARAM, Part};
 use basalt_plan::logical::{CteScan, LockedTable};
 use basalt_plan::{Physical, Plan, Prepared};
 use basalt_types::{Datum, SqlType};
@@ -59,13 +59,33 @@ impl CandidateQuery {
 }
 
 /// Returns the plan of the given `part` of `statement`, or its own plan for `None`.
-fn plan_of(statement: &mut Prepared, part: Option<usize>) -> &mut Plan {
+pub(crate) fn plan_of(statement: &mut Prepared, part: Option<usize>) -> &mut Plan {
     match part.zip(statement.hosted.as_mut()) {
         Some((at, hosted)) => {
             &mut Arc::make_mut(&mut Arc::make_mut(hosted).parts[at].statement).plan
         }
         None => &mut statement.plan,
     }
+}
+
+/// Returns the position, the definition and the plan of the part of `query` that `scan` reads, or
+/// `None` if it reads a CTE, or the part does.
+pub(crate) fn part_source<'p>(
+    query: &'p Prepared,
+    scan: &CteScan,
+) -> Option<(usize, &'p Part, &'p Physical)> {
+    let at = scan.param.checked_sub(PART_PARAM)?;
+    let part = query.hosted.as_ref()?.parts.get(at).filter(|part| part.inputs.is_empty())?;
+    Some((at, part, part.statement.plan.source()?))
+}
+
+/// Makes `expr`, which is taken from `part`, refer to the parameters of the hosted statement.
+pub(crate) fn use_arguments(expr: &mut Expr, part: &Part) {
+    expr.rewrite(&mut |node| {
+        if let Expr::Param { index, .. } = node {
+            *index = part.arguments[*index];
+        }
+    });
 }
 
 impl<'p> LockingQuery<'p> {
@@ -94,16 +114,11 @@ impl<'p> LockingQuery<'p> {
                 Some(LockingQuery { exprs: Some(exprs), ..below })
             }
             Physical::CteScan(scan) => {
-                let part = query.hosted.as_ref()?.parts.get(scan.param.checked_sub(PART_PARAM)?)?;
-                let source = part.statement.plan.source().filter(|_| part.inputs.is_empty())?;
+                let (_, part, source) = part_source(query, scan)?;
                 let mut below = LockingQuery::of(&part.statement, source)?;
                 let LockingQuery { exprs, limit, offset, .. } = &mut below;
                 for expr in exprs.iter_mut().flatten().chain(limit).chain(offset) {
-                    expr.rewrite(&mut |node| {
-                        if let Expr::Param { index, .. } = node {
-                            *index = part.arguments[*index];
-                        }
-                    });
+                    use_arguments(expr, part);
                 }
                 Some(LockingQuery { part: Some(scan), ..below })
             }
@@ -123,8 +138,8 @@ impl<'p> LockingQuery<'p> {
             let Expr::Column { index, .. } = exprs[*position] else { return None };
             *position = index;
         }
-        let is_volatile = exprs.iter().any(Expr::is_volatile);
-        is_volatile.then(|| LockingQuery {
+        let is_late = exprs.iter().any(|expr| expr.is_volatile() || expr.uses_session());
+        is_late.then(|| LockingQuery {
             exprs: Some(exprs.clone()),
             ..LockingQuery::above(input, tables)
         })
@@ -200,7 +215,7 @@ fn is_key_lookup(plan: &Physical) -> bool {
 
 /// Returns `outer` with the expressions `inner` in place of its columns, or `None` if that would
 /// evaluate a volatile expression twice.
-fn compose(outer: &[Expr], inner: &[Expr]) -> Option<Vec<Expr>> {
+pub(crate) fn compose(outer: &[Expr], inner: &[Expr]) -> Option<Vec<Expr>> {
     let (mut exprs, mut uses) = (outer.to_vec(), vec![0; inner.len()]);
     for expr in &mut exprs {
         expr.rewrite(&mut |node| {

@@ -109,7 +109,8 @@ impl<E: Engine> Session<E> {
         {
             return Ok(prepared.clone());
         }
-        let new = self.plan_client_statement(&prepared.text, &prepared.params).await?;
+        let text = runner::text_to_replan(&*self.engine, &self.context, prepared);
+        let new = self.plan_client_statement(&text, &prepared.params).await?;
         runner::check_same_shape(prepared, &new)?;
         Ok(new)
     }

@@ -410,6 +410,11 @@ impl Settings {
         self.ctype = ctype;
     }
 
+    /// Returns the character classification of the session's database.
+    pub fn ctype(&self) -> Ctype {
+        self.ctype
+    }
+
     fn change(&mut self, scope: SetScope, change: impl Fn(&mut SettingValues)) {
         let SettingOverrides { current, after_transaction, .. } = &mut self.overrides;
         match (scope, &mut *after_transaction) {

@@ -105,6 +105,9 @@ pub struct Transaction {
     pub rewritten_storage: RefCell<BTreeSet<TableId>>,
     /// The definitions that the transaction has used, if it is serializable.
     pub definitions: RefCell<Option<basalt_plan::definition_reads::TransactionDefinitions>>,
+    /// The version of each sequence that the transaction has advanced without a lock, because it
+    /// did so from another replica set.
+    pub unlocked_sequences: RefCell<BTreeMap<TableId, basalt_base::CatalogVersion>>,
     pub followers: RefCell<TransactionFollowers>,
     pub routines: Cell<RoutineState>,
     /// The number of function calls whose effects outlast a rollback, such as `setval` and the
@@ -204,6 +207,7 @@ impl Transaction {
             lasting_calls: Cell::new(0),
             deferred_triggers: RefCell::default(),
             audit_records: RefCell::default(),
+            unlocked_sequences: RefCell::default(),
         }
     }
 

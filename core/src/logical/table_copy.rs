@@ -18,7 +18,7 @@ use basalt_pgwire::client::CopyEvent;
 use basalt_pgwire::pgoutput::Value;
 use basalt_pgwire::protocol_violation;
 use basalt_types::schema::{TableDef, TableRef};
-use basalt_types::{Datum, lsn, quote_identifier};
+use basalt_types::{Datum, lsn, quote_identifier, stored_name};
 use bytes::Bytes;
 
 use super::state::Worker;
@@ -108,10 +108,13 @@ fn discard_partial_copy(
             .with_hint("Empty the table, so that the copy can start over."));
     }
     basalt_runtime::sometimes!("subscription: an interrupted copy starts over");
-    let key =
-        table.primary_key.iter().map(|at| quote_identifier(&table.columns[usize::from(*at)].name));
-    let selected: Vec<String> = key.clone().map(|column| format!("t.{column}")).collect();
-    let matched: Vec<String> = key.map(|column| format!("t.{column} = v.{column}")).collect();
+    let (mut selected, mut matched) = (Vec::new(), Vec::new());
+    for column in table.primary_key.iter().map(|at| &table.columns[usize::from(*at)]) {
+        let (name, equals) =
+            (quote_identifier(&column.name), stored_name::operator("=", column.ty));
+        selected.push(format!("t.{name}"));
+        matched.push(format!("t.{name} {equals} v.{name}"));
+    }
     // A table that foreign keys reference cannot be truncated.
     let sql = match table.referencing_tables().is_empty() {
         true => format!("TRUNCATE {name}"),

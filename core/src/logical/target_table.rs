@@ -18,7 +18,7 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, TableRef};
 use basalt_types::trigger::TriggerFiring;
 use basalt_types::{
     Datum, FormatSettings, SqlType, TextContext, binary_format, memcomparable, quote_identifier,
-    text_format, typmod,
+    stored_name, text_format, typmod,
 };
 use bytes::Bytes;
 
@@ -331,10 +331,11 @@ impl Target {
             let (name, value) = (&column.quoted_name, parse(column, &old[column.remote])?);
             // Types without an equality operator, such as json, are compared by their text.
             let cast = if memcomparable::is_orderable(column.def.ty) { "" } else { "::text" };
+            let equals = stored_name::operator("=", column.def.ty);
             terms.push(match value {
                 // Without the cast, a composite value whose fields are all null would match.
                 Datum::Null => format!("t.{name} IS NULL AND t.{name}::text IS NULL"),
-                value => format!("t.{name}{cast} = {}{cast}", parameters.add(column, value)),
+                value => format!("t.{name}{cast} {equals} {}{cast}", parameters.add(column, value)),
             });
         }
         let condition = if terms.is_empty() { "true".to_owned() } else { terms.join(" AND ") };
@@ -380,11 +381,20 @@ impl Target {
     ) -> (String, String) {
         let (count, names) = (rows.len(), list(columns.iter().map(|at| format!("c{at}"))));
         let source = format!("({}) AS v ({names})", self.values(rows, columns, parameters));
-        let equal = |at: &usize| format!("t.{} = v.c{at}", self.columns[*at].quoted_name);
+        let equal = |at: &usize| {
+            let column = &self.columns[*at];
+            format!(
+                "t.{} {} v.c{at}",
+                column.quoted_name,
+                stored_name::operator("=", column.def.ty)
+            )
+        };
         let mut terms: Vec<String> = self.key.iter().map(equal).collect();
-        // A list of keys lets all rows be fetched in one round.
+        // A list of keys lets all rows be fetched in one round. `IN` cannot name the operator of
+        // `citext`, which is not on the search path.
         if let [key] = self.key[..]
             && !self.columns[key].has_names()
+            && self.columns[key].def.ty != SqlType::Citext
         {
             let first = 1 + columns.iter().position(|at| *at == key).unwrap_or(0);
             let keys = list((0..count).map(|row| format!("${}", first + row * columns.len())));

@@ -113,6 +113,8 @@ pub struct Counters {
 pub struct OpenTable {
     pub name: String,
     pub key: Vec<String>,
+    /// The equality operator of each key column.
+    pub key_operators: Vec<String>,
     pub columns: Vec<String>,
     /// The plan of each operation, by its number of parameters.
     pub plans: RefCell<BTreeMap<(Operation, usize), Arc<Prepared>>>,

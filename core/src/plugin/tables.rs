@@ -14,9 +14,9 @@ use basalt_exec::Host;
 use basalt_exec::point_query::{self, KeyBuffer};
 use basalt_plan::{Plan, Prepared};
 use basalt_plugin_abi::protocol::{Operation, Reply, Value, ValueKind};
-use basalt_types::quote_identifier;
 use basalt_types::schema::TableRef;
 use basalt_types::typmod::format_type;
+use basalt_types::{quote_identifier, stored_name};
 use itertools::Itertools;
 
 use super::queries;
@@ -65,6 +65,10 @@ pub fn open(
     }
     let opened = OpenTable {
         name: format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name)),
+        key_operators: key_columns
+            .clone()
+            .map(|column| stored_name::operator("=", column.ty))
+            .collect(),
         key: key_columns.map(|column| quote_identifier(&column.name)).collect(),
         columns: names,
         plans: RefCell::default(),
@@ -178,9 +182,10 @@ fn plan(
 
 /// Returns the text of the statement for `operation` with `count` parameters.
 fn statement(table: &OpenTable, operation: Operation, count: usize) -> SqlResult<String> {
-    let OpenTable { name, key, columns, .. } = table;
+    let OpenTable { name, key, key_operators, columns, .. } = table;
     let has_key = |first: usize| {
-        key.iter().zip(first + 1..).map(|(name, n)| format!("{name} = ${n}")).join(" AND ")
+        let terms = key.iter().zip(key_operators).zip(first + 1..);
+        terms.map(|((name, equals), n)| format!("{name} {equals} ${n}")).join(" AND ")
     };
     Ok(match operation {
         Operation::Get => {
@@ -196,7 +201,10 @@ fn statement(table: &OpenTable, operation: Operation, count: usize) -> SqlResult
             let terms = |in_key: bool| -> Vec<String> {
                 let numbered =
                     columns.iter().zip(1..).filter(|(name, _)| key.contains(name) == in_key);
-                numbered.map(|(name, n)| format!("{name} = ${n}")).collect()
+                let equals = |name| {
+                    key.iter().position(|known| known == name).map_or("=", |at| &key_operators[at])
+                };
+                numbered.map(|(name, n)| format!("{name} {} ${n}", equals(name))).collect()
             };
             let (conditions, assignments) = (terms(true), terms(false));
             if conditions.len() != key.len() || assignments.is_empty() {

@@ -163,6 +163,14 @@ impl Engine for InstanceEngine {
         ring.map_or(CatalogVersion(0), |ring| ring.catalog.version)
     }
 
+    fn with_canonical_literals(
+        &self,
+        context: &SessionContext,
+        prepared: &Prepared,
+    ) -> Option<String> {
+        self.instance.borrow().with_canonical_literals(context, prepared)
+    }
+
     fn prepare(
         &self,
         context: &SessionContext,

@@ -4,6 +4,7 @@
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_cluster::draft::is_draft_version;
+use basalt_cluster::ring::RingState;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use basalt_plan::selectivity::KnownValues;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::{BindContext, DefinitionContext};
 use basalt_planner::cache::CacheKey;
-use basalt_planner::prepare;
+use basalt_planner::{prepare, with_canonical_literals};
 use basalt_session::settings::LoginInfo;
 use basalt_session::{Channels, Interrupt, SessionContext, Transaction, session_values};
 use basalt_types::{Datum, SqlType};
@@ -159,16 +160,7 @@ impl State {
         params: &[Datum],
     ) -> SqlResult<Prepared> {
         let (ring, sql) = (self.ring_for(context)?, &*key.text);
-        let catalog = CatalogView {
-            ring: &ring,
-            state: self,
-            settings: key.settings,
-            values: KnownValues { params, now: self.now.wall.since_2000() },
-            is_distributed: self.sole_owner(context.database).is_none(),
-            is_replica_session: key.is_replica_session,
-            session_user: &context.values.session_user,
-            lookups: RefCell::default(),
-        };
+        let catalog = self.catalog_view(&ring, context, params);
         let Some(parsed) = basalt_parser::parse_cached(sql)? else {
             return Err(SqlError::internal("cannot plan an empty statement"));
         };
@@ -197,6 +189,46 @@ impl State {
             plan.access.definition_reads = DefinitionReads::new(catalog.lookups.take(), &committed);
         }
         Ok(plan)
+    }
+
+    /// Returns the planner's view of `ring` for the session `context` and the values `params`.
+    fn catalog_view<'a>(
+        &'a self,
+        ring: &'a RingState,
+        context: &'a SessionContext,
+        params: &'a [Datum],
+    ) -> CatalogView<'a> {
+        let settings = context.settings.borrow();
+        CatalogView {
+            ring,
+            state: self,
+            settings: settings.planner(),
+            values: KnownValues { params, now: self.now.wall.since_2000() },
+            is_distributed: self.sole_owner(context.database).is_none(),
+            is_replica_session: settings.is_replica_session(),
+            session_user: &context.values.session_user,
+            lookups: RefCell::default(),
+        }
+    }
+
+    /// Implements [`basalt_session::Engine::with_canonical_literals`].
+    pub fn with_canonical_literals(
+        &self,
+        context: &SessionContext,
+        prepared: &Prepared,
+    ) -> Option<String> {
+        let ring = self.ring_for(context).ok()?;
+        let parsed = basalt_parser::parse_cached(&prepared.text).ok()??;
+        let bind = BindContext {
+            definition: None,
+            catalog: &self.catalog_view(&ring, context, &[]),
+            search_path: &context.search_path,
+            user: context.user,
+            style: &prepared.style,
+            checks_function_bodies: true,
+        };
+        let source = parsed.source(&prepared.text);
+        with_canonical_literals(&parsed.stmt, &source, bind, prepared.params.clone())
     }
 
     /// Returns whether the statement uses stored rows, which may be newer than the local catalog.

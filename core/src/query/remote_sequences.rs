@@ -1,9 +1,13 @@
 //! The sequence operations of a distributed statement, which run as internal statements on the
 //! replica set that owns the sequence.
+//!
+//! In PostgreSQL, `ALTER SEQUENCE` waits for the transactions that have advanced the sequence. Such
+//! a lock would make the owner a participant of every transaction that inserts a serial key. A
+//! transaction remembers the sequence's version instead, and fails if it would use another one.
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::sequences;
@@ -114,7 +118,9 @@ async fn query_when_unlocked(
         let locked = match query_sequence(instance, context, sequence, query, leader_deadline).await
         {
             Err(error) if error.state == SqlState::LockNotAvailable => error,
-            outcome => return outcome,
+            outcome => {
+                return outcome.inspect(|_| instance.borrow().remember_sequence(context, sequence));
+            }
         };
         interrupt.check()?;
         let (now, waiter) = (instance.borrow().now.mono, WaitingSession::from_context(context));
@@ -122,8 +128,7 @@ async fn query_when_unlocked(
             return Err(locked);
         }
         if context.transaction.is_some() && now >= deadline {
-            let message = "could not serialize access due to a concurrent change of a sequence";
-            return Err(SqlError::new(SqlState::SerializationFailure, message));
+            return Err(concurrent_change());
         }
         leader_deadline = instance.borrow().leader_wait_deadline();
     }
@@ -162,7 +167,41 @@ async fn query_sequence(
     }
 }
 
+fn concurrent_change() -> SqlError {
+    let message = "could not serialize access due to a concurrent change of a sequence";
+    SqlError::new(SqlState::SerializationFailure, message)
+}
+
 impl State {
+    /// Returns the committed version of the sequence `id`, which the session's own changes leave as
+    /// is.
+    fn sequence_version(&self, context: &SessionContext, id: TableId) -> Option<CatalogVersion> {
+        Some(self.committed_catalog(context.database).ok()?.by_id(id)?.version)
+    }
+
+    /// Records that the transaction of `context`, if any, has advanced the sequence `id` without a
+    /// lock.
+    fn remember_sequence(&self, context: &SessionContext, id: TableId) {
+        if let Some(transaction) = &context.transaction
+            && let Some(version) = self.sequence_version(context, id)
+        {
+            transaction.unlocked_sequences.borrow_mut().entry(id).or_insert(version);
+        }
+    }
+
+    /// Fails with `40001` if another transaction has altered the sequence `id` since that of
+    /// `context` advanced it.
+    pub fn check_sequence_unchanged(&self, context: &SessionContext, id: TableId) -> SqlResult<()> {
+        let Some(transaction) = &context.transaction else { return Ok(()) };
+        let Some(used) = transaction.unlocked_sequences.borrow().get(&id).copied() else {
+            return Ok(());
+        };
+        match self.sequence_version(context, id) {
+            Some(version) if version != used => Err(concurrent_change()),
+            _ => Ok(()),
+        }
+    }
+
     /// Builds an internal statement on the sequence `id`, and returns it with the replica set that
     /// owns the sequence. `query` produces the SQL text from the sequence's name as a quoted
     /// literal.

@@ -5,16 +5,21 @@ use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Access;
 use basalt_expr::function;
 use basalt_planner::bind::is_temporary;
+use basalt_session::Transaction;
 use basalt_shard::sequences::{SequenceRef, row_location};
 use basalt_types::Datum;
+use basalt_types::lock_tag::TableLockMode;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
 use super::call_context::{CallContext, CallMode};
-use super::fiber::StatementFiber;
+use super::fiber::{FiberHost, StatementFiber};
 use super::remote_sequences;
+use super::statement::Statement;
+use crate::rpc::message::WaitingSession;
 use crate::state::State;
+use crate::txn::table_admission::wait_for_tables;
 
 impl CallContext<'_> {
     /// Evaluates `name(args)`, or returns `None` if it is not a sequence function.
@@ -140,10 +145,50 @@ impl CallContext<'_> {
         Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
     }
 
+    /// Takes the implicit lock on the sequence `id` if its name was computed, so that the statement
+    /// did not take it at its start. Returns whether it had to wait for a change of the sequence.
+    ///
+    /// # Errors
+    /// As [`wait_for_tables`] and [`State::check_sequence_unchanged`].
+    fn lock_sequence(&self, id: TableId) -> SqlResult<bool> {
+        let Statement { prepared, context, .. } = self.statement;
+        self.with_state(|state| state.check_sequence_unchanged(context, id))?;
+        // A distributed statement passes a literal name to the owner of the sequence.
+        if matches!(self.mode, CallMode::DryRun(_) | CallMode::Distributed(..))
+            || prepared.access.advanced_sequences.contains(&id)
+        {
+            return Ok(false);
+        }
+        let transaction = context.transaction.as_deref();
+        let (owner, uses) = (transaction.map(Transaction::id), [(id, TableLockMode::RowExclusive)]);
+        let blocked = self.with_state(|state| state.blocked_table(owner, uses.into_iter()));
+        let must_wait = blocked.is_some_and(|(_, blockers)| !blockers.is_empty());
+        if must_wait {
+            let (fiber, waiter) = (self.fiber()?, WaitingSession::from_context(context));
+            let FiberHost { instance, interrupt, .. } = fiber.host;
+            fiber.wait_to_end(wait_for_tables(
+                instance,
+                owner,
+                uses.into_iter(),
+                waiter,
+                interrupt,
+            ))?;
+        }
+        if let Some(transaction) = transaction {
+            self.with_state(|state| {
+                state.transactions.use_sequences(transaction.progress(state.own_group()), &[id]);
+            });
+        }
+        Ok(must_wait)
+    }
+
     fn next(&self, sequence: &Datum, operation: SequenceOperation) -> SqlResult<i64> {
         let id = self.sequence_id(sequence)?;
         self.check_may_write("nextval", id)?;
-        let table = self.with_state(|state| self.sequence(state, id, operation))?;
+        let mut table = self.with_state(|state| self.sequence(state, id, operation))?;
+        if self.lock_sequence(id)? {
+            table = self.with_state(|state| self.sequence(state, id, operation))?;
+        }
         let effects = self.statement.side_effects;
         let is_prefetched = effects.sequence_values.borrow().contains_key(&id);
         let prefetched = is_prefetched.then(|| effects.next_prefetched(id)).flatten();
@@ -204,6 +249,7 @@ impl CallContext<'_> {
             let table = &*self.sequence(state, id, SequenceOperation::Set)?;
             if is_remote { Ok(()) } else { self.local_sequence(state, table).map(drop) }
         })?;
+        self.lock_sequence(id)?;
         let fiber = self.begin_irreversible_call()?;
         // Values that were fetched earlier do not follow the new value.
         effects.sequence_values.borrow_mut().remove(&id);

@@ -104,6 +104,9 @@ pub(super) async fn run(
         boxed(|| ddl::statement::prepare_for(owners, call.prepared)).await?;
     }
     if access.uses_sequences {
+        for sequence in &access.advanced_sequences {
+            instance.borrow().check_sequence_unchanged(call.context, *sequence)?;
+        }
         boxed(|| sequence_prefetch::run(instance, statement, call.interrupt)).await?;
     }
     let followers = FollowerRouter::new(instance, call, statement);

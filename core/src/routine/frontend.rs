@@ -139,7 +139,8 @@ impl Frontend for HostFrontend<'_, '_> {
     async fn named_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
         let Some(stored) = self.context().routines.statement(name)? else { return Ok(None) };
         // The stored plan may be another role's. The new one stays private for the same reason.
-        let own = self.host.prepare(&stored.text, &stored.params)?;
+        let text = runner::text_to_replan(self.engine(), self.context(), &stored);
+        let own = self.host.prepare(&text, &stored.params)?;
         runner::check_same_shape(&stored, &own).map(|()| Some(own))
     }
 

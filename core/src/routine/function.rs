@@ -70,7 +70,8 @@ impl SqlHost<'_> {
     /// Runs the function of a trigger.
     pub(super) fn call_trigger(&mut self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {
         if [VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN].contains(&call.trigger.function) {
-            return super::vector_trigger::update_vector(call).map(Some);
+            let ctype = self.context.settings.borrow().ctype();
+            return super::vector_trigger::update_vector(call, ctype).map(Some);
         }
         // The plans of a trigger function depend on the row type.
         let Routine { def, program, .. } =

@@ -9,11 +9,12 @@ use basalt_exec::hosted::TriggerCall;
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::step_budget::STEPS_MAX;
 use basalt_expr::{Expr, ExprBuilder};
+use basalt_types::collation::Ctype;
 use basalt_types::trigger::TriggerTiming;
 use basalt_types::{Datum, SqlType, text_search};
 
-/// Returns the new row of `call` with its vector computed.
-pub(super) fn update_vector(call: &TriggerCall<'_>) -> SqlResult<Vec<Datum>> {
+/// Returns the new row of `call` with its vector computed, in a database with `ctype`.
+pub(super) fn update_vector(call: &TriggerCall<'_>, ctype: Ctype) -> SqlResult<Vec<Datum>> {
     let misuse = |reason: &str| SqlError::internal(format!("tsvector_update_trigger: {reason}"));
     let row = call.new_fields().filter(|_| call.trigger.timing == TriggerTiming::Before);
     let mut row = row.ok_or_else(|| misuse("must be fired BEFORE INSERT or UPDATE for row"))?;
@@ -41,7 +42,9 @@ pub(super) fn update_vector(call: &TriggerCall<'_>) -> SqlResult<Vec<Datum>> {
         Expr::constant(configuration, SqlType::Regconfig),
         Expr::constant(text, SqlType::Text),
     ];
-    let vector = ExprBuilder::default().call("to_tsvector", args)?;
+    let mut builder = ExprBuilder::default();
+    builder.ctype = ctype;
+    let vector = builder.call("to_tsvector", args)?;
     row[target] = with_detached_context(STEPS_MAX, |context| vector.eval(&NoRow, context))?;
     Ok(row)
 }

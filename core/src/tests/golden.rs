@@ -816,3 +816,34 @@ fn drop_expression_script() {
 fn special_calls_script() {
     check_on_one_and_three_sets("special_calls.txt", include_str!("scripts/special_calls.txt"));
 }
+
+#[test]
+fn cursor_built_ins_script() {
+    check_on_one_and_three_sets(
+        "cursor_built_ins.txt",
+        include_str!("scripts/cursor_built_ins.txt"),
+    );
+}
+
+#[test]
+fn trigger_order_script() {
+    check_on_one_and_three_sets("trigger_order.txt", include_str!("scripts/trigger_order.txt"));
+}
+
+#[test]
+fn prepared_literals_script() {
+    check_on_one_and_three_sets(
+        "prepared_literals.txt",
+        include_str!("scripts/prepared_literals.txt"),
+    );
+}
+
+#[test]
+fn extension_path_script() {
+    check_on_one_and_three_sets("extension_path.txt", include_str!("scripts/extension_path.txt"));
+}
+
+#[test]
+fn output_settings_script() {
+    check_on_one_and_three_sets("output_settings.txt", include_str!("scripts/output_settings.txt"));
+}

@@ -94,3 +94,32 @@ fn each_execution_has_its_own_timeout() {
     assert!(world.received(0, A, "57014"), "{:?}", world.response(0, A));
     assert_eq!(completions(&world), 2);
 }
+
+#[test]
+fn each_execution_has_its_own_statement_timestamp() {
+    let mut world = replica_sets(3);
+    let schema = "create table t (a int primary key, at timestamptz default statement_timestamp())";
+    world.expect(0, A, &[(schema, "CREATE TABLE")]);
+    world.exchange(0, A, pipeline("insert into t (a) values ($1)", 1..=9, false));
+    // Only messages advance this clock, so a row that is inserted locally can share its time.
+    world.expect(0, A, &[("select from t having count(distinct at) > 4", "SELECT 1")]);
+}
+
+#[test]
+fn a_portal_calls_built_in_functions_only_for_the_rows_that_it_returns() {
+    for (sets, begin) in [(1, "begin"), (3, "begin"), (3, "select")] {
+        let mut world = replica_sets(sets);
+        let schema =
+            "create table t (a int primary key); insert into t select generate_series(1, 9)";
+        world.expect(0, A, &[(schema, "INSERT 0 9"), (begin, "")]);
+        let messages = [
+            message(b'P', &[b"\0select pg_try_advisory_lock(a) from t\0\0\0"]),
+            message(b'B', &[b"\0\0\0\0\0\0\0\0"]),
+            message(b'E', &[b"\0\0\0\0\x02"]),
+            message(b'S', &[]),
+        ];
+        world.exchange(0, A, messages.concat());
+        let held = "select '<' || count(*) || '>' from pg_locks where locktype = 'advisory'";
+        world.expect(0, A, &[(held, "<2>")]);
+    }
+}

@@ -160,3 +160,58 @@ fn a_waiter_does_not_wait_for_the_next_row_with_a_deleted_key() {
          b => UPDATE 0",
     );
 }
+
+#[test]
+fn a_cursor_fails_if_a_row_has_another_primary_key() {
+    on_both(|cluster| {
+        cluster.run(SETUP);
+        let open = "c: update job set v = id => UPDATE 100
+            a: begin; declare c cursor for select id from job where v between 1 and 4 order by v \
+               for update; fetch c => FETCH 1";
+        for change in [
+            "b: update job set id = 200 where id = 2 => UPDATE 1
+             a: fetch all from c => 40001",
+            "b: delete from job where id = 2; insert into job values (200, 3) => INSERT
+             a: fetch all from c => FETCH 2",
+            "b: update job set v = 9 where id = 2; insert into job values (200, 2) => INSERT
+             a: fetch all from c => FETCH 2",
+        ] {
+            run_case(cluster, &format!("{open}\n{change}"));
+        }
+    });
+}
+
+#[test]
+fn a_computed_name_locks_its_sequence() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(SETUP);
+    let next = "select '<' || nextval((select 'ticket' || '')) || '>'";
+    let script = format!(
+        "c: create sequence ticket => CREATE
+         a: begin; {next} => <1>
+         b: alter sequence ticket restart with 100 => ...
+         a: {next} => <2>
+         a: commit => COMMIT
+         b => ALTER SEQUENCE
+         b: begin; alter sequence ticket restart with 500 => ALTER SEQUENCE
+         a: {next} => ...
+         b: commit => COMMIT
+         a => <500>"
+    );
+    run_case(&mut cluster, &script);
+}
+
+#[test]
+fn a_transaction_never_sees_a_sequence_change_after_it_has_advanced_it() {
+    let mut cluster = Cluster::three_replica_sets();
+    cluster.run(SETUP);
+    run_case(
+        &mut cluster,
+        "c: create sequence ticket => CREATE
+         a: begin; update job set v = nextval('ticket') => UPDATE 100
+         b: alter sequence ticket restart => ALTER SEQUENCE
+         a: update job set v = nextval('ticket') => 40001
+         a: rollback; begin; update job set v = nextval('ticket') => UPDATE 100
+         a: alter sequence ticket restart; update job set v = nextval('ticket') => UPDATE 100",
+    );
+}

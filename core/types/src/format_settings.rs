@@ -7,6 +7,8 @@
 //! | `IntervalStyle` | [`FormatSettings::interval_style`] |
 //! | `extra_float_digits` | [`FormatSettings::float_digits`] |
 //! | `bytea_output` | [`FormatSettings::bytea_escape`] |
+//! | `quote_all_identifiers` | [`FormatSettings::quotes_all_identifiers`] |
+//! | `lc_monetary` | [`FormatSettings::has_dollar_sign`] |
 //! | `default_text_search_config`, `pg_trgm.*` | [`FormatSettings::search`] |
 
 use std::cell::Cell;
@@ -66,6 +68,10 @@ pub struct FormatSettings {
     /// Whether `bytea` output uses the `escape` format (octal escapes such as `\000`) instead of
     /// `hex`.
     pub bytea_escape: bool,
+    /// Whether `quote_ident` and `format` also quote the identifiers that do not need it.
+    pub quotes_all_identifiers: bool,
+    /// Whether the currency symbol in a `to_char` template is `$`, as in `en_US`, or a space.
+    pub has_dollar_sign: bool,
     pub search: SearchSettings,
 }
 
@@ -78,6 +84,8 @@ impl Default for FormatSettings {
             interval_style: IntervalStyle::default(),
             float_digits: 1,
             bytea_escape: false,
+            quotes_all_identifiers: false,
+            has_dollar_sign: false,
             search: SearchSettings::default(),
         }
     }

@@ -58,6 +58,14 @@ pub fn type_name(ty: SqlType, typmod: i32) -> String {
     }
 }
 
+/// Returns the operator `name` for values of `ty`, in a form that any search path finds.
+pub fn operator(name: &str, ty: SqlType) -> String {
+    match ty {
+        SqlType::Citext => format!("OPERATOR({}.{name})", qualifier(ty.info().oid)),
+        _ => name.to_owned(),
+    }
+}
+
 /// Returns the name of a collation, as a reference if it is user-defined.
 pub fn collation_name(def: &CollationDef) -> String {
     match def.oid >= TableId::FIRST_USER.0 {
@@ -109,6 +117,14 @@ pub fn with_literal_names(text: &str, name: impl Fn(SqlType, u32) -> Option<Stri
         let literal = ObjectLiteral::parse(token, following)?;
         let ty = literal.ty;
         literal.replace_oids(|oid| name(ty, oid))
+    })
+}
+
+/// Iterates over the values of the literals in `text` that are cast to the OID alias type `ty`.
+pub fn literals_of_type(text: &str, ty: SqlType) -> impl Iterator<Item = String> {
+    quoted_tokens(text).filter_map(move |token| {
+        text[token.end..].strip_prefix("::")?.strip_prefix(ty.info().name)?;
+        Some(text[token].strip_prefix('\'')?.strip_suffix('\'')?.replace("''", "'"))
     })
 }
 

@@ -23,6 +23,7 @@ use basalt_types::{SqlType, memcomparable};
 
 use super::foreign_keys::check_truncated;
 use super::relation_names::{NameAllocator, duplicate_relation};
+use super::stored_texts::check_not_in_literals;
 use super::table_builder::TableBuilder;
 use super::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, INDEX_COLUMNS_MAX,
@@ -440,6 +441,7 @@ impl Resolver<'_> {
             self.index(name, relation.ok_or_else(|| undefined_relation(name))?)?;
         self.check_index_owner(&table, name)?;
         self.check_create_in(schema)?;
+        check_not_in_literals(self.catalog, SqlType::Regclass, Some(schema), name)?;
         let to = NameAllocator::new(&self.catalog.tables, schema).claim(to)?;
         if index == table.primary_key_id {
             table.primary_key_name.clone_from(&to);

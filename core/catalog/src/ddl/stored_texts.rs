@@ -1,15 +1,18 @@
-//! The stored SQL texts that can depend on the labels of an enum or the fields of a row type.
+//! The stored SQL texts that can depend on the labels of an enum, the fields of a row type, or the
+//! name of an index or a schema.
 //!
 //! Views, policies, trigger conditions, defaults and SQL-standard function bodies are bound again
-//! at each use, and refer to labels and fields by name. After a rename they would fail, or silently
+//! at each use, and refer to all of these by name. After a rename they would fail, or silently
 //! change their meaning once the old name is reused. The catalog cannot bind them, so it searches
 //! their text and refuses a change that seems to affect one.
 
-use basalt_base::TableId;
+use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_expr::Expr;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableDef;
-use basalt_types::{SqlType, stored_name};
+use basalt_types::{Datum, SqlType, stored_name};
 
+use super::constraints::check_condition;
 use super::drop::{describe_policy, describe_trigger};
 use crate::catalog::Catalog;
 
@@ -49,15 +52,103 @@ impl StoredText {
 /// The defaults of columns that contain the type are not included.
 pub(super) fn texts_with_type(catalog: &Catalog, oid: u32) -> Vec<StoredText> {
     let mut search = TextSearch { catalog, oid, found: Vec::new() };
-    catalog.tables.iter().for_each(|table| search.add_table(table));
+    visit_texts(catalog, &mut |text| search.add(text));
+    search.found
+}
+
+/// Fails with 0A000 if a stored text or a `CHECK` constraint has a literal of the OID alias type
+/// `ty` that seems to name the index or schema `name`. `schema` is that of an index.
+pub(super) fn check_not_in_literals(
+    catalog: &Catalog,
+    ty: SqlType,
+    schema: Option<&str>,
+    name: &str,
+) -> SqlResult<()> {
+    let qualified = schema.map_or_else(|| name.to_owned(), |schema| format!("{schema}.{name}"));
+    let is_match = |literal: &str| {
+        let unquoted = literal.trim().replace('"', "");
+        unquoted.eq_ignore_ascii_case(name) || unquoted.eq_ignore_ascii_case(&qualified)
+    };
+    let mut found = None;
+    visit_texts(catalog, &mut |text| {
+        if stored_name::literals_of_type(text.text, ty).any(|literal| is_match(&literal)) {
+            found = Some((text.kind, (text.object)()));
+        }
+    });
+    for table in catalog.tables.iter() {
+        for check in &table.constraints.checks {
+            check_condition(check)?.walk(&mut |node| {
+                if let Expr::Call { function, args } = node
+                    && let [Expr::Constant { value: Datum::Text(literal), .. }] = &args[..]
+                    && function.name.strip_suffix("in") == Some(ty.info().name)
+                    && is_match(literal)
+                {
+                    let object = format!("constraint \"{}\" on table {}", check.name, table.name);
+                    found = Some(("constraint", object));
+                }
+            });
+        }
+    }
+    let Some((kind, object)) = found else { return Ok(()) };
+    Err(SqlError::unsupported(format_args!("renaming \"{name}\" while {object} names it"))
+        .with_hint(format!("Drop the {kind} first, and recreate it afterward.")))
+}
+
+/// A text in the catalog.
+struct CatalogText<'a> {
+    /// See [`StoredText::kind`].
+    kind: &'static str,
+    /// A function that returns [`StoredText::object`].
+    object: &'a dyn Fn() -> String,
+    text: &'a str,
+    /// The objects that the text may read without naming their OIDs.
+    sources: &'a [TableId],
+    /// The type of the column, if the text is its default.
+    column_type: Option<SqlType>,
+}
+
+/// Calls `visit` with each text of the relations and functions in `catalog`.
+fn visit_texts(catalog: &Catalog, visit: &mut dyn FnMut(CatalogText<'_>)) {
+    catalog.tables.iter().for_each(|table| visit_table_texts(table, visit));
     for def in catalog.functions.iter() {
         let defaults = def.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
         for text in defaults.chain(def.has_standard_body().then_some(&def.query)) {
-            let object = || format!("{} {}", def.noun(), def.signature());
-            search.add(def.noun(), object, text, &[TableId(def.oid)]);
+            let (kind, sources) = (def.noun(), &[TableId(def.oid)]);
+            let object = &|| format!("{kind} {}", def.signature());
+            visit(CatalogText { kind, object, text, sources, column_type: None });
         }
     }
-    search.found
+}
+
+fn visit_table_texts(table: &TableDef, visit: &mut dyn FnMut(CatalogText<'_>)) {
+    if let Some(view) = table.query() {
+        let (object, sources) = (&|| format!("view \"{}\"", table.name), &view.sources);
+        visit(CatalogText { kind: "view", object, text: &view.query, sources, column_type: None });
+    }
+    for policy in &table.security.policies {
+        for condition in policy.conditions() {
+            let (object, text) = (&|| describe_policy(table, policy), &condition.text);
+            let sources = &[&condition.sources[..], &[table.id]].concat();
+            visit(CatalogText { kind: "policy", object, text, sources, column_type: None });
+        }
+    }
+    for trigger in &table.constraints.triggers {
+        let Some(condition) = &trigger.condition else { continue };
+        let (object, text) = (&|| describe_trigger(table, trigger), &condition.text());
+        visit(CatalogText {
+            kind: "trigger",
+            object,
+            text,
+            sources: &[table.id],
+            column_type: None,
+        });
+    }
+    for column in &table.columns {
+        let Some(text) = &column.default else { continue };
+        let object = &|| format!("the default of \"{}.{}\"", table.name, column.name);
+        let column_type = Some(column.ty);
+        visit(CatalogText { kind: "default", object, text, sources: &[], column_type });
+    }
 }
 
 /// The state of [`texts_with_type`].
@@ -68,37 +159,11 @@ struct TextSearch<'a> {
 }
 
 impl TextSearch<'_> {
-    fn add_table(&mut self, table: &TableDef) {
-        if let Some(view) = table.query() {
-            self.add("view", || format!("view \"{}\"", table.name), &view.query, &view.sources);
+    /// Adds a text if the type is reachable from its references or its sources.
+    fn add(&mut self, CatalogText { kind, object, text, sources, column_type }: CatalogText<'_>) {
+        if column_type.is_some_and(|ty| self.is_in(ty)) {
+            return;
         }
-        for policy in &table.security.policies {
-            for condition in policy.conditions() {
-                let sources = [&condition.sources[..], &[table.id]].concat();
-                self.add("policy", || describe_policy(table, policy), &condition.text, &sources);
-            }
-        }
-        for trigger in &table.constraints.triggers {
-            let Some(condition) = &trigger.condition else { continue };
-            let object = || describe_trigger(table, trigger);
-            self.add("trigger", object, &condition.text(), &[table.id]);
-        }
-        for column in &table.columns {
-            if let Some(default) = column.default.as_ref().filter(|_| !self.is_in(column.ty)) {
-                let object = || format!("the default of \"{}.{}\"", table.name, column.name);
-                self.add("default", object, default, &[]);
-            }
-        }
-    }
-
-    /// Adds `text` if the type is reachable from its references or from the objects `sources`.
-    fn add(
-        &mut self,
-        kind: &'static str,
-        object: impl Fn() -> String,
-        text: &str,
-        sources: &[TableId],
-    ) {
         let references = || stored_name::referenced_oids(text);
         let mut objects = references().chain(sources.iter().map(|id| id.0));
         let is_named = references().any(|oid| oid == self.oid);

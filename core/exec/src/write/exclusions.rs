@@ -20,12 +20,15 @@ use crate::ExecContext;
 use crate::hosted::DeferredTrigger;
 use crate::operator::Row;
 
-/// Enforces the constraints for the changes in `queue`, which are written.
-pub fn enforce(queue: &TriggerQueue, context: &ExecContext<'_>) -> SqlResult<()> {
-    for group in &queue.groups {
+/// Enforces the constraints for the changes in `queue` that are not yet checked. They are written.
+pub fn enforce(queue: &mut TriggerQueue, context: &ExecContext<'_>) -> SqlResult<()> {
+    for group in &mut queue.groups {
+        let first = std::mem::replace(&mut group.checked_changes, group.changes.len());
         for plan in &group.table.exclusions {
-            let rows: Vec<_> =
-                group.changes.iter().filter_map(|change| row_to_check(plan, change)).collect();
+            let rows: Vec<_> = group.changes[first..]
+                .iter()
+                .filter_map(|change| row_to_check(plan, change))
+                .collect();
             if !rows.is_empty() {
                 enforce_one(&group.table, plan, rows, context)?;
             }

@@ -2,12 +2,16 @@
 //!
 //! `BEFORE` and `INSTEAD OF` triggers fire as their rows are changed. `AFTER` triggers are queued
 //! if their `WHEN` condition holds at that time, and fire in that order when the statement ends.
+//!
+//! PostgreSQL enforces foreign keys with row triggers, which take their turn by name. A trigger
+//! whose name sorts before theirs therefore fires before the foreign keys of its table are
+//! enforced.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_plan::hosted::{BoundTrigger, ChangedTable, RowChange};
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::{TriggerEvent, TriggerTiming};
@@ -17,6 +21,14 @@ use super::write_set::Change;
 use crate::ExecContext;
 use crate::hosted::{DeferredTrigger, TransitionTable, TriggerCall, visible};
 use crate::operator::Row;
+
+/// The start of the names of PostgreSQL's triggers for foreign keys.
+const FOREIGN_KEY_TRIGGERS: &str = "RI_ConstraintTrigger_";
+
+/// Returns whether `trigger` is an `AFTER` row trigger that fires before the foreign keys.
+pub(super) fn precedes_foreign_keys(BoundTrigger { def, .. }: &BoundTrigger) -> bool {
+    def.timing == TriggerTiming::After && def.is_per_row && *def.name <= *FOREIGN_KEY_TRIGGERS
+}
 
 /// The changes that a statement has made, and the triggers that are to fire for them.
 #[derive(Default)]
@@ -34,13 +46,20 @@ pub(super) struct Group {
     /// The changes, if an `AFTER` trigger or an exclusion constraint needs them.
     pub changes: Vec<RowChange>,
     keeps_changes: bool,
+    /// The number of leading `changes` for which the exclusion constraints have been enforced.
+    pub checked_changes: usize,
+    /// The number of queued triggers that [precede the foreign keys](precedes_foreign_keys).
+    early_triggers: usize,
+    /// The number of `changes` from which a referential action comes, in PostgreSQL, after a row
+    /// trigger has read the transition tables. `None` if no such trigger has been queued.
+    transition_limit: Option<usize>,
     /// Whether a statement names the table, and not only one that it is a partition of. Only then do
     /// its statement triggers fire.
     is_named: bool,
 }
 
 /// The `AFTER` triggers of a group that are due.
-struct QueuedTrigger {
+pub(super) struct QueuedTrigger {
     group: usize,
     /// The positions of the trigger and the change, or `None` for all statement triggers.
     row: Option<(usize, usize)>,
@@ -85,6 +104,9 @@ impl TriggerQueue {
                 changes: Vec::new(),
                 keeps_changes: !table.exclusions.is_empty()
                     || table.triggers.iter().any(needs_rows),
+                checked_changes: 0,
+                early_triggers: 0,
+                transition_limit: None,
                 is_named: false,
             });
         }
@@ -120,24 +142,76 @@ impl TriggerQueue {
         if !group.keeps_changes {
             return Ok(());
         }
+        let (mut early_triggers, mut limit) = (group.early_triggers, group.transition_limit);
         for (number, trigger) in group.triggers(TriggerTiming::After, true, assigned) {
             if group.holds(trigger, old, new, context)? {
                 context.memory.reserve(size_of::<QueuedTrigger>())?;
                 let row = Some((number, group.changes.len()));
                 self.queue.push(QueuedTrigger { group: position, row });
+                let is_early = precedes_foreign_keys(trigger);
+                early_triggers += usize::from(is_early);
+                if trigger.def.old_table.is_some() || trigger.def.new_table.is_some() {
+                    // A late trigger follows the action for its own row, but no other.
+                    limit = limit.or(Some(group.changes.len() + if is_early { 1 } else { 2 }));
+                }
             }
         }
+        (group.early_triggers, group.transition_limit) = (early_triggers, limit);
         old.into_iter().chain(new).try_for_each(|row| context.memory.reserve_row(row))?;
         group.changes.push(RowChange::new(old, new));
         Ok(())
     }
 
+    /// Fails with SQLSTATE 0A000 if PostgreSQL would begin new transition tables for the changes
+    /// that a referential action of `table` on itself is about to make for `event`. It does so once
+    /// a row trigger has read them, so their contents depend on the order of the rows.
+    pub(super) fn check_transition_tables(
+        &self,
+        table: TableId,
+        event: TriggerEvent,
+    ) -> SqlResult<()> {
+        let is_closed = |group: &Group| {
+            (group.table.table.id, group.event) == (table, event)
+                && group.transition_limit.is_some_and(|limit| group.changes.len() >= limit)
+        };
+        if !self.groups.iter().any(is_closed) {
+            return Ok(());
+        }
+        let feature = "a transition table of a row trigger in a self-referencing cascade";
+        Err(SqlError::unsupported(feature).with_hint("Use a statement trigger instead."))
+    }
+
+    /// Removes and returns the queued triggers that [precede the foreign
+    /// keys](precedes_foreign_keys), of the tables that satisfy `is_due`.
+    pub(super) fn take_early(&mut self, is_due: impl Fn(TableId) -> bool) -> Vec<QueuedTrigger> {
+        let take_count = |group: &mut Group| {
+            let has_due = group.early_triggers > 0 && is_due(group.table.table.id);
+            if has_due { std::mem::take(&mut group.early_triggers) } else { 0 }
+        };
+        let counts: Vec<usize> = self.groups.iter_mut().map(take_count).collect();
+        let Some(last) = counts.iter().sum::<usize>().checked_sub(1) else { return Vec::new() };
+        let is_early = |queued: &QueuedTrigger| {
+            let triggers = &self.groups[queued.group].table.triggers;
+            counts[queued.group] > 0
+                && queued.row.is_some_and(|(number, _)| precedes_foreign_keys(&triggers[number]))
+        };
+        // Search from the end, so that each level of a deep cascade visits only its own entries.
+        let mut positions = (0..self.queue.len()).rev().filter(|at| is_early(&self.queue[*at]));
+        let first = positions.nth(last).expect("the counted triggers are queued");
+        self.queue.extract_if(first.., |queued| is_early(queued)).collect()
+    }
+
     /// Fires the queued `AFTER` triggers.
     pub fn fire_queued(&self, context: &ExecContext<'_>) -> SqlResult<()> {
+        self.fire(&self.queue, context)
+    }
+
+    /// Fires the `due` triggers, which belong to this queue's groups.
+    pub(super) fn fire(&self, due: &[QueuedTrigger], context: &ExecContext<'_>) -> SqlResult<()> {
         let host = context.host()?;
         // A row trigger gets the same transition tables each time.
         let mut tables = BTreeMap::new();
-        for queued in &self.queue {
+        for queued in due {
             let group = &self.groups[queued.group];
             let Some((number, change)) = queued.row else {
                 group.fire_for_statement(TriggerTiming::After, context)?;

@@ -271,6 +271,10 @@ fn push_element(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datu
         Datum::Array(list) => list,
         _ => &Array::from([]),
     };
+    // PostgreSQL computes the subscript before the first one, although the result does not keep it.
+    if in_front && list.first_subscript() == i32::MIN {
+        return Err(SqlError::new(SqlState::NumericValueOutOfRange, "integer out of range"));
+    }
     let one = std::slice::from_ref(element);
     let (left, right) = if in_front { (one, &list[..]) } else { (&list[..], one) };
     list.with_elements([left, right].concat()).map(Datum::Array)

@@ -11,27 +11,29 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType, quote_identifier, quote_literal};
 
 use super::{check_length, invalid_parameter, text};
+use crate::context::EvalContext;
 use crate::function::{ANY, Function, row};
 
 const TEXT: SqlType = SqlType::Text;
 
 pub(super) static ROWS: &[Function] = &[
-    row(3540, "format", &[TEXT], TEXT, |a, _| format(a)).stable(),
-    row(3539, "format", &[TEXT, ANY], TEXT, |a, _| format(a)).non_strict().variadic().stable(),
+    row(3540, "format", &[TEXT], TEXT, format).stable(),
+    row(3539, "format", &[TEXT, ANY], TEXT, format).non_strict().variadic().stable(),
     // `format(pattern, VARIADIC array)`.
-    row(15_700, "format_variadic", &[TEXT, SqlType::TextArray], TEXT, |a, _| {
-        format(&[&a[..1], super::elements(a, 1).unwrap_or_default()].concat())
+    row(15_700, "format_variadic", &[TEXT, SqlType::TextArray], TEXT, |a, c| {
+        format(&[&a[..1], super::elements(a, 1).unwrap_or_default()].concat(), c)
     })
     .non_strict()
     .stable(),
 ];
 
-fn format(args: &[Datum]) -> SqlResult<Datum> {
+fn format(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
     let mut values = FormatArgs { args, last: 0 };
     let mut result = String::new();
+    let quotes_all = context.session.current_style().quotes_all_identifiers;
     let mut rest = text(args, 0)?.chars().peekable();
     while let Some(next) = rest.next() {
         if next != '%' {
@@ -39,7 +41,7 @@ fn format(args: &[Datum]) -> SqlResult<Datum> {
         } else if rest.next_if_eq(&'%').is_some() {
             result.push('%');
         } else {
-            format_specifier(&mut rest, &mut values, &mut result)?;
+            format_specifier(&mut rest, &mut values, quotes_all, &mut result)?;
         }
         check_length(result.len())?;
     }
@@ -71,6 +73,7 @@ impl<'a> FormatArgs<'a> {
 fn format_specifier(
     rest: &mut Peekable<Chars<'_>>,
     values: &mut FormatArgs<'_>,
+    quotes_all_identifiers: bool,
     result: &mut String,
 ) -> SqlResult<()> {
     let mut number = parse_number(rest)?;
@@ -106,6 +109,7 @@ fn format_specifier(
         ('s', value) => value.unwrap_or_default().to_owned(),
         ('L', None) => "NULL".to_owned(),
         ('L', Some(value)) => quote_literal(value),
+        (_, Some(value)) if quotes_all_identifiers => format!("\"{}\"", value.replace('"', "\"\"")),
         (_, Some(value)) => quote_identifier(value),
         (_, None) => {
             let message = "null values cannot be formatted as an SQL identifier";

@@ -3,6 +3,7 @@
 
 mod array;
 pub mod bit_string;
+pub(crate) mod c_locale;
 mod catalog;
 pub mod collated_case;
 pub mod domain;

@@ -31,7 +31,7 @@ pub(crate) const SIMILAR_SUBSTRING: u32 = 2074;
 pub(crate) const SIMILAR_TO_ESCAPE: u32 = 1986;
 
 /// The difference between the OID of a function in [`ASCII_ROWS`] and that in [`ROWS`].
-const ASCII_OID_OFFSET: u32 = 1 << 31;
+pub(crate) const ASCII_OID_OFFSET: u32 = 1 << 31;
 
 /// Declares the functions twice: for Unicode, and for the locale `C`.
 macro_rules! tables {

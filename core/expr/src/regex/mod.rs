@@ -242,6 +242,11 @@ impl RegexCache {
         self.ascii.get_or_init(|| Box::new(RegexCache { is_ascii: true, ..RegexCache::default() }))
     }
 
+    /// Returns whether this is the cache for the locale `C`.
+    pub fn is_ascii(&self) -> bool {
+        self.is_ascii
+    }
+
     /// Returns the compiled pattern, compiling it if it is not cached. Errors are the same as for
     /// [`Regex::new`].
     pub fn get(&self, pattern: &str, flags: Flags) -> SqlResult<Rc<Regex>> {

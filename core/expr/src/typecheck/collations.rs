@@ -12,6 +12,7 @@ use basalt_types::collation::{Collation, Ctype};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::ExprBuilder;
+use crate::functions::c_locale;
 use crate::functions::collated_case::CaseRules;
 use crate::functions::regexp;
 use crate::operator::{self, OperatorAction};
@@ -133,7 +134,7 @@ impl ExprBuilder {
                     || operands.clone().any(is_name) && !operands.any(Expr::has_explicit_collation)
             }
         };
-        Ok(OperationLocale { collation, is_ascii })
+        Ok(OperationLocale { collation, is_ascii, database: self.ctype })
     }
 }
 
@@ -154,6 +155,8 @@ pub(super) struct OperationLocale {
     collation: Option<Collation>,
     /// Whether only A to Z are letters.
     is_ascii: bool,
+    /// The classification for the functions that ignore collations.
+    database: Ctype,
 }
 
 impl OperationLocale {
@@ -166,6 +169,12 @@ impl OperationLocale {
         }
         if self.is_ascii {
             restrict_to_ascii(operation);
+        }
+        if self.database == Ctype::Ascii
+            && let Expr::AnyArray { op: OperatorAction::Call(function), .. }
+            | Expr::Call { function, .. } = operation
+        {
+            *function = c_locale::version_of(function.oid).unwrap_or(function);
         }
         Ok(expr)
     }

@@ -66,9 +66,10 @@ impl ExprBuilder {
     /// Records that the literal `text` was parsed as `typed`.
     pub(super) fn record_literal_value(&mut self, text: &Arc<str>, typed: &Expr) {
         let Expr::Constant { value, ty } = typed else { return };
-        if self.tracked.is_empty() || !may_depend_on_settings(*ty) {
+        if !may_depend_on_settings(*ty) {
             return;
         }
+        self.has_styled_literal = true;
         if let Some(found) = self.tracked.iter_mut().rfind(|known| Arc::ptr_eq(&known.text, text)) {
             found.canonical.push(text_format::to_string(*ty, value));
         }

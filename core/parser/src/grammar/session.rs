@@ -11,6 +11,7 @@ use crate::ast::{
     DiscardTarget, Isolation, Maintenance, MaintenanceTarget, SessionStmt, SetScope, SetValue,
     TransactionModes,
 };
+use crate::identifiers::QualifiedName;
 use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
@@ -289,15 +290,13 @@ fn all_or_name(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
     if cursor.consume_keyword("ALL") { Ok(None) } else { cursor.name().map(Some) }
 }
 
-/// Parses the rest of `command`, and returns the relations that it names if it is `VACUUM` or
-/// `ANALYZE`. Options have no effect and are skipped.
+/// Parses the rest of `command`, and returns the relations that it analyzes or locks. Options have
+/// no effect and are skipped.
 fn maintenance_targets(
     cursor: &mut Cursor<'_>,
     command: Maintenance,
 ) -> SqlResult<Vec<MaintenanceTarget>> {
-    if !matches!(command, Maintenance::Vacuum | Maintenance::Analyze) {
-        cursor.skip_statement();
-    } else if cursor.consume_token(&Token::LParen) {
+    if cursor.consume_token(&Token::LParen) {
         while !matches!(cursor.peek_token_at(0), Token::EOF | Token::SemiColon | Token::RParen) {
             cursor.advance();
         }
@@ -310,6 +309,13 @@ fn maintenance_targets(
     if matches!(cursor.peek_token_at(0), Token::EOF | Token::SemiColon) {
         return Ok(Vec::new());
     }
+    if !matches!(command, Maintenance::Vacuum | Maintenance::Analyze) {
+        let name = locked_relation(cursor, command)?;
+        cursor.skip_statement();
+        return Ok(Vec::from_iter(
+            name.map(|name| MaintenanceTarget { name, columns: Vec::new() }),
+        ));
+    }
     cursor.list(|cursor| {
         let (name, mut columns) = (cursor.qualified_name()?, Vec::new());
         if cursor.consume_token(&Token::LParen) {
@@ -318,6 +324,19 @@ fn maintenance_targets(
         }
         Ok(MaintenanceTarget { name, columns })
     })
+}
+
+/// Parses the table or index that `command` locks, if it is `CLUSTER`, or `REINDEX` of one relation
+/// without `CONCURRENTLY`.
+fn locked_relation(
+    cursor: &mut Cursor<'_>,
+    command: Maintenance,
+) -> SqlResult<Option<QualifiedName>> {
+    let has_name = command == Maintenance::Cluster
+        || (cursor.consume_keyword("TABLE") || cursor.consume_keyword("INDEX"))
+            && !cursor.consume_keyword("CONCURRENTLY");
+    // In the old syntax `CLUSTER index ON table`, the index identifies the table.
+    has_name.then(|| cursor.qualified_name()).transpose()
 }
 
 fn maintenance(cursor: &mut Cursor<'_>) -> Option<Maintenance> {

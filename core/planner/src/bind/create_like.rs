@@ -99,7 +99,15 @@ impl Binder<'_> {
         let default = column.default.clone().filter(|_| has_default);
         // Generation expressions are remapped by the caller after all columns have been copied.
         let (generated, calls) = (None, Vec::new());
-        table.columns.push(ColumnDef { default, identity, generated, calls, ..column.clone() });
+        let comment = column.comment.clone().filter(|_| like.including.comments);
+        table.columns.push(ColumnDef {
+            default,
+            identity,
+            generated,
+            calls,
+            comment,
+            ..column.clone()
+        });
         Ok(())
     }
 }

@@ -15,6 +15,7 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 use super::arguments::Arguments;
+use super::extension::has_user_schema;
 use super::query::strip_parens;
 use super::row_comparison::check_same_width;
 use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
@@ -27,6 +28,12 @@ impl Binder<'_> {
     /// parameters keep the type `unknown` until the caller coerces them.
     pub fn expr(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         self.with_depth_check(|binder| binder.bind_expr_node(expr, at))
+    }
+
+    /// Binds an operand of a construct that implies an operator, such as `BETWEEN`.
+    fn operand(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+        let bound = self.expr(expr, at)?;
+        self.visible_operand(bound)
     }
 
     /// Binds an expression and coerces it to boolean. A type error names the clause `at.clause`.
@@ -402,7 +409,11 @@ impl Binder<'_> {
             op => {
                 let name = operator_name(op)?;
                 let right_is_text = matches!(right, Expr::Constant { ty: SqlType::Unknown, .. });
-                let mut value = self.exprs.binary(&name, left, right);
+                let mut value = if has_user_schema(op) {
+                    self.exprs.binary(&name, left, right)
+                } else {
+                    self.visible_binary(&name, left, right)
+                };
                 if name == "#=" {
                     value = value.and_then(|row| self.with_field_checks(row));
                 }
@@ -506,7 +517,7 @@ impl Binder<'_> {
         otherwise: Option<&ast::Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let operand = operand.map(|e| self.expr(e, at)).transpose()?;
+        let operand = operand.map(|e| self.operand(e, at)).transpose()?;
         let mut bound: Vec<(Expr, Expr)> = Vec::with_capacity(arms.len());
         for arm in arms {
             let marks = at.marks.len();
@@ -591,13 +602,13 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let Some([left, right]) = self.row_operands(left, right, at)? else {
-            let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
+            let (left, right) = (self.operand(left, at)?, self.operand(right, at)?);
             return self.exprs.is_distinct(left, right, negated);
         };
         check_same_width(left.len(), right.len())?;
         let mut pairs = Vec::with_capacity(left.len());
         for (left, right) in left.iter().zip(right.iter()) {
-            let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
+            let (left, right) = (self.operand(left, at)?, self.operand(right, at)?);
             pairs.push(self.exprs.is_distinct(left, right, negated)?);
         }
         Ok(if negated { Expr::and(pairs) } else { Expr::or(pairs) })
@@ -618,8 +629,9 @@ impl Binder<'_> {
             let any = Expr::or(any);
             return if negated { self.exprs.not(any) } else { Ok(any) };
         }
-        let input = self.expr(input, at)?;
-        let mut list = self.exprs(list, at)?;
+        let input = self.operand(input, at)?;
+        let list = list.iter().map(|element| self.operand(element, at));
+        let mut list = list.collect::<SqlResult<Vec<Expr>>>()?;
         // Several literals take the type of the input, whereas `=` would compare them as OIDs.
         if input.ty().is_oid_alias() && list.len() > 1 {
             for element in list.iter_mut().filter(|element| element.ty() == SqlType::Unknown) {
@@ -651,8 +663,8 @@ impl Binder<'_> {
         negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let input = self.expr(input, at)?;
-        let low = self.expr(low, at)?;
+        let input = self.operand(input, at)?;
+        let low = self.operand(low, at)?;
         // The input is copied, so nested uses of BETWEEN double the size at each level.
         let nodes = input.node_count();
         if nodes > super::sql_function::COPIED_NODES_MAX {
@@ -661,7 +673,7 @@ impl Binder<'_> {
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
         let above = self.exprs.binary(above, input.clone(), low)?;
         // The first comparison may give a parameter the type that the upper bound needs.
-        let high = self.expr(high, at)?;
+        let high = self.operand(high, at)?;
         let below = self.exprs.binary(below, input, high)?;
         if negated { self.exprs.or(above, below) } else { self.exprs.and(above, below) }
     }
@@ -674,8 +686,8 @@ impl Binder<'_> {
         form: LikeForm,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let input = self.expr(input, at)?;
-        let pattern = self.expr(pattern, at)?;
+        let input = self.operand(input, at)?;
+        let pattern = self.operand(pattern, at)?;
         let escape = escape.map(|e| self.expr(e, at)).transpose()?;
         self.exprs.like(input, pattern, escape, form)
     }
@@ -802,7 +814,12 @@ impl Binder<'_> {
             },
             _ => (self.expr(left, at)?, self.expr(right, at)?),
         };
-        let condition = self.exprs.any_array(bound.0, &operator_name(op)?, bound.1, all);
+        let (value, array) = if has_user_schema(op) {
+            bound
+        } else {
+            (self.visible_operand(bound.0)?, self.visible_elements(bound.1)?)
+        };
+        let condition = self.exprs.any_array(value, &operator_name(op)?, array, all);
         condition.map_err(|error| match error.state {
             SqlState::UndefinedFunction
             | SqlState::AmbiguousFunction

@@ -1,10 +1,12 @@
 //! Binding of `CREATE`, `ALTER` and `DROP EXTENSION`, and of the names that extensions provide.
 //!
 //! The objects of an installed extension are found whether or not its schema is on the search path.
+//! The exception is the operators and functions of `citext` that also exist for `text`. PostgreSQL
+//! silently uses the latter if it does not find the former.
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::{DdlRequest, ExtensionRequest, PLPGSQL, undefined_extension};
-use basalt_expr::function;
+use basalt_expr::{CastContext, Expr, function};
 use basalt_parser::ExtensionStmt;
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Ddl;
@@ -12,9 +14,10 @@ use basalt_plan::catalog::Relation;
 use basalt_sysviews::virtual_table;
 use basalt_types::SqlType;
 use basalt_types::extension::{Extension, ExtensionDef};
+use sqlparser::ast::BinaryOperator;
 use sqlparser::tokenizer::Span;
 
-use super::Binder;
+use super::{Binder, CATALOG_SCHEMA};
 use crate::system_relation;
 
 impl Binder<'_> {
@@ -69,6 +72,83 @@ impl Binder<'_> {
         })
     }
 
+    /// Returns the `operand` of an unqualified operator or function, as `text` if it is a `citext`
+    /// and the schema of that extension is not on the search path.
+    ///
+    /// # Errors
+    /// `0A000` in that case if the statement stores its text, which does not record the choice.
+    pub(super) fn visible_operand(&mut self, operand: Expr) -> SqlResult<Expr> {
+        if operand.ty() == SqlType::Citext && self.is_citext_hidden()? {
+            return self.exprs.coerce(operand, SqlType::Text, -1, CastContext::Explicit);
+        }
+        Ok(operand)
+    }
+
+    /// Like [`Binder::visible_operand`], for an array whose elements are the operands.
+    pub(super) fn visible_elements(&mut self, array: Expr) -> SqlResult<Expr> {
+        if array.ty() == SqlType::CitextArray && self.is_citext_hidden()? {
+            return self.exprs.coerce(array, SqlType::TextArray, -1, CastContext::Explicit);
+        }
+        Ok(array)
+    }
+
+    /// Builds `left name right` with an operator that is [visible](Binder::visible_operand).
+    pub(super) fn visible_binary(
+        &mut self,
+        name: &str,
+        left: Expr,
+        right: Expr,
+    ) -> SqlResult<Expr> {
+        // Concatenation does not compare, and may append to an array of `citext`.
+        if name == "||" {
+            return self.exprs.binary(name, left, right);
+        }
+        let (left, right) = (self.visible_operand(left)?, self.visible_operand(right)?);
+        self.exprs.binary(name, left, right)
+    }
+
+    /// Applies [`Binder::visible_operand`] to `args` if the built-in function or aggregate `name`
+    /// has forms for both `text` and `citext`, or is `NULLIF`.
+    pub(super) fn visible_arguments(
+        &mut self,
+        name: &QualifiedName,
+        args: Vec<Expr>,
+    ) -> SqlResult<Vec<Expr>> {
+        let has_both_forms = || {
+            matches!(&*name.name, "max" | "min" | "nullif")
+                || super::function::is_built_in(&name.name)
+                    && function::of_extensions().any(|of| {
+                        of.name == name.name && Extension::of_oid(of.oid) == Some(Extension::Citext)
+                    })
+        };
+        let has_citext = args.iter().any(|arg| arg.ty() == SqlType::Citext);
+        if name.schema.is_some() || !has_citext || !has_both_forms() {
+            return Ok(args);
+        }
+        args.into_iter().map(|arg| self.visible_operand(arg)).collect()
+    }
+
+    fn is_citext_hidden(&self) -> SqlResult<bool> {
+        let Some(def) = self.installed_extension(Extension::Citext) else { return Ok(false) };
+        let is_definition = self.context.definition.is_some();
+        // A dump has an empty search path, and may not qualify the operators in its definitions.
+        // The statement that fills a materialized view has a stored query too.
+        let is_stored = is_definition && !self.context.checks_function_bodies
+            || self.has_resolved_names()
+            || self.access.changes_view.is_some();
+        if is_stored || self.schemas().any(|schema| schema == def.schema) {
+            return Ok(false);
+        }
+        if is_definition && self.edits.is_some() {
+            let feature = "storing a comparison of citext values while their schema is not on the \
+                           search path";
+            let hint =
+                format!("Add \"{}\" to search_path, or cast the values to text.", def.schema);
+            return Err(SqlError::unsupported(feature).with_hint(hint));
+        }
+        Ok(true)
+    }
+
     /// Resolves `name` to the type of an installed extension, if it is one.
     pub(super) fn extension_type(&mut self, name: &QualifiedName) -> Option<SqlType> {
         let extension = Extension::from_name(&name.name)?;
@@ -105,4 +185,11 @@ impl Binder<'_> {
             all.find(|known| known.name == name && self.exprs.installed.provides(known.oid));
         found.filter(|_| function::named(name).next().is_none()).map(|found| found.oid)
     }
+}
+
+/// Returns whether `op` has the form `OPERATOR(schema.name)`, with a schema that can be an
+/// extension's.
+pub(super) fn has_user_schema(op: &BinaryOperator) -> bool {
+    matches!(op, BinaryOperator::PGCustomBinaryOperator(parts)
+        if matches!(&parts[..], [.., schema, _] if !schema.eq_ignore_ascii_case(CATALOG_SCHEMA)))
 }

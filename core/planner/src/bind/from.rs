@@ -652,7 +652,7 @@ impl Binder<'_> {
         for (l, r) in &pairs {
             self.require_reads(&scope, [*l, left_width + *r]);
             let (left, right) = (scope_expr(&scope, *l), scope_expr(&scope, left_width + *r));
-            on.push(self.exprs.binary("=", left, right)?);
+            on.push(self.visible_binary("=", left, right)?);
         }
         if !pairs.is_empty() && kind == JoinKind::Full {
             let join = Logical::Join(Join::new(kind, left, right, on));

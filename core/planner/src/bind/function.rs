@@ -5,7 +5,7 @@ use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
 use basalt_expr::typecheck::{check_sort_collation, check_stored_order, sort_expression};
 use basalt_expr::window::is_window_function;
-use basalt_expr::{CastContext, Expr, function, overload};
+use basalt_expr::{CastContext, Expr, SessionUse, function, overload};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{object_name, other_dialects};
 use basalt_plan::logical::{AggregateCall, SortKey};
@@ -186,9 +186,7 @@ impl Binder<'_> {
         if is_user_defined && self.extension_function(&name.name).is_none() {
             let args = arguments.exprs.iter().map(|arg| self.expr(arg, at));
             let args = Arguments::strip_void_params(args.collect::<SqlResult<_>>()?);
-            let call =
-                self.sql_call(name, &self.sql_functions(name), args, arguments.notation())?;
-            return self.sql_call_value(call, at);
+            return self.user_function_value(name, &self.sql_functions(name), &arguments, args, at);
         }
         if name.name == "row" && name.schema.is_none() {
             let fields = self.row_call_fields(call, at)?;
@@ -231,8 +229,7 @@ impl Binder<'_> {
             && (!has_built_in
                 || !is_keyword && self.prefers_user_function(name, &args, arguments.notation())?)
         {
-            let call = self.sql_call(name, &known, args, arguments.notation())?;
-            return self.sql_call_value(call, at);
+            return self.user_function_value(name, &known, &arguments, args, at);
         }
         if is_json_record_function(&name.name) {
             if name.name.ends_with("set") {
@@ -240,7 +237,7 @@ impl Binder<'_> {
             }
             return self.json_rows_in_expr(&name.name, args, at);
         }
-        let mut args = arguments.to_positional(&name.name, args)?;
+        let mut args = self.visible_arguments(name, arguments.to_positional(&name.name, args)?)?;
         let variadic_operator =
             VARIADIC_OPERATORS.iter().find(|(function, ..)| *function == name.name);
         if let (true, Some((_, ty, operator)), [_, _]) =
@@ -303,6 +300,8 @@ impl Binder<'_> {
         self.access.may_wait |= is_in(&WAITING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
         self.access.has_lasting_effects |= is_in(&LASTING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
         self.access.notifies |= name == "pg_notify";
+        self.access.session_use = self.access.session_use.max(SessionUse::of(name));
+        self.access.reads_statement_time |= name == "statement_timestamp";
         self.access.exports_snapshot |= name == "pg_export_snapshot";
         self.access.reads_channels |= name == "pg_listening_channels";
     }
@@ -421,6 +420,7 @@ impl Binder<'_> {
         for arg in &arguments.exprs {
             args.push(self.expr(arg, at)?);
         }
+        let mut args = self.visible_arguments(name, args)?;
         for key in &call.within_group {
             args.push(self.expr(&key.expr, at)?);
         }
@@ -444,6 +444,13 @@ impl Binder<'_> {
                 format!("{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP")
             };
             return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        if let ("mode" | "percentile_disc", [key], Some(sorted)) =
+            (&*name.name, &call.within_group[..], args.last())
+            && aggregate.result == sorted.ty()
+        {
+            let domain = self.domain_of(&key.expr, sorted, at);
+            at.call_domains.extend(domain.map(|domain| (name.span, domain)));
         }
         for (arg, ty) in args.iter_mut().zip(aggregate.args) {
             // An `Unknown` parameter in an aggregate's signature accepts any type.
@@ -569,7 +576,7 @@ impl Binder<'_> {
                     args.push(self.expr(escape, at)?);
                 }
                 let pattern = self.exprs.call("similar_to_escape", args)?;
-                self.exprs.binary(if *negated { "!~" } else { "~" }, input, pattern)
+                self.visible_binary(if *negated { "!~" } else { "~" }, input, pattern)
             }
             E::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
                 let parts = [expr, overlay_what, overlay_from].into_iter().chain(overlay_for);

@@ -247,7 +247,9 @@ impl Binder<'_> {
                 self.coerce_output(&mut bound, index, column.ty, typmod, context)?;
             }
             let source = &bound.columns[index];
-            if column.domain.as_ref().is_some_and(|domain| source.domain == Some(domain.oid)) {
+            if column.domain.as_ref().is_some_and(|domain| source.domain == Some(domain.oid))
+                && !self.has_unchecked_domain
+            {
                 copied.push(*target);
             }
             let value = super::query::column_expr(&bound.columns, index);

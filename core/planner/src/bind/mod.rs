@@ -254,6 +254,8 @@ pub struct Binder<'a> {
     only_defines: bool,
     /// Whether the text being bound was normalized earlier. See [`Binder::has_resolved_names`].
     in_resolved_text: bool,
+    /// Whether a function's result has been given a domain whose constraints it may violate.
+    has_unchecked_domain: bool,
     /// Whether the text to store is the body of a function, which refers to relations by OID.
     stores_body: bool,
     /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
@@ -332,6 +334,8 @@ pub struct ExprBinder<'s> {
     set_calls: Vec<SetExpansion>,
     /// The scalar subqueries whose result has a domain, each with the OID of that domain.
     subquery_domains: Vec<(Expr, u32)>,
+    /// The polymorphic calls whose result has a domain, by the span of their function's name.
+    call_domains: Vec<(Span, u32)>,
     in_aggregate: bool,
     in_window: bool,
     /// The input columns referenced outside aggregate calls, with their source spans for error
@@ -355,6 +359,7 @@ impl<'s> ExprBinder<'s> {
             named_windows: &[],
             set_calls: Vec::new(),
             subquery_domains: Vec::new(),
+            call_domains: Vec::new(),
             in_aggregate: false,
             in_window: false,
             column_refs: Vec::new(),
@@ -410,6 +415,7 @@ impl<'a> Binder<'a> {
             edits: None,
             only_defines: false,
             in_resolved_text: false,
+            has_unchecked_domain: false,
             stores_body: false,
             renaming: None,
         }

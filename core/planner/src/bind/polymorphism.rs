@@ -75,6 +75,29 @@ fn is_compatible_family(ty: SqlType) -> bool {
     matches!(ty, SqlType::AnyCompatible | SqlType::AnyCompatibleArray)
 }
 
+/// Returns the positions of the arguments that pass their type, which may be a domain, to the
+/// result of `def`. They have the types `given`, and belong to the call parameters at `positions`.
+pub(super) fn result_sources(
+    def: &FunctionDef,
+    positions: &[usize],
+    given: &[SqlType],
+) -> Vec<usize> {
+    let is_element =
+        |ty| matches!(ty, SqlType::AnyElement | SqlType::AnyNonArray | SqlType::AnyCompatible);
+    let Some(result) = def.returns.ty.filter(|ty| is_element(*ty)) else { return Vec::new() };
+    let parameters = def.call_parameters();
+    let declared = |at: usize| parameters[positions[at]].ty;
+    let is_related = |at: &usize| {
+        declared(*at).is_polymorphic()
+            && is_compatible_family(declared(*at)) == is_compatible_family(result)
+            // An untyped literal takes the type of `anyelement`, but reduces a common type to its
+            // base.
+            && (given[*at] != SqlType::Unknown || is_compatible_family(result))
+    };
+    let sources: Vec<usize> = (0..positions.len()).filter(is_related).collect();
+    if sources.iter().all(|at| is_element(declared(*at))) { sources } else { Vec::new() }
+}
+
 /// Checks that the inputs of a new function determine each polymorphic type in its result.
 pub(super) fn check_result(def: &FunctionDef) -> SqlResult<()> {
     let is_determined = |result: SqlType| {

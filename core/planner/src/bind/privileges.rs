@@ -267,11 +267,33 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Records the requirements of `CHECKPOINT` and `LOCK TABLE`, and the tables to lock or to
-    /// analyze as the statement's reads.
+    /// Adds the table that `REINDEX` or `CLUSTER` locks for the table or index `name` to the
+    /// statement's reads, with its partitions. Only its owner may run these commands.
+    fn add_locked_target(&mut self, name: &QualifiedName) -> SqlResult<()> {
+        let catalog = self.context.catalog;
+        let index = if self.is_index(name) { self.existing_index(name, false)? } else { None };
+        let table = match index.and_then(|index| catalog.index(&index.schema, &index.name)) {
+            Some((table, _)) => table,
+            None => match self.relation(name).map_err(without_position)? {
+                Relation::Table(table) => table,
+                Relation::Virtual(_) => return Ok(()),
+            },
+        };
+        self.require(Requirement::Own(table.id));
+        self.access.read_indirectly(table.id);
+        self.descendants(&table).iter().for_each(|of| self.access.read_indirectly(of.id));
+        Ok(())
+    }
+
+    /// Records the requirements of maintenance commands and `LOCK TABLE`, and the tables to lock or
+    /// to analyze as the statement's reads.
     pub fn require_for_session(&mut self, stmt: &SessionStmt) -> SqlResult<()> {
         if matches!(stmt, SessionStmt::Maintenance(Maintenance::Checkpoint, _)) {
             self.require(Requirement::Checkpoint);
+        }
+        if let SessionStmt::Maintenance(Maintenance::Reindex | Maintenance::Cluster, targets) = stmt
+        {
+            return targets.iter().try_for_each(|target| self.add_locked_target(&target.name));
         }
         if let SessionStmt::Maintenance(_, targets) = stmt {
             return targets.iter().try_for_each(|target| self.add_maintenance_target(target));

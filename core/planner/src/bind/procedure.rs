@@ -60,7 +60,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
         let overloads = self.sql_functions(&name);
-        let SqlCall { def, args } = self
+        let SqlCall { def, args, .. } = self
             .routine_call(&name, &overloads, values, given.notation())
             .map_err(|error| self.with_position(about_procedure(error), name.span))?;
         if !def.is_procedure {

@@ -3,11 +3,17 @@
 //! A bound expression has only base types. As in PostgreSQL (manual, "UNION, CASE, and Related
 //! Constructs"), a construct that returns one of its inputs unchanged has a domain if all of those
 //! inputs have that domain. Such a value has already passed the domain's constraints, unless it is
-//! a NULL that stands for a missing row.
+//! a NULL that stands for a missing row. A polymorphic function also returns the domain of its
+//! arguments, but its result is checked only when it is stored.
 
+use std::sync::Arc;
+
+use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_expr::window::WindowFunction;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::window::WindowKind;
+use basalt_types::function_def::FunctionDef;
 use sqlparser::ast;
 
 use super::arguments::Arguments;
@@ -52,6 +58,34 @@ impl Binder<'_> {
         }
     }
 
+    /// Binds a call of one of the user-defined `overloads` of `name`, and records the domain of its
+    /// result. `args` are the bound forms of `arguments`.
+    pub(super) fn user_function_value(
+        &mut self,
+        name: &QualifiedName,
+        overloads: &[Arc<FunctionDef>],
+        arguments: &Arguments<'_>,
+        args: Vec<Expr>,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let is_polymorphic =
+            |def: &Arc<FunctionDef>| def.returns.ty.is_some_and(|ty| ty.is_polymorphic());
+        let mut domains = Vec::new();
+        if overloads.iter().any(is_polymorphic) && args.len() == arguments.exprs.len() {
+            let inputs = arguments.exprs.iter().zip(&args);
+            domains.extend(inputs.map(|(written, value)| self.domain_of(written, value, at)));
+        }
+        let call = self.sql_call(name, overloads, args, arguments.notation())?;
+        let mut sources = call.result_sources.iter().map(|at| domains.get(*at).copied().flatten());
+        if let Some(Some(domain)) = sources.next()
+            && sources.all(|other| other == Some(domain))
+        {
+            at.call_domains.push((name.span, domain));
+            self.has_unchecked_domain = true;
+        }
+        self.sql_call_value(call, at)
+    }
+
     fn call_domain(
         &mut self,
         call: &ast::Function,
@@ -61,6 +95,9 @@ impl Binder<'_> {
         use WindowFunction::{FirstValue, Lag, LastValue, Lead, NthValue};
         // A user-defined function may have been inlined as one of these constructs.
         let name = basalt_parser::object_name(&call.name).ok()?;
+        if let Some((_, domain)) = at.call_domains.iter().find(|(span, _)| *span == name.span) {
+            return Some(*domain);
+        }
         let is_special_form =
             name.schema.is_none() && matches!(&*name.name, "coalesce" | "greatest" | "least");
         let (args, step) = match value {

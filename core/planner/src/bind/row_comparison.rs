@@ -69,7 +69,7 @@ impl Binder<'_> {
         let mut pairs = left.into_iter().zip(right);
         let (strict, or_equal) = match op {
             BinaryOperator::Eq | BinaryOperator::NotEq => {
-                let equal = pairs.map(|(l, r)| self.exprs.binary("=", l, r));
+                let equal = pairs.map(|(l, r)| self.visible_binary("=", l, r));
                 let all = Expr::and(equal.collect::<SqlResult<Vec<Expr>>>()?);
                 return if *op == BinaryOperator::Eq { Ok(all) } else { self.exprs.not(all) };
             }
@@ -80,10 +80,10 @@ impl Binder<'_> {
         let (l, r) = pairs
             .next_back()
             .ok_or_else(|| SqlError::unsupported("comparing rows without fields"))?;
-        let mut result = self.exprs.binary(&operator_name(op)?, l, r)?;
+        let mut result = self.visible_binary(&operator_name(op)?, l, r)?;
         for (l, r) in pairs.rev() {
-            let bound = self.exprs.binary(or_equal, l.clone(), r.clone())?;
-            let differs = self.exprs.binary(strict, l, r)?;
+            let bound = self.visible_binary(or_equal, l.clone(), r.clone())?;
+            let differs = self.visible_binary(strict, l, r)?;
             result = Expr::and([bound, Expr::or([differs, result])]);
         }
         Ok(result)

@@ -234,8 +234,12 @@ impl Binder<'_> {
             .map(|(column, expr)| ResultColumn { ty: expr.ty(), typmod: expr.typmod(), ..column })
             .collect();
         let mut late = None;
-        // One internal statement can read and lock the rows if no user code runs in between.
-        let calls_after_locking = locks_rows && exprs.iter().any(Expr::calls_user_code);
+        // One internal statement can read and lock the rows if no user code runs in between. A
+        // volatile routine must run first, as in PostgreSQL, so that the rows it changes are
+        // omitted.
+        let calls_after_locking = locks_rows
+            && exprs.iter().any(Expr::calls_user_code)
+            && !exprs.iter().any(|expr| self.calls_volatile_routine(expr));
         if may_defer || calls_after_locking {
             let mut is_late: Vec<bool> = exprs.iter().map(Expr::is_volatile).collect();
             let compared = keys.iter().flat_map(|key| key.expr.columns());

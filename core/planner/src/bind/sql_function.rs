@@ -57,6 +57,8 @@ pub(super) const COPIED_NODES_MAX: usize = 64;
 pub(super) struct SqlCall {
     pub def: Arc<FunctionDef>,
     pub args: Vec<Expr>,
+    /// The positions of the written arguments whose common type is that of the result.
+    pub result_sources: Vec<usize>,
 }
 
 /// An unbound call in `FROM`, with the user-defined functions that match its name.
@@ -143,6 +145,7 @@ impl Binder<'_> {
                     return Err(overload::ambiguous_function(&name.name, &types));
                 }
             };
+        let result_sources = super::polymorphism::result_sources(&def, &positions, &types);
         let def =
             self.specialize(def, &polymorphs, basalt_expr::ExprBuilder::input_collation(&args)?)?;
         let mut all = Vec::with_capacity(args.len());
@@ -177,7 +180,7 @@ impl Binder<'_> {
         self.access.definitions.push(def.version);
         self.access.calls.push(def.oid);
         self.require(Requirement::Execute(def.oid));
-        Ok(SqlCall { def, args: all })
+        Ok(SqlCall { def, args: all, result_sources })
     }
 
     /// Binds the stored default of a parameter in an empty scope. Subqueries and statement
@@ -223,7 +226,7 @@ impl Binder<'_> {
         else {
             return self.user_call_value(call, at);
         };
-        let SqlCall { def, args } = call;
+        let SqlCall { def, args, .. } = call;
         let (mut bound, arguments) = self.per_row_function_query(&def)?;
         let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
         if let Some(mut value) = value.filter(|value| can_substitute(value, &arguments, &args)) {
@@ -336,7 +339,7 @@ impl Binder<'_> {
         if with_ordinality || !self.may_inline(&call.def) {
             return self.user_call_rows(call, alias, with_ordinality);
         }
-        let SqlCall { def, args } = call;
+        let SqlCall { def, args, .. } = call;
         // An uncorrelated call produces all its rows before the statement has written any.
         let (mut bound, arguments) = match reads_outer_row(&args) {
             true => self.per_row_function_query(&def)?,

@@ -76,6 +76,20 @@ impl Binder<'_> {
         self.only_defines && !self.context.checks_function_bodies
     }
 
+    /// Returns whether a literal has been bound whose value can depend on the format settings.
+    pub fn has_styled_literal(&self) -> bool {
+        self.exprs.has_styled_literal
+    }
+
+    /// Binds `statement`, and returns its text with only its date and time literals normalized.
+    pub fn with_canonical_literals(mut self, statement: &ast::Statement) -> SqlResult<String> {
+        self.edits = Some(Vec::new());
+        self.statement(statement)?;
+        self.edits = Some(Vec::new());
+        self.record_canonical_literals();
+        Ok(self.spliced_text(0..self.source.text().len()))
+    }
+
     /// Returns the text to store for the default expression `text` of a value of type `ty`.
     pub(super) fn stored_default(&self, text: &str, ty: SqlType) -> SqlResult<String> {
         let (source, scope) = (Source::new(text), Scope::default());
@@ -204,6 +218,16 @@ impl Binder<'_> {
     /// Records an edit that replaces the names in the literal `text` at `range`, which is input of
     /// type `ty`, with OIDs. A name that is cast to `text` is looked up at each use.
     fn record_object_literal(&mut self, mut range: Range<usize>, text: &str, ty: SqlType) {
+        if ty == SqlType::Regnamespace
+            || ty == SqlType::Regclass && parse_name(text).is_ok_and(|name| self.is_index(&name))
+        {
+            // The name stays in the text. By its cast, a rename of the object can find it.
+            let cast = format!("::{}", ty.info().name);
+            if self.source.part(range.end..range.end + cast.len()).eq_ignore_ascii_case(&cast) {
+                return self.push_edit(range.end..range.end + cast.len(), cast);
+            }
+            return self.push_edit(range.end..range.end, cast);
+        }
         let Some(literal) = ObjectLiteral::new(text, ty) else { return };
         let (cast, ty) = (literal.cast(), literal.ty);
         let stored = literal.replace(|name| {
@@ -343,9 +367,18 @@ impl Binder<'_> {
         for (range, text, ty) in self.exprs.object_literals() {
             self.record_object_literal(range, &text, ty);
         }
+        self.record_canonical_literals();
+        portable_text(&self.spliced_text(part))
+    }
+
+    fn record_canonical_literals(&mut self) {
         for (range, text) in self.exprs.take_canonical_literals() {
             self.push_edit(range, format!("'{}'", text.replace('\'', "''")));
         }
+    }
+
+    /// Returns the byte range `part` of the statement, with the replacements in `self.edits`.
+    fn spliced_text(&self, part: Range<usize>) -> String {
         let mut edits: Vec<&TextEdit> = self.edits.iter().flatten().collect();
         edits.sort_by_key(|edit| edit.range.start);
         // A clause that is bound twice repeats its edits, but different insertions can also share
@@ -362,7 +395,7 @@ impl Binder<'_> {
             from = range.end;
         }
         append_tokens(&mut result, self.source.part(from..part.end));
-        portable_text(&result)
+        result
     }
 }
 

@@ -412,7 +412,7 @@ impl Binder<'_> {
         let (mut lefts, mut rights) = (Vec::new(), Vec::new());
         for (index, (key, column)) in keys.into_iter().zip(&bound.columns).enumerate() {
             let other = Expr::Column { index, ty: column.ty, typmod: column.typmod };
-            match self.exprs.binary("=", key, other)? {
+            match self.visible_binary("=", key, other)? {
                 Expr::Compare { op: CompareOp::Eq, left, right } => {
                     lefts.push(*left);
                     rights.push(*right);

@@ -2,7 +2,7 @@
 //! [hosted](basalt_plan::hosted).
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::function::UserBody;
+use basalt_expr::function::{Body, UserBody};
 use basalt_expr::{Expr, user_function};
 use basalt_parser::{Stmt, fold, parse_cached, split_statements};
 use basalt_plan::logical::{ProjectSet, SetExpansion};
@@ -38,6 +38,15 @@ impl Binder<'_> {
         is_simple && !mentions_itself(def) && is_one_query(&def.query)
     }
 
+    /// Returns whether `value` calls a routine that is declared `VOLATILE` and is not inlined.
+    pub(super) fn calls_volatile_routine(&self, value: &Expr) -> bool {
+        value.has_call(|function| {
+            let def = self.context.catalog.function_by_oid(function.oid);
+            matches!(function.body, Body::User(_))
+                && def.is_some_and(|def| def.volatility == FunctionVolatility::Volatile)
+        })
+    }
+
     /// Returns the type of the result of `def`, or of each of its rows.
     fn result_type(&mut self, def: &FunctionDef) -> SqlResult<SqlType> {
         if let Some(row) = self.returned_row_type(def) {
@@ -62,7 +71,7 @@ impl Binder<'_> {
     }
 
     fn user_call(&mut self, call: SqlCall, row: SqlType) -> Expr {
-        let SqlCall { def, args } = call;
+        let SqlCall { def, args, .. } = call;
         let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
         self.calls_user_code = true;
         user_function::call(def.oid, name, args, UserBody { row, is_set: def.returns.is_set })

@@ -281,10 +281,7 @@ impl Interpreter<'_> {
     pub(super) fn start_loop(&mut self, query: &Query) -> SqlResult<(Rc<CachedPlan>, LoopRows)> {
         let (bound, kind, source) = self.bind_query(query)?;
         let (plan, prepared) = (query_plan(Some(bound.plan.clone()))?, &bound.plan.prepared);
-        let calls_routines = prepared.hosted.is_some() && prepared.access.is_volatile;
-        let is_lazy = matches!(prepared.plan, Plan::Query(_))
-            && prepared.access.direct_writes.is_empty()
-            && (prepared.access.locks_any_rows() || calls_routines);
+        let is_lazy = prepared.depends_on_demand();
         let rows = self.quoting(kind, &source, |this| {
             if !is_lazy {
                 let mut buffer = RowBuffer { rows: Vec::new(), memory: this.host.memory() };

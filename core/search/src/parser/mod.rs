@@ -43,9 +43,20 @@ pub struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     pub fn new(text: &'a str, budget: &'a dyn Budget) -> Parser<'a> {
-        let recognizer =
-            Recognizer { text, examined: Cell::new(0), is_in_script: Cell::new(false) };
+        let recognizer = Recognizer {
+            text,
+            examined: Cell::new(0),
+            is_in_script: Cell::new(false),
+            is_c_locale: false,
+        };
         Parser { recognizer, budget, at: 0, url_parts: Vec::new(), is_in_compound: false }
+    }
+
+    /// Returns this parser for the locale `C` if `is_c_locale` is set.
+    #[must_use]
+    pub fn with_c_locale(mut self, is_c_locale: bool) -> Parser<'a> {
+        self.recognizer.is_c_locale = is_c_locale;
+        self
     }
 
     /// Recognizes the next part of a hyphenated word, or the hyphen before one.

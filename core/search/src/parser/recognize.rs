@@ -47,11 +47,20 @@ pub struct Recognizer<'a> {
     pub examined: Cell<usize>,
     /// Whether the text is inside a `script` or `style` element, where it has no words.
     pub is_in_script: Cell<bool>,
+    /// Whether the locale is `C`, in which every character outside ASCII counts as a letter.
+    pub is_c_locale: bool,
 }
 
 impl Recognizer<'_> {
     fn peek(&self, at: usize) -> Option<char> {
-        self.text.get(at..)?.chars().next()
+        self.text.get(at..)?.chars().next().map(|c| self.representative(c))
+    }
+
+    /// Returns a character of the same length as `c` whose Unicode class is that of `c` in the
+    /// locale.
+    fn representative(&self, c: char) -> char {
+        const LETTERS: [char; 3] = ['\u{5D0}', '\u{4E00}', '\u{20000}'];
+        if self.is_c_locale && !c.is_ascii() { LETTERS[c.len_utf8() - 2] } else { c }
     }
 
     pub fn holds(&self, at: usize, is_wanted: fn(char) -> bool) -> bool {
@@ -65,7 +74,7 @@ impl Recognizer<'_> {
     /// Returns the offset of the first character from `at` on for which `is_wanted` does not hold.
     fn skip(&self, at: usize, is_wanted: impl Fn(char) -> bool) -> usize {
         let rest = &self.text[at..];
-        let len = rest.find(|c| !is_wanted(c)).unwrap_or(rest.len());
+        let len = rest.find(|c| !is_wanted(self.representative(c))).unwrap_or(rest.len());
         self.examined.set(self.examined.get() + len + 1);
         at + len
     }

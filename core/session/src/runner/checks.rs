@@ -148,7 +148,10 @@ fn needs_session(plan: &Plan) -> bool {
 pub fn needs_session_instance(prepared: &Prepared) -> bool {
     match &prepared.plan {
         Plan::Session(SessionStmt::Set { name, .. }) => is_transaction_mode(name),
-        Plan::Session(SessionStmt::Show { .. } | SessionStmt::Maintenance(..)) => false,
+        Plan::Session(SessionStmt::Maintenance(kind, _)) => {
+            matches!(kind, Maintenance::Reindex | Maintenance::Cluster)
+        }
+        Plan::Session(SessionStmt::Show { .. }) => false,
         Plan::Session(_) | Plan::Ddl(..) | Plan::Access(_) => true,
         _ => {
             let access = &prepared.access;

@@ -233,10 +233,12 @@ async fn compute_rows(
     };
     let computed: SqlResult<()> = async {
         loop {
-            let wanted = needed.saturating_sub(values.rows.len());
+            let known = values.rows.len();
+            let wanted = needed.saturating_sub(known);
             let Some(batch) = deferred.next_batch(frontend, wanted).await? else { return Ok(()) };
             values.keep();
             frontend.collect(&batch, &[], values).await?;
+            deferred.end_batch(values.rows.len() - known);
         }
     }
     .await;

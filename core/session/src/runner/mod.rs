@@ -27,6 +27,6 @@ pub use cursor::{close_cursor, fetch_first, hold_pinned_cursors, open_cursor};
 pub use ddl::finish_ddl;
 pub use frontend::Frontend;
 pub use lifecycle::{catalog_doubt, end_transaction, is_current, record_result};
-pub use prepared::{check_same_shape, describe};
+pub use prepared::{check_same_shape, describe, text_to_replan};
 pub(crate) use utility::check_identity_setting;
 pub use utility::run_utility;

@@ -165,6 +165,19 @@ pub(super) fn text_range<'p>(prepared: &'p Prepared, range: &Range<usize>) -> &'
     prepared.text.get(range.start..range.end.min(prepared.text.len())).unwrap_or_default()
 }
 
+/// Returns the text from which to plan `prepared` again. As in PostgreSQL, its date and time
+/// literals keep their values when `DateStyle`, `IntervalStyle` or `TimeZone` changes. The values
+/// are written into the text, because another instance may plan it too.
+pub fn text_to_replan(
+    engine: &impl Engine,
+    context: &SessionContext,
+    prepared: &Prepared,
+) -> Arc<str> {
+    let may_differ = prepared.access.has_styled_literal && prepared.style != context.values.style;
+    let text = may_differ.then(|| engine.with_canonical_literals(context, prepared)).flatten();
+    text.map_or_else(|| prepared.text.clone(), Arc::from)
+}
+
 /// Checks that a new plan has the same parameters and columns that the client was given for the old
 /// one. As in PostgreSQL, the columns may come from a different table with the same name.
 pub fn check_same_shape(old: &Prepared, new: &Prepared) -> SqlResult<()> {

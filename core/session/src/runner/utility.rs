@@ -91,6 +91,14 @@ pub async fn run_utility(
             analyzed.await?.into_iter().for_each(|warning| frontend.notice(warning));
             change_session(frontend.context(), stmt)?
         }
+        // There is nothing to rebuild, but a transaction may rely on the lock.
+        SessionStmt::Maintenance(kind @ (Maintenance::Reindex | Maintenance::Cluster), targets) => {
+            let keywords = if *kind == Maintenance::Reindex { "SHARE" } else { "ACCESS EXCLUSIVE" };
+            if let [target] = &targets[..] {
+                lock_reads(frontend, prepared, &target.name.name, keywords, true).await?;
+            }
+            change_session(frontend.context(), stmt)?
+        }
         SessionStmt::Discard(DiscardTarget::Temp) => {
             discard_temporary(frontend).await?;
             "DISCARD TEMP"
@@ -260,24 +268,37 @@ async fn lock_tables(
     keywords: &str,
     waits: bool,
 ) -> SqlResult<()> {
-    let Some(mode) = TableLockMode::from_keywords(keywords) else {
-        return Err(SqlError::new(SqlState::SyntaxError, format!("invalid lock mode {keywords}")));
-    };
-    let timeout = frontend.context().settings.borrow().timeouts().lock;
-    let wait = if waits { LockWait::AtMost(timeout) } else { LockWait::NoWait };
     for QualifiedName { schema, name, .. } in tables {
         let schema = schema.as_ref().map(|schema| quote_identifier(schema) + ".");
         let table = schema.unwrap_or_default() + &quote_identifier(name);
         // Planning resolves the name and checks the privileges.
         let planned = frontend.plan(&format!("LOCK TABLE {table} IN {keywords} MODE"), &[]).await?;
-        for table in &planned.access.reads {
-            let locked = frontend.wait(async |engine, context, interrupt| {
-                engine.lock_table(context, *table, mode, wait, interrupt).await
-            });
-            if !locked.await? {
-                let message = format!("could not obtain lock on relation \"{name}\"");
-                return Err(SqlError::new(SqlState::LockNotAvailable, message));
-            }
+        lock_reads(frontend, &planned, name, keywords, waits).await?;
+    }
+    Ok(())
+}
+
+/// Locks the tables that `prepared` reads for the relation `name`, as [`lock_tables`] does. Does
+/// nothing outside a transaction.
+async fn lock_reads(
+    frontend: &mut impl Frontend,
+    prepared: &Prepared,
+    name: &str,
+    keywords: &str,
+    waits: bool,
+) -> SqlResult<()> {
+    let Some(mode) = TableLockMode::from_keywords(keywords) else {
+        return Err(SqlError::new(SqlState::SyntaxError, format!("invalid lock mode {keywords}")));
+    };
+    let timeout = frontend.context().settings.borrow().timeouts().lock;
+    let wait = if waits { LockWait::AtMost(timeout) } else { LockWait::NoWait };
+    for table in &prepared.access.reads {
+        let locked = frontend.wait(async |engine, context, interrupt| {
+            engine.lock_table(context, *table, mode, wait, interrupt).await
+        });
+        if !locked.await? {
+            let message = format!("could not obtain lock on relation \"{name}\"");
+            return Err(SqlError::new(SqlState::LockNotAvailable, message));
         }
     }
     Ok(())

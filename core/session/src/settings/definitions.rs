@@ -37,6 +37,8 @@ pub enum SettingKind {
         accepted: &'static [&'static str],
         canonical: &'static str,
     },
+    /// The locale `C` or `en_US`. Others are rejected as unsupported.
+    Locale,
     /// The name of a character set encoding.
     Encoding,
     /// A time zone, given as a name, an offset or a POSIX rule.
@@ -78,12 +80,6 @@ pub struct Setting {
     pub reported: bool,
     pub description: &'static str,
 }
-
-/// The locales whose separators, `money` format and names of days and months are those of `C`.
-const ENGLISH_LOCALE: SettingKind = SettingKind::Only {
-    accepted: &["", "C", "POSIX", "C.UTF-8", "C.utf8", "en_US", "en_US.UTF-8", "en_US.utf8"],
-    canonical: "C",
-};
 
 /// The setting that disables foreign keys and triggers.
 pub const REPLICATION_ROLE: &str = "session_replication_role";
@@ -270,9 +266,9 @@ static COMMON_SETTINGS: &[Setting] = &[
     row("lc_collate", "C", SettingKind::Fixed, "Collation order: by byte value."),
     row("lc_ctype", "C.UTF-8", SettingKind::Fixed, "Locale for character classification."),
     row("lc_messages", "C", SettingKind::Text, "Language of messages: English."),
-    row("lc_monetary", "C", ENGLISH_LOCALE, "Locale for monetary amounts."),
-    row("lc_numeric", "C", ENGLISH_LOCALE, "Locale for numbers."),
-    row("lc_time", "C", ENGLISH_LOCALE, "Locale for dates and times."),
+    row("lc_monetary", "C", SettingKind::Locale, "Locale for monetary amounts."),
+    row("lc_numeric", "C", SettingKind::Locale, "Locale for numbers."),
+    row("lc_time", "C", SettingKind::Locale, "Locale for dates and times."),
     row("lock_timeout", "0", MILLISECONDS, "Maximum time to wait for a lock."),
     row("log_duration", "off", SettingKind::Bool, "Not used: see the server's log settings."),
     row(
@@ -369,7 +365,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         "quote_all_identifiers",
         "off",
         SettingKind::Bool,
-        "Not used when definitions are printed.",
+        "Makes quote_ident and format quote every identifier.",
     ),
     row("random_page_cost", "4", SettingKind::Float, "Not used by the planner."),
     row(

@@ -13,6 +13,10 @@ use basalt_types::{FormatSettings, datetime};
 
 use super::definitions::{Setting, SettingKind, Unit};
 
+/// The locales whose separators, `money` format and names of days and months are those of `C`.
+const LOCALES: [&str; 8] =
+    ["", "C", "POSIX", "C.UTF-8", "C.utf8", "en_US", "en_US.UTF-8", "en_US.utf8"];
+
 /// Validates `values` for `setting` and returns the canonical value to store, with numbers in the
 /// base unit. For a list setting, each value is one element. `current` is the value in effect,
 /// which a new value may change only in part.
@@ -55,6 +59,14 @@ pub fn check(setting: &Setting, values: &[String], current: &str) -> SqlResult<S
                     .with_hint(format!("Available values: {}.", choices.join(", ")))
             })
         }
+        SettingKind::Locale => match LOCALES.iter().find(|of| of.eq_ignore_ascii_case(text.trim()))
+        {
+            Some(locale) => Ok((*locale).to_owned()),
+            None => {
+                Err(SqlError::unsupported(format_args!("{} \"{}\"", setting.name, text.trim()))
+                    .with_hint("Use C or en_US."))
+            }
+        },
         SettingKind::Only { accepted, canonical } => {
             let plain = text.trim();
             if accepted.iter().any(|a| a.eq_ignore_ascii_case(plain)) {
@@ -147,6 +159,8 @@ pub fn text_style<'v>(value: impl Fn(&str) -> Cow<'v, str>) -> FormatSettings {
         ),
         float_digits: value("extra_float_digits").parse().unwrap_or(1),
         bytea_escape: value("bytea_output") == "escape",
+        quotes_all_identifiers: value("quote_all_identifiers") == "on",
+        has_dollar_sign: value("lc_monetary").starts_with("en_US"),
         search: SearchSettings {
             configuration: text_search::configuration(&value("default_text_search_config"))
                 .unwrap_or(Configuration::ENGLISH),

@@ -157,6 +157,10 @@ impl Engine for FakeEngine {
         self.db.borrow().version()
     }
 
+    fn with_canonical_literals(&self, _: &SessionContext, _: &Prepared) -> Option<String> {
+        None
+    }
+
     fn prepare(
         &self,
         context: &SessionContext,

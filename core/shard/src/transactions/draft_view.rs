@@ -125,9 +125,9 @@ impl Transactions {
     }
 
     /// Makes a change of `sequences` wait for the transaction, whose statement advances them.
-    pub fn use_sequences(&mut self, progress: TransactionProgress, sequences: &[TableId]) {
+    pub fn use_sequences(&self, progress: TransactionProgress, sequences: &[TableId]) {
         for sequence in sequences {
-            if let Some(open) = self.open.get_mut(&progress.id) {
+            if let Some(open) = self.open.get(&progress.id) {
                 open.table_uses.add(*sequence, TableLockMode::RowExclusive, progress);
             }
         }

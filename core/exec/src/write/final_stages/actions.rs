@@ -24,6 +24,7 @@ pub struct ActionExec<'p> {
     /// The position of `key` in the plan.
     position: usize,
     removed: Arc<RemovedKeys>,
+    event: TriggerEvent,
     pub writer: TableWriter<'p>,
 }
 
@@ -50,7 +51,17 @@ impl<'p> ActionExec<'p> {
         as_owner(child.table, context, &mut || {
             writer.begin(event, columns.clone().collect(), writes, context)
         })?;
-        Ok(ActionExec { key, position, removed, writer })
+        Ok(ActionExec { key, position, removed, event, writer })
+    }
+
+    /// Fails with SQLSTATE 0A000 if changing a child would give a trigger other transition tables
+    /// than in PostgreSQL.
+    pub fn check_transition_tables(&self, writes: &StatementWrites<'p>) -> SqlResult<()> {
+        let child = self.key.child().table.id;
+        if child != self.key.parent().table.id {
+            return Ok(());
+        }
+        writes.events.triggers.check_transition_tables(child, self.event)
     }
 
     /// Changes `children`, whose memory is reserved, until the time slice runs out.

@@ -7,13 +7,15 @@ mod checks;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlResult, TableId};
 use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask};
+use basalt_plan::hosted::ChangedTable;
 
 pub use checks::KeyTaskExec;
 
 use super::foreign_keys::KeyQueue;
 use super::table_writer::{KeyDependence, TableWriter};
+use super::triggers::precedes_foreign_keys;
 use super::{StatementWrites, exclusions};
 use crate::operator::Row;
 use crate::{ExecContext, ReturningSink};
@@ -46,7 +48,7 @@ impl<'p> FinalStages<'p> {
             ready!(self.enforce_foreign_keys(plan, writes, context))?;
         }
         if !writes.events.is_empty() {
-            exclusions::enforce(&writes.events.triggers, context)?;
+            exclusions::enforce(&mut writes.events.triggers, context)?;
             writes.events.triggers.fire_queued(context)?;
         }
         Poll::Ready(Ok(()))
@@ -64,7 +66,9 @@ impl<'p> FinalStages<'p> {
     ) -> Poll<SqlResult<()>> {
         loop {
             if self.running.is_empty() {
-                for task in writes.events.keys.next_tasks(plan, context) {
+                let tasks = writes.events.keys.next_tasks(plan, context);
+                fire_early_triggers(plan, &tasks, writes, context)?;
+                for task in tasks {
                     self.running.push(KeyStage::begin(plan, Arc::new(task), writes, context)?);
                 }
                 self.running.reverse();
@@ -74,6 +78,41 @@ impl<'p> FinalStages<'p> {
             self.running.pop();
         }
     }
+}
+
+/// Fires the row triggers that precede `tasks`, on the tables whose changes have caused those
+/// tasks.
+fn fire_early_triggers(
+    plan: &ForeignKeyPlan,
+    tasks: &[KeyTask],
+    writes: &mut StatementWrites<'_>,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
+    let is_cause = |id: TableId| {
+        let table = plan.tables.iter().position(|listed| listed.table.id == id);
+        table.is_some_and(|table| {
+            tasks.iter().any(|task| match task {
+                KeyTask::FindChildren { key, .. } => plan.keys[*key].referenced_in(table).is_some(),
+                KeyTask::FindParents(references) => {
+                    references.iter().any(|(key, _)| plan.keys[*key].child == table)
+                }
+            })
+        })
+    };
+    let triggers = &mut writes.events.triggers;
+    let due = triggers.take_early(is_cause);
+    if due.is_empty() {
+        return Ok(());
+    }
+    // No `AFTER` trigger may see or repair a row that violates an exclusion constraint.
+    exclusions::enforce(triggers, context)?;
+    triggers.fire(&due, context)
+}
+
+/// Returns whether `table` or one of its partitions has a trigger that precedes the foreign keys.
+fn has_early_trigger(table: &Arc<ChangedTable>) -> bool {
+    let mut leaves = table.partitions.iter().flat_map(|partitions| &partitions.leaves);
+    table.triggers.iter().any(precedes_foreign_keys) || leaves.any(has_early_trigger)
 }
 
 /// Enforces the foreign keys for the changes of an oversized statement so far, if they take too
@@ -98,6 +137,7 @@ pub(super) fn enforce_keys_early<'p>(
     if may_be_in_cycle
         || writer.mode.keys == KeyDependence::Simultaneous
         || writes.prepared.has_modifying_cte()
+        || writes.prepared.hosted.iter().flat_map(|hosted| &hosted.tables).any(has_early_trigger)
     {
         return Ok(());
     }
@@ -130,6 +170,9 @@ impl<'p> KeyStage<'p> {
         if context.hosted.is_some() {
             let children = context.fetch(&writes.prepared.key_statement(task))?.into_iter();
             writes.read_after = Some(context.host()?.completed_statements()?);
+            if let Some(action) = action.as_ref().filter(|_| children.len() > 0) {
+                action.check_transition_tables(writes)?;
+            }
             return Ok(KeyStage { search: None, children, action });
         }
         let search = Some(KeyTaskExec::new(plan, task));

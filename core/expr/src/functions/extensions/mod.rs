@@ -35,7 +35,7 @@ pub(crate) static TABLES: [(TypeOperators, &[Function]); 7] = [
 static UNACCENT: &[Function] = &[
     row(11_700, "unaccent", &[TEXT], TEXT, |a, _| Ok(Datum::text(unaccent(text(a, 0)?)))),
     row(11_701, "unaccent", &[SqlType::Regdictionary, TEXT], TEXT, |a, _| {
-        Ok(match lexize(dictionary(a, 0)?, text(a, 1)?) {
+        Ok(match lexize(dictionary(a, 0)?, text(a, 1)?, false) {
             Datum::Array(lexemes) if !lexemes.is_empty() => lexemes[0].clone(),
             _ => a[1].clone(),
         })

@@ -33,11 +33,11 @@ pub(super) static ROWS: &[Function] = &[
         timestamp_to_char(timestamp(a, 0)?, template(a, c)?, |local| Ok(DateTimeFields::timestamp(local, None)))
     }).stable(),
     row(1768, "to_char", &[SqlType::Interval, TEXT], TEXT, |a, c| format_datetime(template(a, c)?, &DateTimeFields::interval(interval(a, 0)?))).stable(),
-    row(1772, "to_char", &[SqlType::Numeric, TEXT], TEXT, |a, c| numeric_to_char(numeric(a, 0)?, template(a, c)?)).stable(),
-    row(1773, "to_char", &[SqlType::Int4, TEXT], TEXT, |a, c| integer_to_char(integer(a, 0)?, template(a, c)?)).stable(),
-    row(1774, "to_char", &[SqlType::Int8, TEXT], TEXT, |a, c| numeric_to_char(&Numeric::from(integer(a, 0)?), template(a, c)?)).stable(),
-    row(1775, "to_char", &[SqlType::Float4, TEXT], TEXT, |a, c| float_to_char(float(a, 0)?, 6, template(a, c)?)).stable(),
-    row(1776, "to_char", &[SqlType::Float8, TEXT], TEXT, |a, c| float_to_char(float(a, 0)?, 15, template(a, c)?)).stable(),
+    row(1772, "to_char", &[SqlType::Numeric, TEXT], TEXT, |a, c| numeric_to_char(numeric(a, 0)?, number_format(a, c)?)).stable(),
+    row(1773, "to_char", &[SqlType::Int4, TEXT], TEXT, |a, c| integer_to_char(integer(a, 0)?, number_format(a, c)?)).stable(),
+    row(1774, "to_char", &[SqlType::Int8, TEXT], TEXT, |a, c| numeric_to_char(&Numeric::from(integer(a, 0)?), number_format(a, c)?)).stable(),
+    row(1775, "to_char", &[SqlType::Float4, TEXT], TEXT, |a, c| float_to_char(float(a, 0)?, 6, number_format(a, c)?)).stable(),
+    row(1776, "to_char", &[SqlType::Float8, TEXT], TEXT, |a, c| float_to_char(float(a, 0)?, 15, number_format(a, c)?)).stable(),
     row(1777, "to_number", &[TEXT, TEXT], SqlType::Numeric, |a, c| to_number(text(a, 0)?, template(a, c)?)).stable(),
     row(1778, "to_timestamp", &[TEXT, TEXT], SqlType::TimestampTz, |a, c| to_timestamp(text(a, 0)?, template(a, c)?, c)).stable(),
     row(1780, "to_date", &[TEXT, TEXT], SqlType::Date, |a, c| to_date(text(a, 0)?, template(a, c)?)).stable(),
@@ -60,6 +60,12 @@ fn template<'a>(args: &'a [Datum], context: &EvalContext) -> SqlResult<&'a str> 
     }
     context.budget.charge(template.len() as u64 * TEMPLATE_BYTE_STEPS)?;
     Ok(template)
+}
+
+/// Parses the template of a call that formats a number.
+fn number_format(args: &[Datum], context: &EvalContext) -> SqlResult<NumberFormat> {
+    let has_dollar_sign = context.session.current_style().has_dollar_sign;
+    Ok(NumberFormat { has_dollar_sign, ..NumberFormat::parse(template(args, context)?)? })
 }
 
 /// Returns the case in which `text` starts with the uppercase `keyword`, or `None` if it does not.
@@ -166,8 +172,7 @@ fn digits(number: &Numeric, fraction: usize) -> SqlResult<Digits> {
     Ok(Digits { is_negative: unsigned.is_some(), text: unsigned.unwrap_or(&text).to_owned() })
 }
 
-fn numeric_to_char(number: &Numeric, pattern: &str) -> SqlResult<Datum> {
-    let mut format = NumberFormat::parse(pattern)?;
+fn numeric_to_char(number: &Numeric, mut format: NumberFormat) -> SqlResult<Datum> {
     if format.scientific {
         return Ok(Datum::text(match number.to_big_decimal() {
             Some(value) => scientific(&value, format.fraction),
@@ -186,13 +191,13 @@ fn numeric_to_char(number: &Numeric, pattern: &str) -> SqlResult<Datum> {
     number_write::write(&format, &number).map(Datum::text)
 }
 
-/// Formats an `integer` with the `to_char` template `pattern`. The number is converted to `float8`
+/// Formats an `integer` with the `to_char` template `format`. The number is converted to `float8`
 /// for scientific notation, and to `numeric` for all other formats.
-fn integer_to_char(number: i64, pattern: &str) -> SqlResult<Datum> {
-    if NumberFormat::parse(pattern)?.scientific {
-        return float_to_char(number as f64, 15, pattern);
+fn integer_to_char(number: i64, format: NumberFormat) -> SqlResult<Datum> {
+    if format.scientific {
+        return float_to_char(number as f64, 15, format);
     }
-    numeric_to_char(&Numeric::from(number), pattern)
+    numeric_to_char(&Numeric::from(number), format)
 }
 
 fn roman(format: &NumberFormat, number: Option<i64>) -> SqlResult<Datum> {
@@ -205,10 +210,9 @@ fn power_of_ten(format: &NumberFormat) -> Numeric {
     Numeric::from_i128(10i128.pow(format.shift.min(38) as u32))
 }
 
-/// Formats a floating-point `value` with the `to_char` template `pattern`. `precision` is the
+/// Formats a floating-point `value` with the `to_char` template `format`. `precision` is the
 /// number of decimal digits that the value's SQL type always preserves.
-fn float_to_char(value: f64, precision: usize, pattern: &str) -> SqlResult<Datum> {
-    let mut format = NumberFormat::parse(pattern)?;
+fn float_to_char(value: f64, precision: usize, mut format: NumberFormat) -> SqlResult<Datum> {
     if format.scientific {
         return Ok(Datum::text(if value.is_finite() {
             exponent_form(&format!("{value:.*e}", format.fraction))

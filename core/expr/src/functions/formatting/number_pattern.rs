@@ -51,6 +51,8 @@ pub enum SignPosition {
 #[derive(Clone, Debug, Default)]
 pub struct NumberFormat {
     pub parts: Vec<NumberToken>,
+    /// Whether `L` stands for `$`. In the locale `C`, it stands for a space.
+    pub has_dollar_sign: bool,
     /// The number of digit positions before the decimal point. `fraction` is the number after it.
     pub integer_digits: usize,
     pub fraction: usize,

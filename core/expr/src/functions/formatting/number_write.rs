@@ -108,6 +108,7 @@ impl<'p> NumberWriter<'p> {
             }
             NumberToken::Comma | NumberToken::Group if self.in_number => self.out.push(','),
             NumberToken::Comma | NumberToken::Group if fill => {}
+            NumberToken::Currency if self.format.has_dollar_sign => self.out.push('$'),
             NumberToken::Comma | NumberToken::Group | NumberToken::Currency => self.out.push(' '),
             NumberToken::Minus if self.is_negative => self.out.push('-'),
             NumberToken::Plus if !self.is_negative => self.out.push('+'),

@@ -55,15 +55,31 @@ pub fn no_such_object(kind: &str, oid: u32) -> SqlError {
 
 /// Returns the configuration that a call selects with its optional first argument, and the other
 /// arguments.
+///
+/// # Errors
+/// `42704` for an unknown OID, or as [`check_language`].
 pub fn configured<'a>(
     args: &'a [Datum],
     context: &EvalContext,
 ) -> SqlResult<(Configuration, &'a [Datum])> {
-    match args {
-        [Datum::Object { oid, .. }, rest @ ..] => match Configuration::by_oid(*oid) {
-            Some(configuration) => Ok((configuration, rest)),
-            None => Err(no_such_object("configuration", *oid)),
-        },
-        _ => Ok((context.session.current_style().search.configuration, args)),
+    let (mut configuration, rest) = match args {
+        [Datum::Object { oid, .. }, rest @ ..] => {
+            let found = Configuration::by_oid(*oid);
+            (found.ok_or_else(|| no_such_object("configuration", *oid))?, rest)
+        }
+        _ => (context.session.current_style().search.configuration, args),
+    };
+    check_language(configuration.name())?;
+    configuration.is_c_locale = context.regex_cache.is_ascii();
+    Ok((configuration, rest))
+}
+
+/// Fails with `0A000` if the language `name` would give other lexemes than in PostgreSQL.
+pub fn check_language(name: &str) -> SqlResult<()> {
+    if name != "nepali" {
+        return Ok(());
     }
+    Err(SqlError::unsupported("text search in Nepali")
+        .with_detail("The available stop words differ from those of PostgreSQL.")
+        .with_hint("Use the configuration \"simple\"."))
 }

@@ -6,7 +6,9 @@ use basalt_search::vector::Entry;
 use basalt_types::text_search::{self, Configuration, Dictionary, PARSER_OID, sql_error};
 use basalt_types::{Datum, SqlType};
 
-use super::arguments::{CONFIG, TEXT, TEXTS, VECTOR, configured, no_such_object, vector};
+use super::arguments::{
+    CONFIG, TEXT, TEXTS, VECTOR, check_language, configured, no_such_object, vector,
+};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
 use crate::functions::{record_sets, text, unexpected};
@@ -22,7 +24,7 @@ pub static ROWS: &[Function] = &[
     row(3716, "ts_parse", &[TEXT, TEXT], RECORDS, parse).stable(),
     row(6183, "ts_debug", &[CONFIG, TEXT], RECORDS, debug).stable(),
     row(6184, "ts_debug", &[TEXT], RECORDS, debug).stable(),
-    row(3723, "ts_lexize", &[DICTIONARY, TEXT], TEXTS, |a, _| Ok(lexize(dictionary(a, 0)?, text(a, 1)?))),
+    row(3723, "ts_lexize", &[DICTIONARY, TEXT], TEXTS, |a, c| Ok(lexize(dictionary(a, 0)?, text(a, 1)?, c.regex_cache.is_ascii()))),
     row(3322, "tsvector_unnest", &[VECTOR], RECORDS, |a, c| {
         record_sets::collect("tsvector_unnest", vector(a, 0)?.entries().map(|entry| Ok(entry_fields(entry))), c)
     }),
@@ -39,12 +41,16 @@ fn check_parser(args: &[Datum]) -> SqlResult<()> {
 
 pub fn dictionary(args: &[Datum], at: usize) -> SqlResult<Dictionary> {
     let Some(Datum::Object { oid, .. }) = args.get(at) else { return Err(unexpected(args, at)) };
-    Dictionary::by_oid(*oid).ok_or_else(|| no_such_object("dictionary", *oid))
+    let found = Dictionary::by_oid(*oid).ok_or_else(|| no_such_object("dictionary", *oid))?;
+    if let Dictionary::Snowball(language) = found {
+        check_language(language.name())?;
+    }
+    Ok(found)
 }
 
 /// Returns the lexemes of `word`, or NULL if `dictionary` does not recognize it.
-pub fn lexize(dictionary: Dictionary, word: &str) -> Datum {
-    match dictionary.lexeme(word) {
+pub fn lexize(dictionary: Dictionary, word: &str, is_c_locale: bool) -> Datum {
+    match dictionary.lexeme(word, is_c_locale) {
         Some(lexeme) if dictionary == Dictionary::Unaccent && lexeme == word => Datum::Null,
         lexeme => Datum::Array(lexeme.into_iter().map(Datum::text).collect()),
     }
@@ -61,13 +67,15 @@ fn token_types(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
 fn parse(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     check_parser(args)?;
     let fields = |token: Token<'_>| vec![Datum::Int4(token.kind.id()), Datum::text(token.text)];
-    let tokens = Parser::new(text(args, 1)?, context.budget);
+    let tokens =
+        Parser::new(text(args, 1)?, context.budget).with_c_locale(context.regex_cache.is_ascii());
     record_sets::collect("ts_parse", tokens.map(|of| of.map(fields).map_err(sql_error)), context)
 }
 
 fn debug(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let (configuration, args) = configured(args, context)?;
-    let tokens = Parser::new(text(args, 0)?, context.budget);
+    let tokens =
+        Parser::new(text(args, 0)?, context.budget).with_c_locale(configuration.is_c_locale);
     let rows = tokens.map(|token| Ok(debug_fields(configuration, token.map_err(sql_error)?)));
     record_sets::collect("ts_debug", rows, context)
 }
@@ -81,7 +89,9 @@ fn debug_fields(configuration: Configuration, token: Token<'_>) -> Vec<Datum> {
         Datum::text(token.text),
         Datum::Array(name.iter().cloned().collect()),
         name.unwrap_or(Datum::Null),
-        dictionary.map_or(Datum::Null, |dictionary| lexize(dictionary, token.text)),
+        dictionary.map_or(Datum::Null, |dictionary| {
+            lexize(dictionary, token.text, configuration.is_c_locale)
+        }),
     ]
 }
 
