@@ -245,7 +245,7 @@ fn recheck(
             }
         }
     }
-    if access.reads.is_empty() {
+    if access.relations.reads.is_empty() {
         return Ok(vec![Datum::Bool(true); rows.len()]);
     }
     let statuses =

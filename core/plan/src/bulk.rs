@@ -104,10 +104,10 @@ impl Prepared {
             && self.hosted.is_none()
             && self.subqueries.is_empty()
             && self.outer_params == 0
-            && !access.may_wait
-            && !access.has_lasting_effects
-            && !access.notifies
-            && !access.reads_statement_time
+            && !access.effects.may_wait
+            && !access.effects.has_lasting_effects
+            && !access.effects.notifies
+            && !access.effects.reads_statement_time
     }
 
     /// Converts an `INSERT` that [may be batched](Prepared::may_be_batched) to one that inserts a

@@ -71,7 +71,9 @@ impl ColumnsRead {
     pub fn for_statement(prepared: &Prepared) -> ColumnsRead {
         let (mut read, access) = (ColumnsRead::default(), &prepared.access);
         // A function's reads need not appear in the plan, and most row locks cover the whole row.
-        if !access.calls.is_empty() || access.row_lock_mode() > Some(RowLock::KeyShare) {
+        if !access.relations.calls.is_empty()
+            || access.locking.strongest_lock > Some(RowLock::KeyShare)
+        {
             return read;
         }
         let subqueries = prepared.subqueries.iter().map(|subquery| &subquery.plan);
@@ -90,7 +92,7 @@ impl ColumnsRead {
                 key.add_parents_to(plan, &mut read);
             }
         }
-        read.tables.retain(|table, _| !access.writes.contains(table));
+        read.tables.retain(|table, _| !access.relations.writes.contains(table));
         read
     }
 

@@ -87,7 +87,7 @@ impl Prepared {
     /// session, so that it can matter which of its rows are computed, and when.
     pub fn depends_on_demand(&self) -> bool {
         let Plan::Query(plan) = &self.plan else { return false };
-        let uses_session = match self.access.session_use {
+        let uses_session = match self.access.effects.session_use {
             None => false,
             // Policies often read a setting, but a condition is not evaluated on demand.
             Some(SessionUse::Reads) => {
@@ -99,9 +99,9 @@ impl Prepared {
             Some(_) => true,
         };
         (uses_session
-            || self.hosted.is_some() && self.access.is_volatile
+            || self.hosted.is_some() && self.access.effects.is_volatile
             || self.access.locks_any_rows())
-            && self.access.direct_writes.is_empty()
+            && self.access.relations.direct_writes.is_empty()
     }
 
     /// Returns whether `plan`, which belongs to this statement, locks rows as they are read from

@@ -113,8 +113,9 @@ impl ExclusionPlan {
         action: ExclusionAction,
         rows: Vec<Arc<[Datum]>>,
     ) -> Arc<Prepared> {
-        let strongest_lock = (action == ExclusionAction::Lock).then_some(RowLock::Update);
-        let mut access = TableAccess { strongest_lock, ..TableAccess::default() };
+        let mut access = TableAccess::default();
+        access.locking.strongest_lock =
+            (action == ExclusionAction::Lock).then_some(RowLock::Update);
         access.add_with_indexes(&self.table, false);
         let step = Step::Exclude { constraint: self.clone(), action, rows };
         Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))

@@ -149,7 +149,7 @@ pub struct ConflictTarget {
 
 impl Insert {
     /// Returns the target of `ON CONFLICT`, or `None` if there is no such clause. `locks_conflicts`
-    /// is [`TableAccess::locks_conflicts`].
+    /// is [`Locking::locks_conflicts`].
     pub fn conflict_target(&self, locks_conflicts: bool) -> Option<ConflictTarget> {
         let (arbiter, mode) = match &self.on_conflict {
             OnConflict::Error => return None,
@@ -189,7 +189,7 @@ impl Prepared {
             ..self.internal(Plan::Query(Physical::CteScan(scan)), self.access.clone())
         };
         self.access.is_internal = true;
-        self.access.definition_reads = Default::default();
+        self.access.relations.definition_reads = Default::default();
         let part = Part {
             arguments: (0..self.params.len()).collect(),
             statement: Arc::new(self),
@@ -208,8 +208,8 @@ impl Prepared {
     /// so it runs only after the ordinary statement has run out of memory.
     pub fn as_oversized(&self) -> Option<Prepared> {
         let hosted = Prepared::clone(self.oversized.as_ref()?);
-        let access =
-            TableAccess { locks_conflicts: hosted.access.locks_conflicts, ..self.access.clone() };
+        let mut access = self.access.clone();
+        access.locking.locks_conflicts = hosted.access.locking.locks_conflicts;
         Some(Prepared { text: self.text.clone(), query_id: self.query_id, access, ..hosted })
     }
 
@@ -260,7 +260,7 @@ impl Prepared {
             hosted: None,
             oversized: None,
         };
-        internal.access.columns_read = ColumnsRead::for_statement(&internal);
+        internal.access.relations.columns_read = ColumnsRead::for_statement(&internal);
         internal
     }
 }

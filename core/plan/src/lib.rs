@@ -20,6 +20,7 @@
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | [`definition_reads`] | the catalog lookups that a statement depends on |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
+//! | `table_access` | the summary of a statement for privilege checks, routing and locking |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
 //! | `bulk` | the properties of large writes, and the plans of `COPY` batches and pages |
 //! | `early_stop` | the work that a plan can leave undone if its consumer stops early |
@@ -65,6 +66,7 @@ mod row_lock;
 pub mod row_security;
 pub mod selectivity;
 pub mod spans;
+mod table_access;
 pub mod window;
 
 pub use bulk::preserves_keys;
@@ -79,15 +81,15 @@ pub use physical::Physical;
 pub use point_query::PointPlan;
 pub use routing_key::{KeyParam, RoutingKey};
 pub use row_lock::{RowLock, RowLocking, WaitPolicy};
+pub use table_access::{Locking, Relations, SideEffects, TableAccess};
 
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
-use basalt_catalog::access::Required;
 use basalt_catalog::ddl::generation_expr;
 use basalt_catalog::ddl::partition_bounds::partition_constraint;
-use basalt_expr::{Expr, SessionUse};
-use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, ForwardMode, PluginStmt, SessionStmt};
+use basalt_expr::Expr;
+use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, PluginStmt, SessionStmt};
 use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, Deferral, TableDef, TableRef};
@@ -95,7 +97,7 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{FormatSettings, SqlType, quote_identifier};
 
 use logical::CorrelatedParam;
-use row_security::{PolicyCheck, SecuredTable};
+use row_security::PolicyCheck;
 
 /// A planned statement that is ready to execute, as stored in the plan cache.
 #[derive(Clone, Debug)]
@@ -187,7 +189,7 @@ impl Prepared {
     /// place of running the statement.
     pub fn is_expression(&self) -> bool {
         self.sole_expression()
-            .is_some_and(|expr| !expr.has_side_effects() && !self.access.exports_snapshot)
+            .is_some_and(|expr| !expr.has_side_effects() && !self.access.effects.exports_snapshot)
     }
 
     /// Returns whether the [sole expression](Prepared::sole_expression) checks a domain's
@@ -213,148 +215,6 @@ pub struct ResultColumn {
     pub origin: Option<(TableId, i16)>,
     /// The OID of the domain of a plain column or a cast. `ty` is then its base type.
     pub domain: Option<u32>,
-}
-
-/// The relations and functions that a statement accesses, for privilege checks, routing and
-/// locking.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TableAccess {
-    /// All relations that are read, directly, through views, for foreign key checks or as global
-    /// indexes, without duplicates.
-    pub reads: Vec<TableId>,
-    /// The relations that the statement itself names and reads.
-    pub direct_reads: Vec<TableId>,
-    /// All tables that are written, including through views and referential actions, and their
-    /// index tables.
-    pub writes: Vec<TableId>,
-    /// The relations that the statement itself names and writes.
-    pub direct_writes: Vec<TableId>,
-    /// Whether the statement writes or locks rows, but only of temporary tables, and changes no
-    /// definition.
-    pub changes_only_temporary_tables: bool,
-    /// The privileges that the statement needs, in the order in which they are checked.
-    pub required: Vec<Required>,
-    /// The catalog version of each referenced table's definition. If these are equal on two
-    /// instances, so are the plans.
-    pub definitions: Vec<CatalogVersion>,
-    /// The catalog lookups that a serializable transaction validates. Empty for internal statements,
-    /// and for schema changes, which are resolved again at the commit.
-    pub definition_reads: definition_reads::DefinitionReads,
-    /// The OIDs of the user-defined functions that the statement calls.
-    pub calls: Vec<u32>,
-    /// Whether the statement calls `nextval` or a related function. It then runs on the leader,
-    /// with the session's sequence state.
-    pub uses_sequences: bool,
-    /// The sequences that `nextval` or `setval` names by a literal, without duplicates.
-    pub advanced_sequences: Vec<TableId>,
-    /// Whether the statement calls a function that waits, such as `pg_sleep` or `pg_advisory_lock`.
-    pub may_wait: bool,
-    /// Whether the statement calls `setval`, an advisory lock function or a function that signals a
-    /// session. It is never forwarded, because such a call cannot be repeated or undone after a lost
-    /// response.
-    pub has_lasting_effects: bool,
-    /// Whether the statement calls `pg_notify`.
-    pub notifies: bool,
-    /// The strongest use that the statement's built-in functions make of the session, if any.
-    pub session_use: Option<SessionUse>,
-    /// Whether the statement calls `statement_timestamp`.
-    pub reads_statement_time: bool,
-    /// Whether the statement has a literal whose value can depend on the format settings.
-    pub has_styled_literal: bool,
-    /// Whether `ON CONFLICT` locks the existing rows that it finds, because it may not write them at
-    /// once.
-    pub locks_conflicts: bool,
-    /// Whether the statement calls a volatile function, so that two executions can differ.
-    pub is_volatile: bool,
-    /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
-    pub exports_snapshot: bool,
-    /// Whether the statement calls `pg_listening_channels`.
-    pub reads_channels: bool,
-    /// Whether the statement may call `set_config` for a change that ends with its transaction.
-    pub sets_locally: bool,
-    /// The statement's `FORWARD` option, which overrides the session's setting.
-    pub forward: Option<ForwardMode>,
-    /// Whether the statement selects from a sequence as a relation.
-    pub reads_sequence: bool,
-    /// The name of a materialized view that the statement writes, which only `REFRESH` may do.
-    pub changes_view: Option<String>,
-    /// The name of an unpopulated (`WITH NO DATA`) materialized view that the statement reads. The
-    /// statement can be planned but not executed.
-    pub unpopulated_view: Option<String>,
-    /// The first table whose row-level security policies apply to the statement.
-    pub secured_table: Option<SecuredTable>,
-    /// The strongest mode among the locking clauses, if there are any. It determines the route and
-    /// the table locks. Rows are locked by [`Physical::LockRows`].
-    pub strongest_lock: Option<RowLock>,
-    /// Whether the statement was planned with `session_replication_role` set to `replica`.
-    pub is_replica_session: bool,
-    /// Whether the statement is a piece of a [hosted] one. It has no text, so it is never
-    /// forwarded.
-    pub is_internal: bool,
-    /// Whether the statement's parameters are the [packed rows](Prepared::with_packed_rows) that it
-    /// inserts.
-    pub has_packed_rows: bool,
-    /// Whether the statement reads [one page](Prepared::with_buckets) of a table, and its
-    /// transaction will go on to read the others.
-    pub is_page: bool,
-    /// Whether the replica sets that own the target rows execute the statement's DML plan. Only
-    /// [`Prepared::distributed`] sets this.
-    pub writes_at_owners: bool,
-    /// The columns whose concurrent changes invalidate the statement's reads.
-    pub columns_read: ColumnsRead,
-}
-
-impl TableAccess {
-    pub fn read(&mut self, id: TableId) {
-        insert(&mut self.reads, id);
-        insert(&mut self.direct_reads, id);
-    }
-
-    /// Records a read through a view or for a foreign key check.
-    pub fn read_indirectly(&mut self, id: TableId) {
-        insert(&mut self.reads, id);
-    }
-
-    pub fn write(&mut self, id: TableId) {
-        insert(&mut self.writes, id);
-        insert(&mut self.direct_writes, id);
-    }
-
-    /// Records a write through a view.
-    pub fn write_through(&mut self, view: TableId) {
-        insert(&mut self.direct_writes, view);
-    }
-
-    /// Records a write caused by a referential action or made through a view.
-    pub fn write_indirectly(&mut self, id: TableId) {
-        insert(&mut self.writes, id);
-    }
-
-    /// Records that the statement locks rows in `mode`.
-    pub fn add_lock(&mut self, mode: RowLock) {
-        self.strongest_lock = self.strongest_lock.max(Some(mode));
-    }
-
-    /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
-    pub fn locks_any_rows(&self) -> bool {
-        self.strongest_lock.is_some()
-    }
-
-    /// Returns the strongest mode in which the statement locks rows that it selects, if it does.
-    pub fn row_lock_mode(&self) -> Option<RowLock> {
-        self.strongest_lock
-    }
-
-    /// Returns the tables that the statement reads or writes. A table may appear twice.
-    pub fn tables(&self) -> impl Iterator<Item = TableId> {
-        self.reads.iter().chain(&self.writes).copied()
-    }
-}
-
-fn insert<T: PartialEq>(list: &mut Vec<T>, item: T) {
-    if !list.contains(&item) {
-        list.push(item);
-    }
 }
 
 /// An uncorrelated subquery or CTE that is executed separately from the main plan.

@@ -56,9 +56,10 @@ impl Prepared {
     /// it is safe to repeat.
     pub fn is_repeatable_query(&self) -> bool {
         let access = &self.access;
-        let has_effects = access.uses_sequences || access.may_wait || access.notifies;
+        let has_effects =
+            access.effects.uses_sequences || access.effects.may_wait || access.effects.notifies;
         matches!(self.plan, Plan::Query(_) | Plan::Point(_))
-            && access.writes.is_empty()
+            && access.relations.writes.is_empty()
             && !access.locks_any_rows()
             && !has_effects
     }

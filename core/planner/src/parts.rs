@@ -128,11 +128,12 @@ impl Parts {
             collect_ctes(&mut subtree.plan, &mut inputs, &mut bound);
             let (arguments, params) = renumber_params(&mut subtree.plan, &bound);
             let access = subtree.access(&hosted.access, catalog);
-            let is_repeated = access.is_volatile
+            let is_repeated = access.effects.is_volatile
                 || arguments.iter().any(|param| *param >= first_outer_param)
                 || inputs.iter().any(|param| *param >= WORKING_TABLE);
-            let is_paged =
-                subtree.may_stop && !access.is_volatile && has_fixed_rows(&mut subtree.plan);
+            let is_paged = subtree.may_stop
+                && !access.effects.is_volatile
+                && has_fixed_rows(&mut subtree.plan);
             let plan = subtree.lower(&access, params.len());
             let statement =
                 Prepared { params, outer_params: bound.len(), ..hosted.internal(plan, access) };
@@ -147,19 +148,13 @@ impl Subtree {
     fn access(&mut self, whole: &TableAccess, catalog: &dyn Catalog) -> TableAccess {
         let (scans, has_side_effects) =
             (scans_of(&mut self.plan), has_expr(&mut self.plan, Expr::has_side_effects));
-        let mut access = TableAccess {
-            uses_sequences: whole.uses_sequences && has_side_effects,
-            may_wait: whole.may_wait && has_side_effects,
-            has_lasting_effects: whole.has_lasting_effects && has_side_effects,
-            notifies: whole.notifies && has_side_effects,
-            is_volatile: self.plan.is_volatile(),
-            reads_sequence: whole.reads_sequence,
-            strongest_lock: self.plan.strongest_lock(),
-            ..TableAccess::default()
-        };
-        if access.uses_sequences {
-            access.advanced_sequences.clone_from(&whole.advanced_sequences);
+        let mut access = TableAccess::default();
+        if has_side_effects {
+            access.effects = whole.effects.of_calls();
         }
+        access.effects.is_volatile = self.plan.is_volatile();
+        access.relations.reads_sequence = whole.relations.reads_sequence;
+        access.locking.strongest_lock = self.plan.strongest_lock();
         for scan in &scans {
             access.read(scan.relation.id());
             catalog

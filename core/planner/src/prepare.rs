@@ -16,7 +16,7 @@ use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
     MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowLock, RowQuery,
-    Subquery, SubqueryKind, TableAccess, Update, lower,
+    SideEffects, Subquery, SubqueryKind, TableAccess, Update, lower,
 };
 use basalt_types::SqlType;
 use basalt_types::schema::{ColumnIndex, TableRef};
@@ -80,7 +80,7 @@ fn may_be_oversized(prepared: &Prepared) -> bool {
         Plan::Delete(plan) => (&plan.table, &plan.source),
         _ => return false,
     };
-    let TableAccess { may_wait, has_lasting_effects, notifies, .. } = prepared.access;
+    let SideEffects { may_wait, has_lasting_effects, notifies, .. } = prepared.access.effects;
     let is_listed = match source {
         Physical::Scan(scan) => matches!(scan.access, Access::Get { .. }),
         source => matches!(source, Physical::Values { .. }),
@@ -109,15 +109,15 @@ fn prepare_with(
     let mut prepared = finish_requirements(prepared?);
     prepared.converts_params |= binder.parses_params_differently();
     prepared.access.has_styled_literal = binder.has_styled_literal();
-    prepared.access.changes_only_temporary_tables =
+    prepared.access.relations.changes_only_temporary_tables =
         changes_only_temporary_tables(&prepared, context.catalog);
     Ok(prepared)
 }
 
 fn changes_only_temporary_tables(prepared: &Prepared, catalog: &dyn Catalog) -> bool {
     let access = &prepared.access;
-    let locked = access.reads.iter().filter(|_| access.locks_any_rows());
-    let mut changed = access.writes.iter().chain(locked).peekable();
+    let locked = access.relations.reads.iter().filter(|_| access.locks_any_rows());
+    let mut changed = access.relations.writes.iter().chain(locked).peekable();
     !matches!(prepared.plan, Plan::Ddl(..) | Plan::Access(_))
         && changed.peek().is_some()
         && changed.all(|id| catalog.table(*id).is_some_and(|table| is_temporary(&table.schema)))
@@ -379,7 +379,8 @@ impl<'a> Planner<'a> {
             }
             // A point plan cannot lock rows or run data-modifying CTEs.
             BoundStatement::Query { plan, columns } => {
-                let allows_point_plan = !access.locks_any_rows() && access.direct_writes.is_empty();
+                let allows_point_plan =
+                    !access.locks_any_rows() && access.relations.direct_writes.is_empty();
                 (self.query(plan, allows_point_plan), Some(columns))
             }
             BoundStatement::Call(call) => {
@@ -393,14 +394,14 @@ impl<'a> Planner<'a> {
         prepared.plan = plan;
         prepared.columns = columns;
         self.partitions.borrow().iter().for_each(|id| prepared.access.read_indirectly(*id));
-        prepared.access.columns_read = basalt_plan::ColumnsRead::for_statement(&prepared);
-        prepared.access.is_volatile = self.is_volatile.get();
+        prepared.access.relations.columns_read = basalt_plan::ColumnsRead::for_statement(&prepared);
+        prepared.access.effects.is_volatile = self.is_volatile.get();
         prepared.converts_params = self.converts_params.get()
             || self.statement_params > 0
-                && prepared.access.reads.iter().any(|id| self.has_constant_index(*id));
+                && prepared.access.relations.reads.iter().any(|id| self.has_constant_index(*id));
         prepared.outer_params = self.next_param.get() - self.first_outer_param;
         self.add_index_tables(&mut prepared);
-        prepared.access.locks_conflicts = self.locks_conflicts(&prepared);
+        prepared.access.locking.locks_conflicts = self.locks_conflicts(&prepared);
         if let Some(tables) =
             self.changed_tables.clone().filter(|_| !matches!(prepared.plan, Plan::Call(_)))
         {
@@ -431,7 +432,7 @@ impl<'a> Planner<'a> {
         let plans = prepared.subqueries.iter().map(|subquery| &subquery.plan);
         let mut sources = plans.chain([&prepared.plan]).filter_map(Plan::source);
         // Constraint checks look up keys too.
-        if prepared.access.writes.is_empty() && !sources.any(uses_global_index) {
+        if prepared.access.relations.writes.is_empty() && !sources.any(uses_global_index) {
             return;
         }
         let access = &mut prepared.access;
@@ -439,7 +440,7 @@ impl<'a> Planner<'a> {
         for table in &tables {
             for hidden in table.index_tables() {
                 access.read_indirectly(hidden.id);
-                if access.writes.contains(&table.id) {
+                if access.relations.writes.contains(&table.id) {
                     access.write_indirectly(hidden.id);
                 }
             }

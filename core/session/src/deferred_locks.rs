@@ -23,7 +23,7 @@ use basalt_base::codec::Writer;
 use basalt_base::{SqlError, SqlResult, SqlState, Wire};
 use basalt_plan::logical::{LockedTable, OwnChanges};
 use basalt_plan::physical::LockPhase;
-use basalt_plan::{Physical, Plan, Prepared, TableAccess};
+use basalt_plan::{Physical, Plan, Prepared, Relations, TableAccess};
 use basalt_types::Datum;
 use bytes::Bytes;
 
@@ -86,18 +86,18 @@ impl DeferredLocks {
         bounds: Bounds,
     ) -> SqlResult<DeferredLocks> {
         let whole = &source.statement.access;
-        let access = TableAccess {
-            reads: whole.reads.clone(),
-            direct_reads: whole.direct_reads.clone(),
-            definitions: whole.definitions.clone(),
-            strongest_lock: whole.strongest_lock,
-            changes_only_temporary_tables: whole.changes_only_temporary_tables,
-            ..TableAccess::default()
+        let relations = Relations {
+            reads: whole.relations.reads.clone(),
+            direct_reads: whole.relations.direct_reads.clone(),
+            definitions: whole.relations.definitions.clone(),
+            changes_only_temporary_tables: whole.relations.changes_only_temporary_tables,
+            ..Relations::default()
         };
+        let access = TableAccess { relations, locking: whole.locking, ..TableAccess::default() };
         let no_rows = Plan::Query(Physical::Values { rows: Vec::new() });
         let mut request = source.statement.internal(no_rows, access);
         // A serializable transaction depends only on the columns that the query uses.
-        request.access.columns_read = whole.columns_read.clone();
+        request.access.relations.columns_read = whole.relations.columns_read.clone();
         request.declared_params.clone_from(&source.statement.declared_params);
         let mut locks = DeferredLocks {
             request,
@@ -199,7 +199,7 @@ impl DeferredLocks {
             return Ok(());
         }
         let current = frontend.plan(&self.request.text, &self.request.declared_params).await?;
-        if current.access.definitions == self.request.access.definitions {
+        if current.access.relations.definitions == self.request.access.relations.definitions {
             return Ok(());
         }
         let message = "a table was altered while a cursor was locking its rows";

@@ -24,7 +24,7 @@ use basalt_expr::{Expr, Function, SessionUse};
 use basalt_plan::hosted::HostedPlan;
 use basalt_plan::logical::LockedTable;
 use basalt_plan::physical::LockPhase;
-use basalt_plan::{Physical, Plan, Prepared, TableAccess};
+use basalt_plan::{Physical, Plan, Prepared, SideEffects, TableAccess};
 use basalt_types::{Datum, SqlType};
 
 use crate::context::SessionContext;
@@ -228,17 +228,10 @@ impl DeferredRows {
 /// Returns the accesses of a statement that calls the built-in functions of one with the accesses
 /// `whole`, and reads no table.
 fn access_of_calls(whole: &TableAccess) -> TableAccess {
-    TableAccess {
-        uses_sequences: whole.uses_sequences,
-        advanced_sequences: whole.advanced_sequences.clone(),
-        may_wait: whole.may_wait,
-        has_lasting_effects: whole.has_lasting_effects,
-        notifies: whole.notifies,
-        is_volatile: whole.is_volatile,
-        exports_snapshot: whole.exports_snapshot,
-        reads_channels: whole.reads_channels,
-        ..TableAccess::default()
-    }
+    let SideEffects { is_volatile, exports_snapshot, reads_channels, .. } = whole.effects;
+    let effects =
+        SideEffects { is_volatile, exports_snapshot, reads_channels, ..whole.effects.of_calls() };
+    TableAccess { effects, ..TableAccess::default() }
 }
 
 /// A divided select list.
@@ -364,7 +357,7 @@ impl EagerWork {
             |function: &Function| SessionUse::of(function.name) == Some(SessionUse::Changes);
         let is_effect = context.routines.side_effects.get() != effects_before
             && calls_per_row(query, &volatile_routines(engine, context))
-            || query.access.session_use == Some(SessionUse::Changes)
+            || query.access.effects.session_use == Some(SessionUse::Changes)
                 && calls_per_row(query, &changes);
         (is_effect || query.locks_on_demand(plan)).then_some(EagerWork { rows, is_effect })
     }

@@ -66,7 +66,7 @@ pub(super) async fn run<E: Engine>(
 /// Returns whether `prepared`, which has just succeeded in [`run`], has committed changes.
 pub(super) fn has_committed(context: &SessionContext, prepared: &Prepared) -> bool {
     context.transaction.is_none()
-        && (!prepared.access.writes.is_empty() || context.routines.has_committed.get())
+        && (!prepared.access.relations.writes.is_empty() || context.routines.has_committed.get())
 }
 
 /// Sends up to `wanted` of a statement's `rows`, and returns their number. If the statement
@@ -199,7 +199,7 @@ fn send_routine_notices(client: &mut ClientStream, context: &SessionContext) {
 fn is_plain_query(prepared: &Prepared) -> bool {
     matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
         && prepared.hosted.is_none()
-        && prepared.access.writes.is_empty()
+        && prepared.access.relations.writes.is_empty()
         && !prepared.access.locks_any_rows()
 }
 

@@ -182,7 +182,7 @@ impl<E: Engine> Session<E> {
         portal.state = PortalState::Finished;
         let is_last = self.client.sync_follows().await;
         self.check_standalone(&prepared, false, "cannot be executed within a pipeline")?;
-        if prepared.access.reads_statement_time && self.block.is_some() {
+        if prepared.access.effects.reads_statement_time && self.block.is_some() {
             // The clock stands still during a turn, in which the previous statement may have begun.
             self.client.pause().await?;
         }

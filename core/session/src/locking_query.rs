@@ -157,8 +157,11 @@ impl<'p> LockingQuery<'p> {
         // The calls with side effects are now above the locks, unless a subquery has them.
         if statement.subqueries.is_empty() {
             let access = &mut statement.access;
-            (access.uses_sequences, access.has_lasting_effects, access.notifies) =
-                Default::default();
+            (
+                access.effects.uses_sequences,
+                access.effects.has_lasting_effects,
+                access.effects.notifies,
+            ) = Default::default();
         }
         CandidateQuery { statement, part }
     }

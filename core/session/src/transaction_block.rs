@@ -304,7 +304,7 @@ impl<E: Engine> Session<E> {
         }
         // The end of the block undoes a local setting.
         let needs_block = |prepared: &Prepared| {
-            prepared.access.sets_locally
+            prepared.access.effects.sets_locally
                 || matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound())
         };
         let needs_block = match &prepared.plan {

@@ -211,7 +211,7 @@ impl<'a> StoreReader<'a> {
 
     /// Sets the recorded columns from a statement's `access`.
     pub fn with_access(self, access: &'a TableAccess) -> StoreReader<'a> {
-        self.with_columns(&access.columns_read)
+        self.with_columns(&access.relations.columns_read)
     }
 
     fn columns_of(&self, table: TableId) -> ColumnSet {

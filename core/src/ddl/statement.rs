@@ -150,7 +150,7 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
 /// `SET CONSTRAINTS`, also runs the checks that the statement's coordinator does not keep.
 pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<()> {
     let mut tables: Vec<TableId> = prepared.access.tables().collect();
-    if prepared.access.uses_sequences {
+    if prepared.access.effects.uses_sequences {
         // Which sequences it uses may be known only while it runs.
         owners.with_draft(|draft, ring| {
             let is_sequence =

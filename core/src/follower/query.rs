@@ -23,9 +23,9 @@ use crate::state::{InstanceHandle, State};
 pub fn is_snapshot_query(prepared: &Prepared) -> bool {
     let access = &prepared.access;
     matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
-        && access.writes.is_empty()
-        && !(access.locks_any_rows() || access.has_lasting_effects)
-        && !(access.uses_sequences || access.reads_sequence)
+        && access.relations.writes.is_empty()
+        && !(access.locks_any_rows() || access.effects.has_lasting_effects)
+        && !(access.effects.uses_sequences || access.relations.reads_sequence)
 }
 
 /// Executes a query on this follower against `snapshot`, and sends its result to `sink`. Returns
@@ -203,7 +203,12 @@ impl State {
             return Ok(());
         }
         match self.prepare(context, &prepared.text, &prepared.params) {
-            Ok(current) if current.access.definitions == prepared.access.definitions => Ok(()),
+            Ok(current)
+                if current.access.relations.definitions
+                    == prepared.access.relations.definitions =>
+            {
+                Ok(())
+            }
             _ => Err(SqlError::table_changed()),
         }
     }

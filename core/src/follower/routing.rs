@@ -99,8 +99,8 @@ impl State {
             || !is_snapshot_query(prepared)
             || reads_ring_only(prepared)
             // A function that waits may have effects that cannot be repeated on another replica.
-            || access.may_wait
-            || access.exports_snapshot
+            || access.effects.may_wait
+            || access.effects.exports_snapshot
             // The client has sent the statement to the leader on purpose.
             || access.forward.unwrap_or(settings.routing().forward) == ForwardMode::Off
         {
@@ -143,7 +143,7 @@ impl State {
             *id >= TableId::FIRST_USER && table.is_none_or(|table| table.sequence().is_none())
         };
         let is_query = matches!(prepared.plan, Plan::Query(_) | Plan::Point(_));
-        is_query && prepared.access.reads.iter().any(is_table)
+        is_query && prepared.access.relations.reads.iter().any(is_table)
     }
 
     /// Returns the followers of `group` on which to try a statement of `context`, in order.
@@ -180,7 +180,7 @@ impl State {
                 return None;
             }
             // A volatile statement is routed only once, by the random numbers that it then uses.
-            None if statement.prepared.access.is_volatile => return Some(Poll::Pending),
+            None if statement.prepared.access.effects.is_volatile => return Some(Poll::Pending),
             None => match self.route(&statement) {
                 Route::Several => return Some(Poll::Pending),
                 Route::One(group)
@@ -196,7 +196,10 @@ impl State {
             return Some(Poll::Pending);
         }
         // A session's first notification must wait to be admitted.
-        if target.follower != own_id || !is_snapshot_query(prepared) || prepared.access.notifies {
+        if target.follower != own_id
+            || !is_snapshot_query(prepared)
+            || prepared.access.effects.notifies
+        {
             return Some(Poll::Pending);
         }
         target.begin_attempt(context.transaction.as_deref());
@@ -357,7 +360,7 @@ impl<'a> FollowerRouter<'a> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         target.begin_attempt(call.context.transaction.as_deref());
         let is_local = target.follower == instance.borrow().instance_id();
-        if !is_local || call.prepared.access.may_wait {
+        if !is_local || call.prepared.access.effects.may_wait {
             // The session's next read must not see an older state than this statement did.
             call.context.reads.ticket.set(None);
         }

@@ -24,7 +24,7 @@ impl State {
         context: &SessionContext,
     ) -> SqlResult<()> {
         let command = write_command(&prepared.plan);
-        let writes = command.is_some() || !prepared.access.writes.is_empty();
+        let writes = command.is_some() || !prepared.access.relations.writes.is_empty();
         match writes && self.is_read_only_for(context) && !is_allowed(prepared) {
             true => Err(read_only_error(command.unwrap_or("this statement"))),
             false => Ok(()),
@@ -54,6 +54,6 @@ pub fn is_allowed(prepared: &Prepared) -> bool {
                 .all(|of| is_temporary(if of.schema.is_empty() { &of.name } else { &of.schema }))
         }
         Plan::Ddl(ddl, _) => ddl.replication().is_some() || ddl.temporary.is_some(),
-        _ => prepared.access.changes_only_temporary_tables,
+        _ => prepared.access.relations.changes_only_temporary_tables,
     }
 }

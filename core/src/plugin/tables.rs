@@ -95,7 +95,7 @@ fn find_table(host: &mut SqlHost<'_>, name: &str, columns: &[String]) -> SqlResu
     let query = host.prepare(&format!("SELECT {} FROM {quoted}", columns.join(", ")), &[])?;
     let state = host.instance.borrow();
     let ring = state.ring_for(&host.context)?;
-    let read = query.access.direct_reads.iter().filter_map(|id| ring.catalog.by_id(*id));
+    let read = query.access.relations.direct_reads.iter().filter_map(|id| ring.catalog.by_id(*id));
     let mut named = read.filter(|table| table.name == name.name && table.has_rows());
     named.next().cloned().ok_or_else(|| {
         SqlError::new(SqlState::WrongObjectType, format!("\"{}\" is not a table", name.name))

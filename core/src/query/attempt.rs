@@ -125,8 +125,8 @@ impl<'a> StatementAttempt<'a> {
         lock_owner: Option<TransactionId>,
     ) -> SqlResult<StatementAttempt<'a>> {
         let Statement { prepared, context, .. } = statement;
-        if prepared.access.reads_sequence {
-            state.show_sequences(&prepared.access.reads)?;
+        if prepared.access.relations.reads_sequence {
+            state.show_sequences(&prepared.access.relations.reads)?;
         }
         let reads_user_tables = !planning::reads_ring_only(prepared);
         let transaction_progress = context.transaction.as_ref().filter(|_| reads_user_tables);
@@ -137,7 +137,7 @@ impl<'a> StatementAttempt<'a> {
             None => None,
         };
         if let Some(progress) = transaction_progress {
-            state.transactions.use_sequences(progress, &prepared.access.advanced_sequences);
+            state.transactions.use_sequences(progress, &prepared.access.effects.advanced_sequences);
         }
         state.check_local_global_writes(&prepared.access, transaction_progress)?;
         let constraint_modes = transaction_progress
@@ -188,11 +188,12 @@ impl<'a> StatementAttempt<'a> {
             Execution::new(statement.prepared, statement.params, state.statement_memory())?;
         let access = &statement.prepared.access;
         let store = state.shard.as_ref().map(|shard| &shard.store);
-        let store = store.filter(|store| store.has_cold_tables() && !access.writes.is_empty());
+        let store =
+            store.filter(|store| store.has_cold_tables() && !access.relations.writes.is_empty());
         let uses_cold_table =
             store.is_some_and(|store| access.tables().any(|id| store.is_cold(id)));
         Ok(StatementAttempt {
-            validates_reads: access.may_wait || uses_cold_table || access.has_packed_rows,
+            validates_reads: access.effects.may_wait || uses_cold_table || access.has_packed_rows,
             statement,
             execution: Some(execution.constraint_modes(constraint_modes)),
             time: state.now.wall.since_2000(),
@@ -246,7 +247,7 @@ impl<'a> StatementAttempt<'a> {
         // against the writes that commit while the statement waits.
         let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
         let touches = &prepared.access;
-        let locks_rows = touches.locks_any_rows() || touches.locks_conflicts;
+        let locks_rows = touches.locks_any_rows() || touches.locking.locks_conflicts;
         let needs_overlay = has_prepared || self.validates_reads || locks_rows;
         let empty = || TxnOverlay::new(&state.query.empty_write_buffer, &self.reads);
         let overlay = own.or_else(|| needs_overlay.then(empty));
@@ -331,7 +332,7 @@ impl State {
     pub fn table_versions(&self, attempt: &StatementAttempt<'_>) -> Vec<Option<u64>> {
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let touches = &attempt.statement.prepared.access;
-        let tables = touches.reads.iter().chain(&touches.writes);
+        let tables = touches.relations.reads.iter().chain(&touches.relations.writes);
         tables.map(|table| store.and_then(|store| store.definition_epoch(*table))).collect()
     }
 
@@ -359,7 +360,7 @@ impl State {
     pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
         let Some(shard) = &self.shard else { return true };
         let touches = &attempt.statement.prepared.access;
-        let mut tables = touches.reads.iter().chain(&touches.writes);
+        let mut tables = touches.relations.reads.iter().chain(&touches.relations.writes);
         let is_written = tables.any(|table| shard.store.newest_write(*table) > attempt.read_ts);
         let is_read_committed = attempt.transaction.is_some_and(|own| own.is_read_committed);
         let has_valid_reads = || {

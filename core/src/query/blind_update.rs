@@ -46,7 +46,7 @@ fn is_blind(prepared: &Prepared) -> bool {
         && update.policies.is_empty()
         && prepared.subqueries.is_empty()
         && prepared.foreign_keys.is_none()
-        && !access.is_volatile
+        && !access.effects.is_volatile
         && update.assignments.iter().all(|(column, value)| is_adjustment(value, *column))
         && !update.table.primary_key.iter().any(|column| is_assigned(*column))
         && !unique.flat_map(|index| &index.columns).any(|key| is_assigned(key.column))

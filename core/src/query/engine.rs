@@ -438,7 +438,7 @@ impl State {
         call: &Call<'_>,
         began: Mono,
     ) -> Outcome {
-        let writes = !call.prepared.access.writes.is_empty();
+        let writes = !call.prepared.access.relations.writes.is_empty();
         self.monitor.collector.record_statement(self.now.mono, began, wait, writes);
         self.record_local_statement(call);
         Outcome {
@@ -484,7 +484,7 @@ fn leave_snapshot_to_write(call: &Call<'_>) {
 
 /// Returns whether a locking clause could find the locks of a transaction that has just ended.
 fn may_overtake_releases(state: &State, prepared: &Prepared) -> bool {
-    prepared.access.strongest_lock.is_some() && state.has_unsent_releases()
+    prepared.access.locking.strongest_lock.is_some() && state.has_unsent_releases()
 }
 
 /// Returns whether the statement's result could contradict the earlier reads of its transaction.
@@ -595,7 +595,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
     };
     let state = &mut *instance.borrow_mut();
     state.monitor.collector.record_statement(state.now.mono, began, None, false);
-    if call.prepared.access.notifies
+    if call.prepared.access.effects.notifies
         && call.context.transaction.is_none()
         && let Err(error) = &outcome.result
         && error.state == SqlState::TransactionResolutionUnknown
@@ -614,7 +614,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
 fn only_appends(prepared: &Prepared) -> bool {
     let Plan::Insert(insert) = &prepared.plan else { return false };
     let (table, access) = (&insert.table, &prepared.access);
-    access.reads.is_empty()
+    access.relations.reads.is_empty()
         && prepared.subqueries.is_empty()
         && prepared.foreign_keys.is_none()
         && table.primary_key.iter().any(|column| table.columns[usize::from(*column)].hidden)
@@ -623,7 +623,7 @@ fn only_appends(prepared: &Prepared) -> bool {
 
 /// Returns whether `call` may send the first notification of its session.
 fn needs_admission(call: &Call<'_>) -> bool {
-    call.prepared.access.notifies && !call.context.channels.may_notify()
+    call.prepared.access.effects.notifies && !call.context.channels.may_notify()
 }
 
 /// Runs the statement of `call` [wherever its rows are](steps::run), records its side
@@ -661,7 +661,7 @@ async fn run_and_finish(
     {
         boxed(|| effects.after_failure(instance, call.context, error)).await;
     }
-    if call.prepared.access.has_lasting_effects {
+    if call.prepared.access.effects.has_lasting_effects {
         boxed(|| effects.finish_unlocks(instance, call.context)).await;
     }
     let Some(transaction) = &call.context.transaction else {

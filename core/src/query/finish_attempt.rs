@@ -59,7 +59,7 @@ impl State {
         if attempt.snapshot_pin.is_some() {
             // No transaction was prepared on these tables in the first slice. A reader's snapshot
             // is unaffected by later ones, but a writer must wait for them.
-            let writes = !attempt.statement.prepared.access.writes.is_empty();
+            let writes = !attempt.statement.prepared.access.relations.writes.is_empty();
             return tables
                 .filter(|_| writes && !has_more_slices)
                 .find_map(|t| shard.ledger.writer_to(t));
@@ -128,7 +128,8 @@ impl State {
     fn lock_preceding_rows(&mut self, attempt: &StatementAttempt<'_>, requests: &[LockRequest]) {
         let locker = attempt.transaction.map(Locker::for_statement);
         let locker = locker.or(attempt.lock_owner.map(Locker::for_autocommit));
-        if let (Some(locker), Some(_)) = (locker, attempt.statement.prepared.access.strongest_lock)
+        if let (Some(locker), Some(_)) =
+            (locker, attempt.statement.prepared.access.locking.strongest_lock)
         {
             let rows = requests.iter().take(TURN_ROWS).filter(|row| bucket_of(&row.key).is_some());
             self.transactions.locks.acquire_until_conflict(rows.cloned(), locker);
@@ -426,7 +427,7 @@ pub async fn commit_large(
     interrupt: &Interrupt,
 ) -> AttemptOutcome {
     let touches = &attempt.statement.prepared.access;
-    let tables = touches.reads.iter().chain(&touches.writes).copied().collect();
+    let tables = touches.relations.reads.iter().chain(&touches.relations.writes).copied().collect();
     let ended = match LargeCommit::begin(instance, tables, interrupt).await {
         Ok(_) if instance.borrow().is_outdated(&attempt) => return AttemptOutcome::Outdated,
         // One check suffices, because no bucket migrates while the tables are locked.

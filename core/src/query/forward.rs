@@ -40,7 +40,14 @@ pub fn build_request(
     call: &Call<'_>,
     effects: &SideEffects,
 ) -> SqlResult<RequestKind> {
-    if call.prepared.access.reads.iter().any(|table| SESSION_TABLE_OIDS.contains(&table.0)) {
+    if call
+        .prepared
+        .access
+        .relations
+        .reads
+        .iter()
+        .any(|table| SESSION_TABLE_OIDS.contains(&table.0))
+    {
         let feature =
             "reading the session's prepared statements or cursors in a forwarded statement";
         return Err(
@@ -70,7 +77,7 @@ pub fn build_request(
         settings.push((IN_HOT_STANDBY.to_owned(), "on".to_owned()));
     }
     // A plan does not cover the statements of the routines that it calls.
-    let reads_channels = call.prepared.access.reads_channels || needs_host(call.prepared);
+    let reads_channels = call.prepared.access.effects.reads_channels || needs_host(call.prepared);
     let channels = if reads_channels { call.context.channels.names() } else { Vec::new() };
     ForwardedState { statement_time: call.context.statement_time, channels }
         .append_to(&mut settings);
@@ -82,7 +89,7 @@ pub fn build_request(
         search_path: call.context.search_path.to_vec(),
         settings,
         backend_pid: call.context.values.backend_pid,
-        definitions: call.prepared.access.definitions.clone(),
+        definitions: call.prepared.access.relations.definitions.clone(),
         transaction: call
             .context
             .transaction
@@ -91,6 +98,7 @@ pub fn build_request(
         sequences: call
             .prepared
             .access
+            .effects
             .uses_sequences
             .then(|| call.context.sequences.borrow().clone()),
         random_seed: effects.random.seed(),
@@ -228,7 +236,7 @@ async fn run_request(
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let types = columns.iter().map(|column| column.ty).collect();
     let rows = RefCell::new(ResultWriter::new(types, instance.borrow().spool_space().spool()));
-    let sequences = prepared.access.uses_sequences.then_some(&*context.sequences);
+    let sequences = prepared.access.effects.uses_sequences.then_some(&*context.sequences);
     let statement = Statement {
         prepared: &prepared,
         params: &params,
@@ -252,7 +260,8 @@ async fn run_request(
     }
     Ok(Some(match result {
         Ok(tag) => {
-            let commits = forwarded.transaction.is_none() && !prepared.access.writes.is_empty();
+            let commits =
+                forwarded.transaction.is_none() && !prepared.access.relations.writes.is_empty();
             let sequences = sequences.map(|sequences| sequences.borrow().clone());
             let rows = rows.into_inner();
             let mut pending =
@@ -302,7 +311,9 @@ pub async fn plan_forwarded(
 ) -> SqlResult<Arc<Prepared>> {
     catch_up(instance, interrupt).await?;
     match instance.borrow_mut().prepare(context, &forwarded.sql, types) {
-        Ok(prepared) if prepared.access.definitions == forwarded.definitions => Ok(prepared),
+        Ok(prepared) if prepared.access.relations.definitions == forwarded.definitions => {
+            Ok(prepared)
+        }
         Err(error) if !depends_on_schema(&error) => Err(error),
         _ => {
             basalt_runtime::sometimes!("statement: sender has a different catalog");

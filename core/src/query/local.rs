@@ -75,7 +75,7 @@ pub fn try_run(
 
 /// Returns whether `statement` is expected to wait, so that [`try_attempt`] could not complete it.
 pub fn needs_fiber(statement: Statement<'_>) -> bool {
-    statement.prepared.access.may_wait || statement.reads_activity()
+    statement.prepared.access.effects.may_wait || statement.reads_activity()
 }
 
 /// Tries to complete a new `attempt` within the current turn, as [`try_run`] does.
@@ -191,13 +191,13 @@ pub async fn run(
         if let Err(error) = instance.borrow().check_definitions(statement.prepared, context) {
             return Some((Err(error), None));
         }
-        let writes = !statement.prepared.access.writes.is_empty();
+        let writes = !statement.prepared.access.relations.writes.is_empty();
         if writes && outdated >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
             exclusive = Some(instance.borrow_mut().lock_exclusively(statement.prepared));
         }
         let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
         let outcome = run_once(instance, statement, locker, interrupt, sink).await;
-        if statement.prepared.access.may_wait {
+        if statement.prepared.access.effects.may_wait {
             // The time that its functions have waited does not count toward the timeout.
             deadline = instance.borrow().now.mono + timeout;
         }
@@ -249,7 +249,7 @@ pub async fn run(
             // An autocommit statement needs an owner for the rows that it holds while it waits.
             AttemptOutcome::Blocked(_)
                 if locker.or(transaction).is_none()
-                    && statement.prepared.access.strongest_lock.is_some() =>
+                    && statement.prepared.access.locking.strongest_lock.is_some() =>
             {
                 locks = Some(StatementLocks::new(instance, statement.context));
             }

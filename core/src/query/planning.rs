@@ -179,14 +179,15 @@ impl State {
             checks_function_bodies: context.settings.borrow().checks_function_bodies(),
         };
         let mut plan = prepare(&parsed.stmt, &parsed.source(sql), bind, key.params.clone())?;
-        ring.catalog.check_statement(context.user, &plan.access.required)?;
+        ring.catalog.check_statement(context.user, &plan.access.relations.required)?;
         plan.text = key.text.clone();
         plan.query_id = basalt_parser::query_id(sql);
         plan.access.forward = parsed.forward;
         plan.access.is_replica_session = key.is_replica_session;
         if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
             let committed = self.committed_catalog(context.database)?;
-            plan.access.definition_reads = DefinitionReads::new(catalog.lookups.take(), &committed);
+            plan.access.relations.definition_reads =
+                DefinitionReads::new(catalog.lookups.take(), &committed);
         }
         Ok(plan)
     }
@@ -267,9 +268,9 @@ pub fn reads_ring_only(prepared: &Prepared) -> bool {
     let touches = &prepared.access;
     // `SET CONSTRAINTS` must run where the transaction's deferred checks are stored.
     !is_set_constraints(prepared)
-        && touches.writes.is_empty()
-        && !touches.uses_sequences
-        && touches.reads.iter().all(is_virtual)
+        && touches.relations.writes.is_empty()
+        && !touches.effects.uses_sequences
+        && touches.relations.reads.iter().all(is_virtual)
 }
 
 /// Returns whether the statement is `SET CONSTRAINTS`.
@@ -375,7 +376,7 @@ fn is_allowed_during_restore(prepared: &Prepared, catalog: &Catalog) -> bool {
         plan => {
             basalt_session::write_command(plan).is_none()
                 && prepared.access.tables().all(|table| catalog.by_id(table).is_none())
-                && !prepared.access.uses_sequences
+                && !prepared.access.effects.uses_sequences
         }
     }
 }

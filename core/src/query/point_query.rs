@@ -36,7 +36,7 @@ impl State {
             None => self.point(plan, call.params, Timestamp::MAX, sink),
             // The general path also compares the transaction's earlier reads with prepared writes.
             Some(_) if self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) => None,
-            Some(_) if touches.locks_any_rows() || touches.reads_sequence => None,
+            Some(_) if touches.locks_any_rows() || touches.relations.reads_sequence => None,
             Some(transaction) => self.point_in_transaction(transaction, plan, call, sink),
         }
     }
@@ -114,7 +114,7 @@ impl State {
         let own = self.transactions.overlay(&progress, &reads);
         let reader =
             StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at).with_overlay(own);
-        let reader = reader.with_columns(&call.prepared.access.columns_read);
+        let reader = reader.with_columns(&call.prepared.access.relations.columns_read);
         let sent = reader.point(plan, call.params, &mut self.query.resources.key, sink);
         let observed = reader.observed();
         let is_done = sent.is_ok() || reader.take_wait().is_none();

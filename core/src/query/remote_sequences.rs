@@ -227,7 +227,7 @@ impl State {
         }
         let context = self.forwarded_context(&forwarded)?;
         let prepared = self.prepare(&context, &forwarded.sql, &[])?;
-        forwarded.definitions.clone_from(&prepared.access.definitions);
+        forwarded.definitions.clone_from(&prepared.access.relations.definitions);
         Ok((group, forwarded))
     }
 }

@@ -58,7 +58,7 @@ impl State {
     pub fn may_be_local(&self, statement: &Statement<'_>) -> bool {
         let own = self.own_group();
         let route = self.route_with(statement, || match &statement.context.transaction {
-            _ if statement.prepared.access.is_volatile => Route::Several,
+            _ if statement.prepared.access.effects.is_volatile => Route::Several,
             Some(transaction) if !transaction.has_participant(own) => self.predict_route(statement),
             _ => Route::One(own),
         });
@@ -258,12 +258,12 @@ impl State {
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
         let time = self.now.wall.since_2000();
-        if statement.prepared.access.is_volatile {
+        if statement.prepared.access.effects.is_volatile {
             statement.side_effects.random.start_from(&self.query.resources.rng);
         }
         // Each execution must start with the first of the prefetched sequence values.
         let rewind_sequences = || {
-            if statement.prepared.access.uses_sequences {
+            if statement.prepared.access.effects.uses_sequences {
                 statement.side_effects.current().remote_sequences.clear();
             }
         };
@@ -280,7 +280,7 @@ impl State {
 /// Returns whether the statement uses sequences without having taken their values, any of which may
 /// determine a row's bucket.
 fn lacks_sequence_values(statement: &Statement<'_>) -> bool {
-    statement.prepared.access.uses_sequences
+    statement.prepared.access.effects.uses_sequences
         && statement.side_effects.sequence_values.borrow().is_empty()
 }
 

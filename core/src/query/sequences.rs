@@ -155,7 +155,7 @@ impl CallContext<'_> {
         self.with_state(|state| state.check_sequence_unchanged(context, id))?;
         // A distributed statement passes a literal name to the owner of the sequence.
         if matches!(self.mode, CallMode::DryRun(_) | CallMode::Distributed(..))
-            || prepared.access.advanced_sequences.contains(&id)
+            || prepared.access.effects.advanced_sequences.contains(&id)
         {
             return Ok(false);
         }

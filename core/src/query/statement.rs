@@ -54,13 +54,18 @@ impl Statement<'_> {
 
     /// Returns whether the statement reads a view of the sessions on all instances.
     pub fn reads_activity(&self) -> bool {
-        self.prepared.access.reads.iter().any(|table| ACTIVITY_TABLE_OIDS.contains(&table.0))
+        self.prepared
+            .access
+            .relations
+            .reads
+            .iter()
+            .any(|table| ACTIVITY_TABLE_OIDS.contains(&table.0))
     }
 
     /// Returns the number of statements that each instance must report, or `None` if the statement
     /// reads no view of the statistics.
     fn statements_read(&self) -> Option<u32> {
-        let needed = self.prepared.access.reads.iter().map(|table| match table.0 {
+        let needed = self.prepared.access.relations.reads.iter().map(|table| match table.0 {
             PG_STAT_STATEMENTS => Some(STATEMENTS_MAX as u32),
             PG_STAT_STATEMENTS_INFO | BASALT_STAT_HOT_BUCKETS => Some(0),
             _ => None,
@@ -70,7 +75,7 @@ impl Statement<'_> {
 
     /// Returns the rows of `pg_settings` if the statement reads that view, and no rows otherwise.
     pub fn setting_rows(&self) -> Vec<SettingRow> {
-        if self.prepared.access.reads.contains(&TableId(PG_SETTINGS)) {
+        if self.prepared.access.relations.reads.contains(&TableId(PG_SETTINGS)) {
             return self.context.settings.borrow().rows();
         }
         Vec::new()

@@ -103,8 +103,8 @@ pub(super) async fn run(
         let owners = Owners { instance, transaction, interrupt: call.interrupt };
         boxed(|| ddl::statement::prepare_for(owners, call.prepared)).await?;
     }
-    if access.uses_sequences {
-        for sequence in &access.advanced_sequences {
+    if access.effects.uses_sequences {
+        for sequence in &access.effects.advanced_sequences {
             instance.borrow().check_sequence_unchanged(call.context, *sequence)?;
         }
         boxed(|| sequence_prefetch::run(instance, statement, call.interrupt)).await?;
@@ -113,8 +113,8 @@ pub(super) async fn run(
     let timeout = instance.borrow().config.times.leader_wait_timeout;
     let attempts = Attempts {
         may_use_followers: followers.is_some(),
-        stays_here: access.has_lasting_effects || access.is_internal,
-        commits: !access.writes.is_empty() && call.context.transaction.is_none(),
+        stays_here: access.effects.has_lasting_effects || access.is_internal,
+        commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
         deadline: instance.borrow().now.mono + timeout,
         ..Attempts::default()
     };
@@ -352,7 +352,7 @@ impl State {
         call: &Call<'_>,
     ) -> Option<CommitBarrier> {
         let index = (*wait)?;
-        let writes = !call.prepared.access.writes.is_empty();
+        let writes = !call.prepared.access.relations.writes.is_empty();
         let commits = writes && result.is_ok() && call.context.transaction.is_none();
         let reason = if commits { WaitReason::Commit } else { WaitReason::Read };
         Some(self.commit_barrier_at(index, reason))
@@ -381,7 +381,7 @@ fn process_response(
         Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
         None => Err(SqlError::internal("unknown command tag in response")),
     });
-    let writes = !call.prepared.access.writes.is_empty();
+    let writes = !call.prepared.access.relations.writes.is_empty();
     let Some(transaction) = &call.context.transaction else {
         return if writes { done.map_err(|_| outcome_unknown()) } else { done };
     };

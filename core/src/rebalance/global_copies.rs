@@ -96,9 +96,9 @@ impl State {
         let Some(ring) = &self.ring else { return false };
         let is_global =
             |id: &TableId| ring.state.catalog.by_id(*id).is_some_and(|table| table.is_global());
-        access.writes.iter().any(is_global)
-            || access.row_lock_mode().is_some_and(locks_all_copies)
-                && access.reads.iter().any(is_global)
+        access.relations.writes.iter().any(is_global)
+            || access.locking.strongest_lock.is_some_and(locks_all_copies)
+                && access.relations.reads.iter().any(is_global)
     }
 
     /// Checks that a statement with `access` can run on this replica set alone, as far as global

@@ -593,7 +593,7 @@ impl SqlHost<'_> {
     ) -> SqlResult<u64> {
         transaction.enter_statement(transaction.is_read_committed());
         // A routed statement returns to its session before it runs such a function.
-        if prepared.access.may_wait && !self.context.is_remote {
+        if prepared.access.effects.may_wait && !self.context.is_remote {
             transaction.routines.update(|state| RoutineState { has_side_effects: true, ..state });
         }
         let count = self.run_statement(prepared, params, rows)?;
@@ -713,7 +713,7 @@ impl Host for SqlHost<'_> {
                 return self.run_nested_call(prepared, plan, params, rows).map(|()| 0);
             }
             Plan::Query(_) | Plan::Point(_)
-                if self.inherits_snapshot() && prepared.access.writes.is_empty() =>
+                if self.inherits_snapshot() && prepared.access.relations.writes.is_empty() =>
             {
                 if prepared.hosted.is_none() {
                     return self.read_snapshot(prepared, params, rows);

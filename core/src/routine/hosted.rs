@@ -138,7 +138,13 @@ impl SqlHost<'_> {
             }
             let transaction = self.context.transaction.as_deref();
             let (user, database) = (self.context.user, self.context.database);
-            self.engine().redact(user, database, transaction, &prepared.access.required, error)
+            self.engine().redact(
+                user,
+                database,
+                transaction,
+                &prepared.access.relations.required,
+                error,
+            )
         })
     }
 
@@ -146,7 +152,7 @@ impl SqlHost<'_> {
     /// internal statements have read their rows.
     fn check_own_definitions(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.block_on(wait_for_known_catalog(self.instance, self.interrupt))?;
-        let reads = &prepared.access.definition_reads;
+        let reads = &prepared.access.relations.definition_reads;
         let catalog = self.instance.borrow().committed_catalog(self.context.database)?;
         if !self.transaction()?.is_read_committed() && !reads.hold_in(&catalog) {
             // The statement is rolled back, so it can be planned again.
@@ -187,7 +193,11 @@ impl SqlHost<'_> {
         };
         let state = self.instance.borrow();
         let ring = state.ring_for(&self.context)?;
-        let read = self.frames.statements.iter().flat_map(|running| &running.access.direct_reads);
+        let read = self
+            .frames
+            .statements
+            .iter()
+            .flat_map(|running| &running.access.relations.direct_reads);
         let mut tables =
             self.frames.tables_in_use.iter().chain(read.filter_map(|id| ring.catalog.by_id(*id)));
         let Some(table) = tables.find(is_affected) else { return Ok(()) };
@@ -257,7 +267,7 @@ impl SqlHost<'_> {
         let expr = query
             .sole_expression()
             .ok_or_else(|| SqlError::internal("the query is not an expression"))?;
-        self.read_definitions(&query.access.definition_reads)?;
+        self.read_definitions(&query.access.relations.definition_reads)?;
         if query.hosted.is_some() {
             return self.with_snapshot(None, &mut |host| {
                 host.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval))
@@ -351,7 +361,7 @@ impl SqlHost<'_> {
         let is_written = |table: &TableRef| {
             let mut tables = table.partitioning.ancestors.iter().chain([&table.id]);
             matches!(statement.plan, Plan::Ddl(..) | Plan::Call(_) | Plan::Session(_))
-                || tables.any(|id| statement.access.writes.contains(id))
+                || tables.any(|id| statement.access.relations.writes.contains(id))
         };
         self.frames.has_nested_writes |= self.frames.tables_in_use.iter().any(is_written);
     }
@@ -416,24 +426,10 @@ impl Callbacks<'_, '_> {
 
     /// Calls a built-in function that has side effects, as an internal statement.
     fn call_volatile(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
-        let TableAccess {
-            uses_sequences,
-            may_wait,
-            has_lasting_effects,
-            notifies,
-            exports_snapshot,
-            ..
-        } = self.prepared.access;
-        let access = TableAccess {
-            uses_sequences,
-            may_wait,
-            has_lasting_effects,
-            notifies,
-            exports_snapshot,
-            advanced_sequences: self.prepared.access.advanced_sequences.clone(),
-            is_volatile: true,
-            ..TableAccess::default()
-        };
+        let whole = &self.prepared.access.effects;
+        let mut access = TableAccess { effects: whole.of_calls(), ..TableAccess::default() };
+        access.effects.is_volatile = true;
+        access.effects.exports_snapshot = whole.exports_snapshot;
         let args = args
             .iter()
             .zip(function.args)

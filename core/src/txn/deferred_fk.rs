@@ -108,7 +108,7 @@ pub async fn check_if(
     let deadline = instance.borrow().leader_wait_deadline();
     let waiter = WaitingSession { pid: 0, timeout_ms: None };
     let mut access = TableAccess::default();
-    checks.iter().for_each(|pending| pending.add_columns_to(&mut access.columns_read));
+    checks.iter().for_each(|pending| pending.add_columns_to(&mut access.relations.columns_read));
     let executor = RemoteExecutor { instance, transaction, access: &access, waiter, interrupt };
     transaction.begin_statement();
     loop {

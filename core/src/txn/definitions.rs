@@ -56,7 +56,7 @@ fn fail(outcome: &mut Outcome, rows: &mut dyn RowSink, error: SqlError) {
 /// Returns whether `call` uses a definition that may be newer than its transaction's snapshot. It must
 /// then end with [`finish_statement`].
 pub fn may_postdate_snapshot(call: &Call<'_>) -> bool {
-    let reads = &call.prepared.access.definition_reads;
+    let reads = &call.prepared.access.relations.definition_reads;
     tracking(call.context, reads).is_some_and(|transaction| {
         let known = transaction.definitions.borrow();
         known.as_ref().is_some_and(|known| !known.is_fixed && !reads.held_in(&known.snapshot))
@@ -81,7 +81,7 @@ pub async fn finish_statement(
         let error = if error.retry_reason.is_some() { concurrent_change() } else { error };
         return fail(outcome, rows, error);
     }
-    if tracking(call.context, &call.prepared.access.definition_reads).is_some()
+    if tracking(call.context, &call.prepared.access.relations.definition_reads).is_some()
         && depends_on_plan(outcome)
         && !reads_ring_only(call.prepared)
         && let Err(error) = wait_for_known_catalog(instance, call.interrupt).await
@@ -109,7 +109,7 @@ impl State {
         outcome: &mut Outcome,
         rows: &mut dyn RowSink,
     ) {
-        let reads = &call.prepared.access.definition_reads;
+        let reads = &call.prepared.access.relations.definition_reads;
         if call.context.transaction.is_some()
             && depends_on_plan(outcome)
             && let Err(error) = self.read_definitions(call.context, reads)
@@ -205,7 +205,7 @@ impl State {
         prepared: &Prepared,
         context: &SessionContext,
     ) -> SqlResult<()> {
-        let reads = &prepared.access.definition_reads;
+        let reads = &prepared.access.relations.definition_reads;
         if prepared.catalog_version == self.known_catalog_version()
             || context.transaction.is_some()
             || reads.is_empty()

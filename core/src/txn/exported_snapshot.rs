@@ -20,7 +20,8 @@ const ATTEMPTS_MAX: u32 = 20;
 /// Returns the transaction of `call` if the statement exports its snapshot but it has none yet.
 pub fn pending_export<'c>(call: &'c Call<'_>) -> Option<&'c Transaction> {
     let transaction = call.context.transaction.as_deref()?;
-    let is_pending = call.prepared.access.exports_snapshot && !transaction.has_global_snapshot();
+    let is_pending =
+        call.prepared.access.effects.exports_snapshot && !transaction.has_global_snapshot();
     is_pending.then_some(transaction)
 }
 

@@ -25,9 +25,9 @@ pub type TableUse = (TableId, TableLockMode);
 /// Returns the tables that a statement uses, each with its implicit lock mode.
 pub fn uses_of(access: &TableAccess) -> impl Iterator<Item = TableUse> + Clone {
     let read = if access.locks_any_rows() { TableLockMode::RowShare } else { TableLockMode::Read };
-    let writes = access.writes.iter().chain(&access.advanced_sequences);
+    let writes = access.relations.writes.iter().chain(&access.effects.advanced_sequences);
     let writes = writes.map(|table| (*table, TableLockMode::RowExclusive));
-    writes.chain(access.reads.iter().map(move |table| (*table, read)))
+    writes.chain(access.relations.reads.iter().map(move |table| (*table, read)))
 }
 
 impl State {

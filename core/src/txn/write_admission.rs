@@ -77,11 +77,12 @@ impl State {
     pub fn write_delay(&self, prepared: &Prepared) -> Option<WriteDelay> {
         let access = &prepared.access;
         // A large commit checks for row locks only once, so it would overwrite rows locked later.
-        if access.locks_any_rows() && access.reads.iter().any(|table| self.is_table_locked(*table))
+        if access.locks_any_rows()
+            && access.relations.reads.iter().any(|table| self.is_table_locked(*table))
         {
             return Some(WriteDelay::LargeTransaction);
         }
-        self.write_delay_for_tables(&access.writes)
+        self.write_delay_for_tables(&access.relations.writes)
     }
 
     /// Returns the reason that writes to the tables `writes` must wait, or `None` if they may

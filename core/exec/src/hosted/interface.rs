@@ -256,7 +256,8 @@ impl PendingWrites {
         target: ConflictTarget,
         is_ahead: bool,
     ) -> Arc<Prepared> {
-        let mut access = TableAccess { locks_conflicts: true, ..TableAccess::default() };
+        let mut access = TableAccess::default();
+        access.locking.locks_conflicts = true;
         access.add_with_indexes(&table.table, true);
         let step = Step::Upsert { table: table.clone(), rows, target, is_ahead };
         Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))

@@ -76,7 +76,7 @@ impl<'p> DmlExec<'p> {
             Plan::Insert(insert @ Insert { table, layout, checks, .. }) => {
                 // The `INSTEAD OF` triggers of a view know nothing of conflicts.
                 let target = insert
-                    .conflict_target(writes.prepared.access.locks_conflicts)
+                    .conflict_target(writes.prepared.access.locking.locks_conflicts)
                     .filter(|_| table.view().is_none());
                 let command = target.map_or(Command::Insert, |key| Command::Upsert(insert, key));
                 let rules = RowRules::new(table, layout, checks);

@@ -28,7 +28,10 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        if self.hosted.is_none() || rows.len() < 2 || !writes.prepared.access.calls.is_empty() {
+        if self.hosted.is_none()
+            || rows.len() < 2
+            || !writes.prepared.access.relations.calls.is_empty()
+        {
             return Ok(());
         }
         let mut batches = BTreeMap::<Option<usize>, Vec<Row>>::new();

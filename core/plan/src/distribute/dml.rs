@@ -131,7 +131,7 @@ impl Planner<'_> {
             && prepared.plan.row_queries().next().is_none()
             && prepared.subqueries.iter().all(|subquery| matches!(subquery.plan, Plan::Query(_)))
             && modification.is_local()
-            && prepared.access.writes.iter().copied().all(is_locally_written)
+            && prepared.access.relations.writes.iter().copied().all(is_locally_written)
             && related().all(|related| are_mobile(&related.checks))
             && references
                 .is_none_or(|plan| plan.keys.iter().all(|key| self.is_local_key(plan, key)));

@@ -165,8 +165,8 @@ impl EncodedFragment {
             analyze: None,
         };
         tables.iter().for_each(|table| statement.access.read(table.id));
-        statement.access.writes = written_tables(&statement);
-        statement.access.columns_read = ColumnsRead::for_statement(&statement);
+        statement.access.relations.writes = written_tables(&statement);
+        statement.access.relations.columns_read = ColumnsRead::for_statement(&statement);
         Ok(Fragment { statement, output, bindings })
     }
 }

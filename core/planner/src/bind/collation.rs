@@ -41,7 +41,7 @@ impl Binder<'_> {
                 format!("collation \"{}\" for encoding \"UTF8\" does not exist", name.display());
             return Err(SqlError::new(SqlState::UndefinedObject, message));
         };
-        self.access.definitions.push(found.version);
+        self.access.relations.definitions.push(found.version);
         self.record_reference(name, def.oid);
         Ok(Collation::intern(def.clone()))
     }

@@ -30,7 +30,7 @@ impl Binder<'_> {
             Relation::Table(table) => {
                 check_writable(&table)?;
                 if table.query().is_some() {
-                    self.access.changes_view = Some(table.name.clone());
+                    self.access.relations.changes_view = Some(table.name.clone());
                     self.begin_refresh_text();
                 }
                 self.access.write(table.id);

@@ -135,7 +135,7 @@ impl Binder<'_> {
         // The statement that fills a materialized view has a stored query too.
         let is_stored = is_definition && !self.context.checks_function_bodies
             || self.has_resolved_names()
-            || self.access.changes_view.is_some();
+            || self.access.relations.changes_view.is_some();
         if is_stored || self.schemas().any(|schema| schema == def.schema) {
             return Ok(false);
         }

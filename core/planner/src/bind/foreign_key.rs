@@ -294,7 +294,7 @@ impl Binder<'_> {
             return Ok(at);
         }
         self.access.read_indirectly(table.id);
-        self.access.definitions.push(table.version);
+        self.access.relations.definitions.push(table.version);
         let (layout, checks) = (layout_of(table), RowCheckStep::for_table(table)?);
         found.tables.push(FkTable { table: table.clone(), layout, checks });
         Ok(found.tables.len() - 1)

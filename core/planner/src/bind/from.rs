@@ -394,9 +394,9 @@ impl Binder<'_> {
         let id = relation.id();
         self.require_from_relation(id);
         if let Relation::Table(table) = &relation {
-            self.access.reads_sequence |= table.sequence().is_some();
+            self.access.relations.reads_sequence |= table.sequence().is_some();
             if !table.is_populated() {
-                self.access.unpopulated_view.get_or_insert_with(|| table.name.clone());
+                self.access.relations.unpopulated_view.get_or_insert_with(|| table.name.clone());
             }
             if let Some(view) = table.view() {
                 let item = scope_table(&relation, alias).name;
@@ -441,7 +441,7 @@ impl Binder<'_> {
     pub(super) fn with_current_name(&mut self, value: Expr, scope: &Scope) -> SqlResult<Expr> {
         let Expr::Column { index, ty, .. } = value else { return Ok(value) };
         let origin = scope.columns.get(index).and_then(|column| column.origin);
-        match origin.is_some_and(|(table, _)| self.access.writes.contains(&table)) {
+        match origin.is_some_and(|(table, _)| self.access.relations.writes.contains(&table)) {
             true if has_names(ty) => self.exprs.object(value, ty),
             _ => Ok(value),
         }

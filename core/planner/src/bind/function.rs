@@ -270,7 +270,7 @@ impl Binder<'_> {
         }
         self.record_call_effects(&name.name);
         if let ("set_config", [_, _, is_local]) = (name.name.as_str(), args.as_slice()) {
-            self.access.sets_locally |= is_local.as_constant() != Some(&Datum::Bool(false));
+            self.access.effects.sets_locally |= is_local.as_constant() != Some(&Datum::Bool(false));
         }
         if let (true, Some(arg)) = (sequence::FUNCTIONS.contains(&&*name.name), args.first()) {
             self.exprs.record_object_literal(arg, SqlType::Regclass);
@@ -297,13 +297,14 @@ impl Binder<'_> {
     /// Records what a call of the built-in function `name` does besides returning a value.
     pub(super) fn record_call_effects(&mut self, name: &str) {
         let is_in = |prefixes: &[&str]| prefixes.iter().any(|start| name.starts_with(start));
-        self.access.may_wait |= is_in(&WAITING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
-        self.access.has_lasting_effects |= is_in(&LASTING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
-        self.access.notifies |= name == "pg_notify";
-        self.access.session_use = self.access.session_use.max(SessionUse::of(name));
-        self.access.reads_statement_time |= name == "statement_timestamp";
-        self.access.exports_snapshot |= name == "pg_export_snapshot";
-        self.access.reads_channels |= name == "pg_listening_channels";
+        self.access.effects.may_wait |= is_in(&WAITING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
+        self.access.effects.has_lasting_effects |=
+            is_in(&LASTING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
+        self.access.effects.notifies |= name == "pg_notify";
+        self.access.effects.session_use = self.access.effects.session_use.max(SessionUse::of(name));
+        self.access.effects.reads_statement_time |= name == "statement_timestamp";
+        self.access.effects.exports_snapshot |= name == "pg_export_snapshot";
+        self.access.effects.reads_channels |= name == "pg_listening_channels";
     }
 
     /// Binds a call of `concat`, `concat_ws` or `format` whose `VARIADIC` array is computed. Returns `None`

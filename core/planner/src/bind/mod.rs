@@ -435,7 +435,7 @@ impl<'a> Binder<'a> {
     /// of its user code, because it would read the statement's snapshot.
     pub fn has_missed_writes(&self, prepared: &basalt_plan::Prepared) -> bool {
         let is_written =
-            |table| prepared.hosted.is_some() || prepared.access.writes.contains(table);
+            |table| prepared.hosted.is_some() || prepared.access.relations.writes.contains(table);
         self.volatile_reads.iter().any(is_written)
     }
 
@@ -494,7 +494,7 @@ impl<'a> Binder<'a> {
         match self.find_relation(name) {
             Some(relation) => {
                 if let Relation::Table(table) = &relation {
-                    self.access.definitions.push(table.version);
+                    self.access.relations.definitions.push(table.version);
                 }
                 self.qualify_relation_name(name, &relation);
                 Ok(relation)

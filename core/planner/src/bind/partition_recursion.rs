@@ -50,7 +50,7 @@ impl Binder<'_> {
         };
         for leaf in leaves {
             self.access.write_indirectly(leaf.id);
-            self.access.definitions.push(leaf.version);
+            self.access.relations.definitions.push(leaf.version);
             let own = match change {
                 DmlKind::Update(columns) => {
                     let visible =

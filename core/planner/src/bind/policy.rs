@@ -90,7 +90,7 @@ impl Binder<'_> {
         self.adopt_requirements(&mut binder);
         let text = binder.apply_edits(0..text.len());
         let reads_relations =
-            binder.access.direct_reads.iter().any(|id| *id >= TableId::FIRST_USER);
+            binder.access.relations.direct_reads.iter().any(|id| *id >= TableId::FIRST_USER);
         Ok(PolicyCondition { sources: binder.view_dependencies(&text), text, reads_relations })
     }
 

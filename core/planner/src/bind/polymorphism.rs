@@ -170,7 +170,7 @@ impl Binder<'_> {
 
     fn table_row_type(&mut self, oid: u32) -> Option<CompositeType> {
         let table = self.context.catalog.table(TableId(oid))?;
-        self.access.definitions.push(table.version);
+        self.access.relations.definitions.push(table.version);
         Some(table.row_type())
     }
 }

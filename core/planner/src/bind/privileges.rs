@@ -102,22 +102,22 @@ impl DmlTarget {
 impl Binder<'_> {
     /// Records a requirement for the current user.
     pub(super) fn require(&mut self, requirement: Requirement) {
-        self.access.required.push(Required { role: None, requirement });
+        self.access.relations.required.push(Required { role: None, requirement });
     }
 
     /// Takes over the requirements and the schema denial of `other`, which has bound a part of the
     /// statement.
     pub(super) fn adopt_requirements(&mut self, other: &mut Binder<'_>) {
-        self.access.required.append(&mut other.access.required);
+        self.access.relations.required.append(&mut other.access.relations.required);
         let denial = self.privileges.schema_denial.take().or(other.privileges.schema_denial.take());
         *self.privileges.schema_denial.get_mut() = denial;
     }
 
     /// Runs `bind` and discards the requirements that it records.
     pub(super) fn without_requirements<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.access.required.len();
+        let before = self.access.relations.required.len();
         let bound = bind(self);
-        self.access.required.truncate(before);
+        self.access.relations.required.truncate(before);
         bound
     }
 
@@ -125,7 +125,7 @@ impl Binder<'_> {
     pub(super) fn require_from_relation(&mut self, id: TableId) {
         let role = self.view_owner;
         let any = |privilege| Required { role, requirement: Requirement::AnyColumn(id, privilege) };
-        self.access.required.push(any(Privileges::SELECT));
+        self.access.relations.required.push(any(Privileges::SELECT));
         let (item, required) = (String::new(), any(Privileges::UPDATE));
         self.privileges.lockable.push(LockableRelation { item, required });
     }
@@ -147,7 +147,7 @@ impl Binder<'_> {
     ) {
         for at in columns {
             self.count_target_read(scope, at);
-            self.access.required.extend(scope.columns[at].required);
+            self.access.relations.required.extend(scope.columns[at].required);
         }
     }
 
@@ -165,7 +165,7 @@ impl Binder<'_> {
             && let Requirement::Column(id, ..) = requirement
         {
             let requirement = Requirement::Relation(id, Privileges::SELECT);
-            self.access.required.push(Required { role, requirement });
+            self.access.relations.required.push(Required { role, requirement });
         }
     }
 
@@ -248,7 +248,7 @@ impl Binder<'_> {
             let is_named = |r: &&LockableRelation| of.as_ref() == Some(&r.item);
             let locks_all = !relations.iter().any(|relation| is_named(&relation));
             let locked = relations.iter().filter(|relation| locks_all || is_named(relation));
-            self.access.required.extend(locked.map(|relation| relation.required));
+            self.access.relations.required.extend(locked.map(|relation| relation.required));
         }
         Ok(bound)
     }
@@ -324,6 +324,7 @@ impl Binder<'_> {
                 continue;
             }
             self.access
+                .relations
                 .required
                 .push(Required { role, requirement: Requirement::Relation(id, any) });
             self.access.read_indirectly(id);
@@ -340,7 +341,7 @@ impl Binder<'_> {
     pub(super) fn require_change(&mut self, target: &DmlTarget, privilege: Privileges) {
         for TargetRelation { relation, role, .. } in target.relations() {
             let requirement = Requirement::AnyColumn(relation.id, privilege);
-            self.access.required.push(Required { role, requirement });
+            self.access.relations.required.push(Required { role, requirement });
         }
     }
 
@@ -366,7 +367,7 @@ impl Binder<'_> {
     ) {
         for relation in target.relations() {
             let required = columns.iter().filter_map(|base| relation.column(*base, privilege));
-            self.access.required.extend(required);
+            self.access.relations.required.extend(required);
         }
         for oid in stored_calls(&target.table) {
             self.require(Requirement::Execute(oid));
@@ -379,7 +380,7 @@ impl Binder<'_> {
         let view = target.relations()[0].relation;
         let Some(def) = view.view() else { return Ok(()) };
         let is_read = |required: &Required| matches!(required.requirement, Requirement::Column(id, _, Privileges::SELECT) if id == view.id);
-        if self.access.required.iter().any(is_read) {
+        if self.access.relations.required.iter().any(is_read) {
             let subqueries = self.subqueries.len();
             self.view_query(view, def)?;
             self.subqueries.truncate(subqueries);
@@ -406,13 +407,13 @@ impl Binder<'_> {
         child: &FkTable,
         defaults: &[ColumnIndex],
     ) -> SqlResult<()> {
-        let calls = self.access.calls.len();
+        let calls = self.access.relations.calls.len();
         let mut depends_on_user = child.checks.iter().any(|check| calls_catalog(&check.condition));
         for at in defaults {
             let value = self.column_default(&child.table.columns[usize::from(*at)])?;
             depends_on_user |= calls_catalog(&value);
         }
-        if depends_on_user || self.access.calls.len() > calls {
+        if depends_on_user || self.access.relations.calls.len() > calls {
             self.require(Requirement::TrustOwner(child.table.id));
         }
         Ok(())
@@ -514,7 +515,7 @@ pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
         Plan::Ddl(Ddl { request: Some(DdlRequest::Trigger { .. }), .. }, _)
     );
     let mut seen = BTreeSet::new();
-    prepared.access.required.retain(|required| {
+    prepared.access.relations.required.retain(|required| {
         let is_for_evaluation = match required.requirement {
             Requirement::AnyColumn(..) | Requirement::Column(..) => true,
             Requirement::Execute(_) => !is_trigger,
@@ -522,7 +523,7 @@ pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
         };
         !(only_stores && is_for_evaluation) && seen.insert(*required)
     });
-    prepared.access.required.shrink_to_fit();
+    prepared.access.relations.required.shrink_to_fit();
     prepared
 }
 

@@ -124,7 +124,7 @@ impl Binder<'_> {
     ) -> SqlResult<BoundCte> {
         let saved = std::mem::replace(&mut self.outermost, usize::MAX);
         let (relations_before, required_before) =
-            (self.expanded_relations, self.access.required.len());
+            (self.expanded_relations, self.access.relations.required.len());
         let recursive = if is_recursive { self.recursive_cte(cte, &name) } else { Ok(None) };
         let bound = match recursive {
             Ok(None) => self.cte(cte),
@@ -163,7 +163,7 @@ impl Binder<'_> {
             max_inlined_uses,
             relations,
             uses: 0,
-            required: distinct(self.access.required.split_off(required_before)),
+            required: distinct(self.access.relations.required.split_off(required_before)),
         })
     }
 
@@ -176,7 +176,7 @@ impl Binder<'_> {
         let is_run_once = self.outer.is_empty() && !self.in_cte && self.view_owner.is_none();
         let table = &mut self.ctes[at];
         table.uses += 1;
-        self.access.required.extend(table.required.iter().copied());
+        self.access.relations.required.extend(table.required.iter().copied());
         // A correlated CTE cannot be materialized, so every reference copies it.
         let is_correlated = table.subquery.is_none();
         if is_correlated && table.uses > 1 && table.relations > basalt_base::limits::RELATIONS_MAX {

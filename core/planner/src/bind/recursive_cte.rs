@@ -36,7 +36,7 @@ impl Binder<'_> {
             CreateViewStmt { is_recursive: false, query, text: 0..text.len(), ..stmt.clone() };
         let ddl = binder.create_view(&plain).map_err(super::copy::without_position)?;
         self.adopt_requirements(&mut binder);
-        self.access.definitions.append(&mut binder.access.definitions);
+        self.access.relations.definitions.append(&mut binder.access.relations.definitions);
         Ok(ddl)
     }
 

@@ -117,7 +117,7 @@ impl Binder<'_> {
                 domains.extend(self.resolve_type(ty)?.domain.map(|of| (fold(&column.name), of)));
             }
         } else if let Some(table) = self.context.catalog.table(TableId(row.def().oid)) {
-            self.access.definitions.push(table.version);
+            self.access.relations.definitions.push(table.version);
             let columns = table.columns.iter().filter(|column| !column.hidden);
             domains.extend(columns.filter_map(|of| Some((of.name.clone(), of.domain.clone()?))));
         }

@@ -71,7 +71,7 @@ impl Binder<'_> {
             return None;
         }
         let (name, is_owned) = (table.name.clone(), catalog.has_privileges_of(role, table.owner));
-        self.access.secured_table.get_or_insert(SecuredTable { name, is_owned });
+        self.access.relations.secured_table.get_or_insert(SecuredTable { name, is_owned });
         Some(Secured { table: table.clone(), role })
     }
 

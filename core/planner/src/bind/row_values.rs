@@ -142,7 +142,7 @@ impl Binder<'_> {
         });
         let record = match named {
             Some((ty, version)) => {
-                self.access.definitions.push(version);
+                self.access.relations.definitions.push(version);
                 Expr::Row { fields: values, ty }
             }
             None => {

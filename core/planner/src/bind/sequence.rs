@@ -154,13 +154,13 @@ impl Binder<'_> {
             return Ok(());
         }
         self.require_built_in(function);
-        self.access.uses_sequences = true;
+        self.access.effects.uses_sequences = true;
         let Some(first) = args.first_mut() else { return Ok(()) };
         let Some(text) = literal(first) else { return Ok(()) };
         let relation = match text.parse() {
             Ok(oid) => {
                 let known = self.context.catalog.table(TableId(oid));
-                self.access.definitions.extend(known.as_ref().map(|table| table.version));
+                self.access.relations.definitions.extend(known.as_ref().map(|table| table.version));
                 known
             }
             // PostgreSQL dumps a name that it resolves at run time without its schema.
@@ -176,8 +176,8 @@ impl Binder<'_> {
             let message = format!("\"{text}\" is not a sequence");
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
-        if function != "currval" && !self.access.advanced_sequences.contains(&relation.id) {
-            self.access.advanced_sequences.push(relation.id);
+        if function != "currval" && !self.access.effects.advanced_sequences.contains(&relation.id) {
+            self.access.effects.advanced_sequences.push(relation.id);
         }
         *first = Expr::constant(Datum::Oid(relation.id.0), SqlType::Oid);
         Ok(())
@@ -202,7 +202,7 @@ pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
 pub(super) fn check_writable(table: &TableRef) -> SqlResult<()> {
     match table.kind {
         // `REFRESH` modifies a materialized view with ordinary DML. User DML is rejected later,
-        // based on `TableAccess::changes_view`.
+        // based on `Relations::changes_view`.
         RelationKind::Table | RelationKind::MaterializedView { .. } => Ok(()),
         RelationKind::IndexTable { .. } => {
             Err(SqlError::internal("statement names an index table"))

@@ -152,7 +152,7 @@ impl Binder<'_> {
         args: Vec<Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        self.access.reads_channels |= name == "pg_listening_channels";
+        self.access.effects.reads_channels |= name == "pg_listening_channels";
         if !returns_records(name) {
             let value = self.expansion_in_expr(at, |binder| binder.srf_array(name, args))?;
             return match record_fields(name) {

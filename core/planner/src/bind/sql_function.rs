@@ -177,8 +177,8 @@ impl Binder<'_> {
             });
         }
         self.record_reference(name, def.oid);
-        self.access.definitions.push(def.version);
-        self.access.calls.push(def.oid);
+        self.access.relations.definitions.push(def.version);
+        self.access.relations.calls.push(def.oid);
         self.require(Requirement::Execute(def.oid));
         Ok(SqlCall { def, args: all, result_sources })
     }

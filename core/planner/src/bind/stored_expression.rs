@@ -181,10 +181,10 @@ impl Binder<'_> {
         &mut self,
         bind: impl FnOnce(&mut Self) -> SqlResult<Expr>,
     ) -> SqlResult<(Expr, Vec<u32>)> {
-        let before = std::mem::take(&mut self.access.calls);
+        let before = std::mem::take(&mut self.access.relations.calls);
         let bound = bind(self);
-        let mut calls = std::mem::replace(&mut self.access.calls, before);
-        self.access.calls.extend(&calls);
+        let mut calls = std::mem::replace(&mut self.access.relations.calls, before);
+        self.access.relations.calls.extend(&calls);
         calls.sort_unstable();
         calls.dedup();
         Ok((bound?, calls))

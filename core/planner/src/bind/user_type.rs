@@ -72,7 +72,7 @@ impl Binder<'_> {
                 None => Err(self.with_position(type_names::undefined_type(&name), name.span)),
             };
         };
-        self.access.definitions.push(def.version);
+        self.access.relations.definitions.push(def.version);
         self.record_reference(&name, def.oid());
         let ty = def.ty();
         Ok(match def.domain() {
@@ -184,7 +184,7 @@ impl Binder<'_> {
             )));
         };
         table.row_type_def().check_size()?;
-        self.access.definitions.push(table.version);
+        self.access.relations.definitions.push(table.version);
         self.record_reference(name, table.id.0);
         Ok(Some(SqlType::Composite(table.row_type())))
     }
@@ -373,7 +373,7 @@ impl Binder<'_> {
             let message = format!("{} is not a domain", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
-        self.access.definitions.push(def.version);
+        self.access.relations.definitions.push(def.version);
         let value = ColumnDef::plain("value", domain.ty, domain.typmod);
         Ok(match change {
             DomainChange::SetDefault(default) => {

@@ -118,7 +118,8 @@ impl Binder<'_> {
         let is_temporary_table = |id: &TableId| {
             self.context.catalog.table(*id).is_some_and(|table| is_temporary(&table.schema))
         };
-        if temporary.is_none() && self.access.direct_reads.iter().any(is_temporary_table) {
+        if temporary.is_none() && self.access.relations.direct_reads.iter().any(is_temporary_table)
+        {
             return Err(SqlError::unsupported("a permanent view on a temporary table")
                 .with_hint("Use CREATE TEMPORARY VIEW instead."));
         }
@@ -202,8 +203,10 @@ impl Binder<'_> {
     /// Returns the dependencies of the view being defined, whose stored text is `query`: the user
     /// relations that it reads directly or names, and the user-defined functions and types it uses.
     pub(super) fn view_dependencies(&self, query: &str) -> Vec<TableId> {
-        let read = self.access.direct_reads.iter().copied().chain(referenced_sequences(query));
-        let objects = self.access.calls.iter().copied().chain(stored_name::referenced_oids(query));
+        let read =
+            self.access.relations.direct_reads.iter().copied().chain(referenced_sequences(query));
+        let objects =
+            self.access.relations.calls.iter().copied().chain(stored_name::referenced_oids(query));
         let objects = objects.chain(self.exprs.used.iter().map(|used| used.first_oid()));
         let all = read.filter(|id| *id >= TableId::FIRST_USER).chain(objects.map(TableId));
         let mut seen = BTreeSet::new();

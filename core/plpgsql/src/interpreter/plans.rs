@@ -354,9 +354,11 @@ pub fn volatile_command(prepared: &Prepared) -> Option<String> {
     let access = &prepared.access;
     Some(match &prepared.plan {
         Plan::Query(_) | Plan::Point(_) | Plan::Explain(_) if access.locks_any_rows() => {
-            format!("SELECT {}", access.row_lock_mode()?.clause())
+            format!("SELECT {}", access.locking.strongest_lock?.clause())
         }
-        Plan::Query(_) | Plan::Point(_) | Plan::Explain(_) if access.writes.is_empty() => {
+        Plan::Query(_) | Plan::Point(_) | Plan::Explain(_)
+            if access.relations.writes.is_empty() =>
+        {
             return None;
         }
         Plan::Query(_) => "SELECT".to_owned(),

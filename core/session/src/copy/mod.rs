@@ -369,7 +369,7 @@ impl<E: Engine> Session<E> {
         let query = format!("{}{suffix}", copy.query);
         let prepared = self.plan(&query, &[]).await.map_err(without_position)?;
         // Sending the rows can still fail or be canceled, which must undo the query's writes.
-        if !prepared.access.writes.is_empty() || prepared.hosted.is_some() {
+        if !prepared.access.relations.writes.is_empty() || prepared.hosted.is_some() {
             self.begin_implicit();
         }
         self.check_may_run(&prepared)?;

@@ -100,7 +100,7 @@ pub fn check_caller(
         _ if is_temporary || needs_session(&prepared.plan) => {
             refuse("a function outside a session")
         }
-        _ if prepared.access.may_wait => Err(SqlError::unsupported(
+        _ if prepared.access.effects.may_wait => Err(SqlError::unsupported(
             "a function that waits, signals or takes advisory locks, outside a session,",
         )),
         _ => Ok(()),
@@ -109,10 +109,10 @@ pub fn check_caller(
 
 fn has_side_effects(prepared: &Prepared) -> bool {
     let access = &prepared.access;
-    !access.writes.is_empty()
-        || access.uses_sequences
-        || access.has_lasting_effects
-        || access.notifies
+    !access.relations.writes.is_empty()
+        || access.effects.uses_sequences
+        || access.effects.has_lasting_effects
+        || access.effects.notifies
         || matches!(
             prepared.plan,
             Plan::Ddl(..) | Plan::Access(_) | Plan::Session(SessionStmt::Notify { .. })
@@ -155,7 +155,9 @@ pub fn needs_session_instance(prepared: &Prepared) -> bool {
         Plan::Session(_) | Plan::Ddl(..) | Plan::Access(_) => true,
         _ => {
             let access = &prepared.access;
-            access.may_wait || access.has_lasting_effects || reads_session_views(prepared)
+            access.effects.may_wait
+                || access.effects.has_lasting_effects
+                || reads_session_views(prepared)
         }
     }
 }
@@ -165,7 +167,7 @@ pub fn needs_session_instance(prepared: &Prepared) -> bool {
 pub(crate) fn reads_session_views(prepared: &Prepared) -> bool {
     let is_view =
         |table: &TableId| table.0 < TableId::FIRST_USER.0 && SESSION_TABLE_OIDS.contains(&table.0);
-    prepared.access.reads.iter().any(is_view)
+    prepared.access.relations.reads.iter().any(is_view)
 }
 
 /// Fails with 42501 if `prepared` would change the session of a client for which another role's
@@ -194,7 +196,10 @@ fn check_restricted(prepared: &Prepared) -> SqlResult<()> {
 fn check_writable(context: &SessionContext, prepared: &Prepared) -> SqlResult<()> {
     let Some(command) = writing_command(prepared) else { return Ok(()) };
     let transaction = context.transaction.as_deref();
-    if context.settings.borrow().forbids_write(prepared.access.changes_only_temporary_tables)
+    if context
+        .settings
+        .borrow()
+        .forbids_write(prepared.access.relations.changes_only_temporary_tables)
         || transaction.is_some_and(|own| own.routines.get().is_read_only)
     {
         let message = format!("cannot execute {command} in a read-only transaction");
@@ -210,7 +215,7 @@ fn check_writable(context: &SessionContext, prepared: &Prepared) -> SqlResult<()
 
 /// Fails with SQLSTATE 42809 if a statement modifies a materialized view.
 pub fn check_changes_view(prepared: &Prepared) -> SqlResult<()> {
-    let Some(view) = &prepared.access.changes_view else { return Ok(()) };
+    let Some(view) = &prepared.access.relations.changes_view else { return Ok(()) };
     let message = format!("cannot change materialized view \"{view}\"");
     Err(SqlError::new(SqlState::WrongObjectType, message))
 }
@@ -218,7 +223,7 @@ pub fn check_changes_view(prepared: &Prepared) -> SqlResult<()> {
 /// Fails with SQLSTATE 55000 if the statement reads a materialized view that has not been
 /// populated.
 pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
-    let Some(view) = &prepared.access.unpopulated_view else { return Ok(()) };
+    let Some(view) = &prepared.access.relations.unpopulated_view else { return Ok(()) };
     if matches!(prepared.plan, Plan::Ddl(..) | Plan::Explain(_)) {
         return Ok(());
     }
@@ -229,7 +234,7 @@ pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
 
 /// Fails with SQLSTATE 42501 if policies apply to the statement although `row_security` is off.
 fn check_row_security(prepared: &Prepared, settings: &RefCell<Settings>) -> SqlResult<()> {
-    let Some(table) = &prepared.access.secured_table else { return Ok(()) };
+    let Some(table) = &prepared.access.relations.secured_table else { return Ok(()) };
     if settings.borrow().allows_row_security() {
         return Ok(());
     }
@@ -276,8 +281,9 @@ pub fn write_command(plan: &Plan) -> Option<&'static str> {
 /// Returns the command name if the statement is a query that locks rows. A query that reads no
 /// table locks nothing.
 fn locking_command(prepared: &Prepared) -> Option<&'static str> {
-    let is_query = matches!(prepared.plan, Plan::Query(_)) && !prepared.access.reads.is_empty();
-    prepared.access.row_lock_mode().filter(|_| is_query).map(|lock| match lock {
+    let is_query =
+        matches!(prepared.plan, Plan::Query(_)) && !prepared.access.relations.reads.is_empty();
+    prepared.access.locking.strongest_lock.filter(|_| is_query).map(|lock| match lock {
         RowLock::Instant | RowLock::KeyShare => "SELECT FOR KEY SHARE",
         RowLock::Share => "SELECT FOR SHARE",
         RowLock::NoKeyUpdate => "SELECT FOR NO KEY UPDATE",
@@ -288,7 +294,7 @@ fn locking_command(prepared: &Prepared) -> Option<&'static str> {
 /// Returns the command name if the statement is a query with a data-modifying `WITH` clause.
 fn modifying_cte_command(prepared: &Prepared) -> Option<&'static str> {
     let is_query = matches!(prepared.plan, Plan::Query(_));
-    (is_query && !prepared.access.direct_writes.is_empty()).then_some("SELECT")
+    (is_query && !prepared.access.relations.direct_writes.is_empty()).then_some("SELECT")
 }
 
 /// Returns the command name of a statement that cannot run inside a transaction block, and `None`

@@ -43,7 +43,7 @@ pub(super) async fn declare(
         return Err(SqlError::new(SqlState::FeatureNotSupported, message)
             .with_detail("Holdable cursors must be READ ONLY."));
     }
-    if !query.access.direct_writes.is_empty() {
+    if !query.access.relations.direct_writes.is_empty() {
         let message = "DECLARE CURSOR must not contain data-modifying statements in WITH";
         return Err(SqlError::new(SqlState::FeatureNotSupported, message));
     }

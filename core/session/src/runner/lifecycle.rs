@@ -64,7 +64,7 @@ pub fn record_result<T>(
         }
         (Ok(_), _) => {}
         (Err(error), transaction) => {
-            let required = &prepared.access.required;
+            let required = &prepared.access.relations.required;
             *error =
                 engine.redact(context.user, context.database, transaction, required, error.clone());
         }

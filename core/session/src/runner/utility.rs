@@ -84,7 +84,7 @@ pub async fn run_utility(
             "NOTIFY"
         }
         SessionStmt::Maintenance(Maintenance::Analyze | Maintenance::Vacuum, targets) => {
-            let tables = (!targets.is_empty()).then_some(&prepared.access.reads[..]);
+            let tables = (!targets.is_empty()).then_some(&prepared.access.relations.reads[..]);
             let analyzed = frontend.wait(async |engine, context, interrupt| {
                 engine.analyze(context, tables, interrupt).await
             });
@@ -292,7 +292,7 @@ async fn lock_reads(
     };
     let timeout = frontend.context().settings.borrow().timeouts().lock;
     let wait = if waits { LockWait::AtMost(timeout) } else { LockWait::NoWait };
-    for table in &prepared.access.reads {
+    for table in &prepared.access.relations.reads {
         let locked = frontend.wait(async |engine, context, interrupt| {
             engine.lock_table(context, *table, mode, wait, interrupt).await
         });

@@ -76,7 +76,12 @@ impl FakeEngine {
 
     fn is_slow(&self, prepared: &Prepared) -> bool {
         let db = self.db.borrow();
-        prepared.access.reads.iter().any(|id| db.table(*id).is_some_and(|t| t.name == "slow"))
+        prepared
+            .access
+            .relations
+            .reads
+            .iter()
+            .any(|id| db.table(*id).is_some_and(|t| t.name == "slow"))
     }
 
     fn run(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
@@ -202,7 +207,7 @@ impl Engine for FakeEngine {
         match waited {
             Ok(()) => self.run(call, rows),
             // Simulate a write that was sent to another instance, whose outcome is then unknown.
-            Err(_) if !call.prepared.access.writes.is_empty() => {
+            Err(_) if !call.prepared.access.relations.writes.is_empty() => {
                 let unknown = SqlError::new(SqlState::TransactionResolutionUnknown, "unknown");
                 Outcome { result: Err(unknown), barrier: None }
             }

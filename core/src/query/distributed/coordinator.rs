@@ -120,7 +120,7 @@ pub async fn run(
             run_read_committed(instance, statement, &transaction, interrupt, rows).await
         } else if retry.retries() == 0
             && !is_query
-            && !statement.prepared.access.has_lasting_effects
+            && !statement.prepared.access.effects.has_lasting_effects
         {
             let unsent = Some(&mut unsent);
             attempt(instance, statement, &transaction, interrupt, unsent, rows).await
@@ -173,7 +173,7 @@ async fn back_off(instance: &InstanceHandle, attempts: u32) {
 
 /// Returns whether `prepared` neither writes nor locks rows.
 pub fn is_read_only(prepared: &Prepared) -> bool {
-    prepared.access.writes.is_empty() && !prepared.access.locks_any_rows()
+    prepared.access.relations.writes.is_empty() && !prepared.access.locks_any_rows()
 }
 
 /// Returns whether `statement` may switch its transaction to a global snapshot. The transaction

@@ -157,7 +157,7 @@ fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static s
     of.plan.source().into_iter().for_each(|source| add_reads(source, place, &mut trips));
     if of.access.writes_at_owners {
         trips.push("execute");
-    } else if !of.access.writes.is_empty() && !trips.contains(&"read") {
+    } else if !of.access.relations.writes.is_empty() && !trips.contains(&"read") {
         // A write first reads its keys to check for duplicates.
         trips.push("read");
     }
@@ -165,7 +165,7 @@ fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static s
     if of.access.locks_any_rows() {
         trips.extend(each_set("lock"));
     }
-    match (of.access.writes.is_empty(), commit) {
+    match (of.access.relations.writes.is_empty(), commit) {
         (true, CommitMode::InTransaction) => {}
         (true, _) => trips.push("validate"),
         (false, CommitMode::Autocommit) => {

@@ -85,7 +85,7 @@ impl RemoteExecutor<'_> {
                 ShardRequest::ReadUnchecked { transaction, waiter: self.waiter, mode, lookups }
             }
             None => {
-                let columns = self.access.columns_read.clone();
+                let columns = self.access.relations.columns_read.clone();
                 ShardRequest::Read { transaction, waiter: self.waiter, columns, lookups }
             }
         };

@@ -299,7 +299,7 @@ impl StoreAccess for FragmentRows<'_> {
         let reader = StoreReader::new(Some(shard), ring, UserId(0), settings, snapshot.at)
             .with_overlay(Some(overlay))
             .with_coverage(BucketCoverage::Owned)
-            .with_columns(&fragment.statement.access.columns_read)
+            .with_columns(&fragment.statement.access.relations.columns_read)
             .with_inputs(&take_input);
         let output = read(&reader);
         self.observed.set(self.observed.get().max(reader.observed()));

@@ -52,7 +52,7 @@ impl State {
                 .transaction
                 .as_ref()
                 .is_some_and(|own| own.has_draft())
-                || prepared.access.locks_conflicts
+                || prepared.access.locking.locks_conflicts
                     && context.settings.borrow().is_read_committed()),
             table_bytes: &table_bytes,
         })
