@@ -36,10 +36,8 @@ use crate::rpc::relay_state::Interest;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, deadlocks, in_doubt};
 
-/// The interval at which a WAL write is retried on a full disk. The instance stops after
-/// [`DISK_FULL_TIMEOUT`].
+/// The interval at which a WAL write is retried on a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A database instance: one replica of a replica set and one replica of the ring.
 pub struct Instance {
@@ -215,6 +213,7 @@ impl Instance {
             handover::advance(&self.state);
             destination::advance(&self.state);
             crate::governor::driver::advance(&self.state);
+            crate::disk_space::advance(&self.state);
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);
             upgrade::advance(&self.state);
@@ -477,23 +476,20 @@ impl State {
         let Some(wal) = self.replication.persistence.wal_mut() else { return };
         match wal.disk_done(op, result, &disk) {
             WalEvent::Failed(error) => self.stop(StopReason::DiskFailed(error)),
-            WalEvent::DiskFull(error) => self.retry_on_full_disk(shared, error),
+            WalEvent::DiskFull(error) => self.retry_on_full_disk(shared, &error),
             WalEvent::Durable(_) => {
-                self.replication.persistence.disk_full_since = None;
+                self.replication.persistence.is_waiting_for_space = false;
                 self.monitor.collector.record_wal_sync(self.now.mono);
             }
             WalEvent::Unrelated | WalEvent::Progress => {}
         }
     }
 
-    /// Schedules a retry of a WAL write that failed on a full disk, because space may be freed
-    /// soon, for example by an abandoned snapshot. Writes wait in the meantime. Stops the instance
-    /// after [`DISK_FULL_TIMEOUT`].
-    fn retry_on_full_disk(&mut self, shared: &InstanceHandle, error: DiskError) {
+    /// Schedules a retry of a WAL write that failed on a full disk. Writes wait in the meantime.
+    fn retry_on_full_disk(&mut self, shared: &InstanceHandle, error: &DiskError) {
         let now = self.now.mono;
-        let since = *self.replication.persistence.disk_full_since.get_or_insert(now);
-        if now.since(since) > DISK_FULL_TIMEOUT {
-            return self.stop(StopReason::DiskFailed(error));
+        if !std::mem::replace(&mut self.replication.persistence.is_waiting_for_space, true) {
+            tracing::error!(error = error.message, "could not extend the WAL: waiting for disk space");
         }
         let (instance, pause) = (shared.clone(), self.sleep_until(now + DISK_FULL_RETRY_INTERVAL));
         self.spawner.spawn(async move {

@@ -33,7 +33,8 @@
 //! | [`monitor`] | status, metrics, session activity and the simulator's view |
 //! | `instance`, `turn`, `state` | the entry points, the end of a turn and the shared state |
 //! | `timers`, `housekeeping`, `wait`, `outbound` | timers, async waits and outbound network operations |
-//! | [`config`], `memory`, `errors` | configuration, memory admission control and common errors |
+//! | [`config`], `errors` | configuration and common errors |
+//! | `memory`, `disk_space` | admission control for memory and for the disk |
 //! | [`replay`] | deterministic replay of a recording |
 //!
 //! # Invariants
@@ -59,6 +60,7 @@ mod clients;
 mod cold;
 pub mod config;
 mod ddl;
+mod disk_space;
 mod errors;
 mod feed;
 mod follower;

@@ -30,6 +30,7 @@ use crate::analyze::state::AnalyzeState;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::config::Config;
+use crate::disk_space::DiskSpace;
 use crate::feed::state::FeedState;
 use crate::follower::state::FollowerState;
 use crate::governor::state::GovernorState;
@@ -101,6 +102,7 @@ pub struct State {
     pub membership: MembershipState,
     pub replication: ReplicationState,
     pub cold: ColdState,
+    pub disk_space: DiskSpace,
     pub feed: FeedState,
     pub query: QueryState,
     pub analyze: AnalyzeState,
@@ -175,6 +177,7 @@ impl State {
             membership: MembershipState::default(),
             replication: ReplicationState::default(),
             cold,
+            disk_space: DiskSpace::default(),
             feed: FeedState::default(),
             query: QueryState::new(resources),
             analyze: AnalyzeState::default(),

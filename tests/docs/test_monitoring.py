@@ -33,7 +33,10 @@ ALERTS = {
         "basalt_connections_refused_total": ("1x30", "1x30"),
         "basalt_net_connections_refused_total": ("1x30", "0+1x30"),
     },
-    "ColdDiskLow": {"basalt_cold_disk_low": ("0x30", "1x30")},
+    "DiskLow": {
+        "basalt_disk_available_bytes": ("900x30", "50x30"),
+        "basalt_disk_reserve_bytes": ("100x30", "100x30"),
+    },
     "DamagedFiles": {"basalt_snapshots_unreadable_total": ("0x30", "0x10 1x20")},
     "SlowWalSync": {
         'basalt_wal_sync_duration_seconds_bucket{le="0.1"}': ("0+10x30", "0+5x30"),

@@ -116,6 +116,8 @@ impl Catalog {
             RowChange::Update => def.actions.update,
             RowChange::Delete => def.actions.delete,
         });
+        // A live copy finds rows by their storage keys.
+        let publications = publications.filter(|def| !def.publishes_schema);
         let entries: Vec<_> = publications.filter_map(|def| self.coverage(def, table)).collect();
         if entries.is_empty() {
             return Ok(());

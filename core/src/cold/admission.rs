@@ -1,4 +1,4 @@
-//! Write admission for cold tables: throttling, the disk space reserve and the size of the cache.
+//! Write admission for cold tables: throttling and the size of the cache.
 //!
 //! ```text
 //!   write buffers   0 ──── 1/3: a flush starts ── 1/2: writes slow down ──────── 1: writes wait
@@ -14,9 +14,8 @@
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{GroupId, TableId};
 use basalt_runtime::memory::MemoryUse;
-use basalt_types::RowWrite;
 
 use super::state::RUNS_BEFORE_COMPACTION;
 use crate::state::State;
@@ -37,8 +36,6 @@ const CACHE_CEILING_PERCENT: u64 = 70;
 const RESIDENT_CEILING_PERCENT: u64 = 85;
 /// The cache keeps at least its largest size divided by this number.
 const CACHE_FLOOR_DIVISOR: u64 = 16;
-/// The number of files that a compaction is expected to write before it frees its inputs.
-const COMPACTION_FILES: u64 = 16;
 /// The smallest log, in bytes, at which a paused follower stops accepting entries.
 const PAUSED_LOG_BYTES_MIN: u64 = 4 << 20;
 
@@ -115,51 +112,6 @@ impl State {
                 && shard.group.node().log_bytes() as u64 > limit
                 && repair().is_none_or(|fetch| fetch.index <= shard.last_queued())
         })
-    }
-
-    /// Returns the free disk space, in bytes, that the WAL and snapshots need.
-    pub fn log_reserve(&self) -> u64 {
-        let rows = self.shard.as_ref().map_or(0, |shard| shard.store.bytes());
-        2 * self.config.limits.wal_segment + self.snapshot_interval() + rows
-    }
-
-    /// Returns the free disk space, in bytes, that the WAL, snapshots, a flush and a compaction need in
-    /// order to free space again.
-    pub fn disk_reserve(&self) -> u64 {
-        let limits = self.config.limits.cold;
-        self.log_reserve() + 2 * limits.write_buffer + COMPACTION_FILES * limits.file
-    }
-
-    /// Returns whether the free disk space is down to the reserve.
-    pub fn is_disk_low(&self) -> bool {
-        self.cold.free_space.is_some_and(|free| free < self.disk_reserve())
-    }
-
-    /// Checks that there is disk space for those of `writes` that store rows in cold tables.
-    ///
-    /// # Errors
-    /// `53100`.
-    pub fn check_disk_space(&self, writes: &[RowWrite]) -> SqlResult<()> {
-        let store = self.shard.as_ref().map(|shard| &shard.store);
-        let Some(store) = store.filter(|store| store.has_cold_tables() && self.is_disk_low())
-        else {
-            return Ok(());
-        };
-        match writes.iter().any(|write| write.row.is_some() && store.is_cold(write.table)) {
-            true => Err(self.disk_full_error()),
-            false => Ok(()),
-        }
-    }
-
-    /// Returns the error (`53100`) for growing a cold table while the disk [is low](State::is_disk_low).
-    pub fn disk_full_error(&self) -> SqlError {
-        basalt_runtime::sometimes!("cold: a write is refused for lack of disk space");
-        let free = self.cold.free_space.unwrap_or(0);
-        SqlError::new(SqlState::DiskFull, "could not store rows: no space left on device")
-            .with_detail(format!(
-                "The remaining {free} bytes are reserved for the WAL and compaction."
-            ))
-            .with_hint("Delete rows, drop tables, or add disk space or replica sets.")
     }
 
     /// Gives the block cache the memory that nothing else uses.

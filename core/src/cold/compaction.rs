@@ -81,7 +81,7 @@ async fn compact(instance: &InstanceHandle, compaction: TreeCompaction) -> Resul
     let state = &mut *instance.borrow_mut();
     // A snapshot may keep the inputs on the disk, so the next compaction has that much less room.
     let written: u64 = outputs.iter().map(|file| file.bytes()).sum();
-    state.cold.free_space = state.cold.free_space.map(|free| free.saturating_sub(written));
+    state.disk_space.free = state.disk_space.free.map(|free| free.saturating_sub(written));
     if let Some(shard) = &mut state.shard {
         basalt_runtime::sometimes!("cold: a compaction completes");
         compaction.install(&mut shard.store, outputs);
@@ -120,7 +120,7 @@ impl State {
     /// Refuses further growth until the next measurement if `error` shows that the disk is full.
     pub fn note_write_error(&mut self, error: &LsmError) {
         if matches!(error, LsmError::Disk(error) if error.kind == DiskErrorKind::NoSpace) {
-            self.cold.free_space = Some(0);
+            self.disk_space.free = Some(0);
         }
     }
 
@@ -130,7 +130,7 @@ impl State {
 
     fn plan_compaction(&self) -> Option<TreeCompaction> {
         let shard = self.shard.as_ref().filter(|_| self.phase == Phase::Running)?;
-        let room = self.cold.free_space.unwrap_or(u64::MAX).saturating_sub(self.log_reserve());
+        let room = self.disk_space.free.unwrap_or(u64::MAX).saturating_sub(self.log_reserve());
         let (options, is_disk_low) = (self.cold.space.options(), self.is_disk_low());
         // No further writes will push the tombstones down, so even a few are worth a compaction.
         let reclaim = |tree: &Tree| is_disk_low.then(|| tree.plan_for_tombstones()).flatten();

@@ -62,6 +62,7 @@ async fn work(instance: &InstanceHandle) -> Result<(), LsmError> {
 /// Runs one round, and returns whether any table was flushed.
 async fn flush_all(instance: &InstanceHandle) -> Result<bool, LsmError> {
     instance.borrow_mut().cold.is_flush_requested = false;
+    instance.borrow_mut().cold.buffered_since = None;
     let tables: Vec<TableId> = with_store(instance, |store| store.cold_tables().collect());
     let growth = with_store(instance, |store| store.cold_growth());
     let (mut has_flushed, mut result) = (false, Ok(()));

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use basalt_runtime::{DiskOk, DiskOp};
-
 use super::{compaction, flush, read, repair, spill};
 use crate::membership::phase::Phase;
 use crate::state::{InstanceHandle, State};
 
-/// The interval between the checks that examine all files, and between measurements of the disk.
+/// The interval between the checks that examine all files.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The age at which writes are flushed even if they are few.
+const BUFFER_AGE_MAX: Duration = Duration::from_secs(30);
 /// The number of files whose removal is started per turn.
 const REMOVALS_PER_TURN: usize = 64;
 
@@ -53,7 +53,11 @@ fn check_files(instance: &InstanceHandle) {
     // The readers that held back the last flush may have ended.
     state.cold.unflushable_bytes = 0;
     // Deletions free disk space only after they are flushed.
-    state.cold.is_flush_requested |= state.is_disk_low() && state.cold_buffer_bytes() > 0;
+    let (now, has_rows) = (state.now.mono, state.cold_buffer_bytes() > 0);
+    let since = has_rows.then(|| state.cold.buffered_since.unwrap_or(now));
+    let is_due = since.is_some_and(|at| state.is_disk_low() || now.since(at) >= BUFFER_AGE_MAX);
+    state.cold.buffered_since = since;
+    state.cold.is_flush_requested |= is_due;
     state.release_snapshot_files();
     if !std::mem::replace(&mut state.cold.is_checking_disk, true) {
         state.spawner.spawn(check_disk(instance.clone()));
@@ -61,15 +65,10 @@ fn check_files(instance: &InstanceHandle) {
 }
 
 async fn check_disk(instance: InstanceHandle) {
-    let (disk, space) = (instance.borrow().disk.clone(), instance.borrow().cold.space.clone());
+    let space = instance.borrow().cold.space.clone();
     let is_damaged = space.recheck_damaged_files().await;
-    let measured = disk.run(DiskOp::FreeSpace).await;
-    let state = &mut *instance.borrow_mut();
-    let (reserve, cold) = (state.disk_reserve(), &mut state.cold);
+    let cold = &mut instance.borrow_mut().cold;
     (cold.is_checking_disk, cold.is_damage_confirmed) = (false, is_damaged);
-    cold.free_space = if let Ok(DiskOk::FreeSpace(bytes)) = measured { Some(bytes) } else { None };
-    // A quota that is proportional to the memory would not suffice for the rows of a cold table.
-    state.temporary.allow_growth(cold.free_space.unwrap_or(0).saturating_sub(reserve) / 2);
 }
 
 impl State {

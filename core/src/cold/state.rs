@@ -47,9 +47,9 @@ pub struct ColdState {
     pub growth_at_turn: u64,
     /// The approximate number of rows that statements and the log processed in the last turn.
     pub foreground_rows: u64,
-    /// The last measurement of the free disk space, in bytes.
-    pub free_space: Option<u64>,
-    /// Whether the task that measures it and rechecks damaged files is running.
+    /// The time since which the write buffers have not been flushed, if they have rows.
+    pub buffered_since: Option<Mono>,
+    /// Whether the task that rechecks damaged files is running.
     pub is_checking_disk: bool,
     /// The times of the next checks that examine all tables, and all files.
     pub next_table_check: Mono,
@@ -111,7 +111,7 @@ impl ColdState {
             throttle: Throttle::default(),
             growth_at_turn: 0,
             foreground_rows: 0,
-            free_space: None,
+            buffered_since: None,
             is_checking_disk: false,
             next_table_check: Mono::default(),
             next_file_check: Mono::default(),

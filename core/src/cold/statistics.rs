@@ -2,21 +2,11 @@
 
 use basalt_base::BucketId;
 use basalt_cluster::activity::ColdStatistics;
-use basalt_cluster::governor::DiskUse;
 use basalt_types::schema::TableRef;
 
 use crate::state::State;
 
 impl State {
-    /// Returns the disk use for the governor, or `None` without cold tables or a measurement.
-    pub fn disk_use(&self) -> Option<DiskUse> {
-        let store = &self.shard.as_ref().filter(|shard| shard.store.has_cold_tables())?.store;
-        let sharded = store.tables().filter(|table| !table.is_global());
-        let sharded = sharded.map(|table| store.table_size(table.id) - store.table_bytes(table.id));
-        let available = self.cold.free_space?.saturating_sub(self.disk_reserve());
-        Some(DiskUse { sharded: sharded.sum(), available })
-    }
-
     /// Returns this instance's statistics, or `None` if it has neither buckets of a cold table nor
     /// files.
     pub fn cold_statistics(&self) -> Option<ColdStatistics> {
@@ -35,7 +25,7 @@ impl State {
         Some(ColdStatistics {
             files: files.len() as u64,
             disk_bytes: files.iter().map(|file| file.bytes()).sum(),
-            disk_free_bytes: cold.free_space.unwrap_or(0),
+            disk_free_bytes: self.disk_space.free.unwrap_or(0),
             is_disk_low: self.is_disk_low(),
             buffer_bytes: self.cold_buffer_bytes(),
             cache_bytes: cold.space.cache_bytes(),

@@ -336,8 +336,13 @@ impl State {
                 return Err(constraint_errors::duplicated(table, name, columns, &row));
             }
         }
+        let mut wanted = Store::memory_for(writes);
+        if writes.iter().all(|write| store.is_cold(write.table)) {
+            // Moving a table to the disk is a way to free memory, so it may use the same reserve.
+            wanted.demand = basalt_runtime::memory::MemoryDemand::Delete;
+        }
         self.charge_rows(writes.len());
-        self.admit(Store::memory_for(writes))?;
+        self.admit(wanted)?;
         self.check_disk_space(writes)?;
         let now = self.now;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;

@@ -69,7 +69,7 @@ pub async fn catch_up(instance: InstanceHandle) {
         transfer_to_current_replica(&instance, index).await;
         wait::pause(&instance).await;
     }
-    while !instance.borrow().leads_own_group() {
+    while !instance.borrow().is_shard_leader() {
         // The online state in the ring may stem from a previous incarnation, so check the log too.
         if instance.borrow().is_marked_online() && catch_up_with_replica_set(&instance).await {
             break;

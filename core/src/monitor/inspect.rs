@@ -145,7 +145,7 @@ impl State {
         self.phase == Phase::Running
             && self.membership.caught_up
             && self.has_registered_release()
-            && (self.membership.replica_caught_up || self.leads_own_group())
+            && (self.membership.replica_caught_up || self.is_shard_leader())
             && self.leader_of(GroupId::RING).is_some()
             && self.leader_of(self.data_group()).is_some()
             && self.ring.as_ref().is_some_and(|r| r.state.cluster.is_some())
@@ -200,6 +200,7 @@ impl State {
         let mut metrics = Metrics {
             uptime_seconds: stats.uptime_seconds(self.now.mono),
             memory: self.memory_use(),
+            disk: self.disk_use().unwrap_or_default(),
             cold: self.cold_statistics().unwrap_or_default(),
             statements: sessions.statements,
             slow_statements: self.monitor.statements.slow_statements,

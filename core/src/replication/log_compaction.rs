@@ -51,6 +51,8 @@
 //! - The last two segments are slack, because truncation removes whole segments and waits for
 //!   concurrent writes to become durable.
 //!
+//! While [disk space is short](crate::disk_space), the intervals count as zero.
+//!
 //! If snapshots fail, the WAL grows until the disk is full. It also keeps growing from the fallback
 //! while the newest snapshot is known to be corrupt, because recovery has nothing else to start
 //! from.
@@ -122,21 +124,26 @@ impl State {
         let limits = &self.config.limits;
         let Some(wal) = self.replication.persistence.wal() else { return Vec::new() };
         // Allow one snapshot interval before the newest snapshot and one after it.
-        let long = 2 * self.snapshot_interval() + 2 * limits.wal_segment;
+        let interval = if self.is_disk_short() { 0 } else { self.snapshot_interval() };
+        let long = 2 * interval + 2 * limits.wal_segment;
         let full = wal.retains_more_than(long);
         if full { wal.pinned_by().into_iter().map(|(g, _)| g).collect() } else { Vec::new() }
     }
 
     /// Gives up the fallback snapshots of the `pinned` groups if the WAL exceeds its limit because
-    /// new snapshots fail or lag. A fallback is kept if the newest snapshot is unreadable.
+    /// new snapshots fail or lag, and those of all groups if disk space is short. A fallback is kept
+    /// if the newest snapshot is unreadable.
     fn enforce_wal_limit(&mut self, pinned: &[GroupId]) {
-        let limits = &self.config.limits;
-        let bound = 3 * self.snapshot_interval() + 3 * limits.wal_segment;
-        let too_long = |wal: &Wal| wal.retains_more_than(bound);
-        if pinned.is_empty() || !self.replication.persistence.wal().is_some_and(too_long) {
+        let bound = 3 * self.snapshot_interval() + 3 * self.config.limits.wal_segment;
+        let too_long = |wal: &Wal| !pinned.is_empty() && wal.retains_more_than(bound);
+        let groups = if self.is_disk_short() {
+            self.applied_positions().map(|(group, _)| group).collect()
+        } else if self.replication.persistence.wal().is_some_and(too_long) {
+            pinned.to_vec()
+        } else {
             return;
-        }
-        for group in pinned {
+        };
+        for group in &groups {
             let Some(member) = self.group(*group) else { continue };
             let newest = member.node().snapshot().index;
             if self.replication.snapshots.unreadable.get(group) == Some(&newest) {
@@ -144,8 +151,9 @@ impl State {
             }
             let Some(older) = self.replication.snapshots.fallback.remove(group) else { continue };
             basalt_runtime::sometimes!("snapshots: fallback dropped to bound the WAL");
-            tracing::warn!(%group, %older, %newest, "WAL is too large: dropping the fallback snapshot");
+            tracing::warn!(%group, %older, %newest, "dropping the fallback snapshot to free disk space");
             self.replication.persistence.release(*group, newest);
+            self.replication.snapshots.needs_cleanup.insert(*group);
         }
     }
 
@@ -217,8 +225,12 @@ impl State {
             let has_new_entries = applied > member.node().snapshot().index;
             let damaged = self.replication.snapshots.unreadable.get(&group)
                 == Some(&member.node().snapshot().index);
-            let needed =
-                long || damaged || pinned.contains(&group) || member.node().needs_newer_snapshot();
+            let reclaims = group != GroupId::RING && self.must_reclaim_disk_space();
+            let needed = long
+                || reclaims
+                || damaged
+                || pinned.contains(&group)
+                || member.node().needs_newer_snapshot();
             let can_start = !self.replication.snapshots.creating.contains_key(&group)
                 && !self.replication.snapshots.fetching.contains_key(&group)
                 && self

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_consensus::raft::{Entry, EntryKind, HardState, Membership, Ready, SnapshotMeta};
-use basalt_runtime::Mono;
 use basalt_storage::DiskHandle;
 use basalt_storage::wal::{self, LogEntry, Record, SnapshotMark, Wal};
 use bytes::Bytes;
@@ -29,8 +28,8 @@ pub fn origin(founder: InstanceId) -> SnapshotMeta {
 #[derive(Debug, Default)]
 pub struct RaftPersistence {
     wal: Option<Wal>,
-    /// The time since which WAL writes have been failing on a full disk.
-    pub disk_full_since: Option<Mono>,
+    /// Whether WAL writes are waiting for disk space.
+    pub is_waiting_for_space: bool,
     /// For each group, the hard state last written to the WAL and the latest one from Raft.
     hard_states: BTreeMap<GroupId, (HardState, HardState)>,
 }

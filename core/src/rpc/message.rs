@@ -603,7 +603,7 @@ mod tests {
             from: InstanceId(2),
             leaving: false,
             memory: MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 },
-            disk: Some(basalt_cluster::governor::DiskUse { sharded: 5, available: 6 }),
+            disk: Some(basalt_cluster::governor::DiskUse { sharded: 5, available: 6, reserve: 7 }),
             groups: vec![GroupReport {
                 group: GroupId(1),
                 term: Term(4),

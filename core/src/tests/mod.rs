@@ -25,6 +25,7 @@ mod copy_header;
 mod databases;
 mod definition_reads;
 mod delegation;
+mod disk_space;
 mod distributed;
 mod distributed_ddl;
 mod distributed_locks;
@@ -333,18 +334,20 @@ impl World {
     /// Advances the clock by `time` and delivers every input that becomes due.
     fn run(&mut self, time: Duration) {
         let end = self.now + time.as_nanos() as u64;
-        while let Some(Reverse((at, id))) = self.queue.peek().copied() {
-            if at > end {
-                break;
-            }
-            self.queue.pop();
-            self.now = at;
-            let (to, generation, input) = self.inputs.remove(&id).unwrap();
-            if self.nodes[to].generation == generation {
-                self.turn(to, id, input);
-            }
+        while self.queue.peek().is_some_and(|Reverse((at, _))| *at <= end) {
+            self.step();
         }
         self.now = end;
+    }
+
+    /// Delivers the next input.
+    fn step(&mut self) {
+        let Reverse((at, id)) = self.queue.pop().expect("an input is pending");
+        self.now = at;
+        let (to, generation, input) = self.inputs.remove(&id).unwrap();
+        if self.nodes[to].generation == generation {
+            self.turn(to, id, input);
+        }
     }
 
     fn turn(&mut self, to: usize, id: u64, input: NodeInput) {

@@ -869,32 +869,21 @@ fn failed_wal_preallocation_does_not_stop_the_instance() {
 }
 
 #[test]
-fn writes_wait_for_wal_space_until_timeout() {
-    for space_is_freed in [true, false] {
-        let mut world = one_with_a_row();
-        world.nodes[0].fail_wal_allocate = true;
-        // Fill the rest of the current segment and the preallocated one.
-        let first_blocked = (2..500).find(|id| {
-            let insert = format!("insert into t values ({id}, 1)");
-            world.query(0, CONN, &insert);
-            world.run(Duration::from_millis(100));
-            !world.received(0, CONN, "INSERT 0 1")
-        });
-        assert!(first_blocked.is_some());
-        world.run(Duration::from_secs(4));
-        assert_eq!(
-            (world.nodes[0].stopped.clone(), world.received(0, CONN, "INSERT")),
-            (None, false)
-        );
-        world.nodes[0].fail_wal_allocate = !space_is_freed;
-        world.run(Duration::from_secs(2));
-        let stopped = &world.nodes[0].stopped;
-        let has_failed = matches!(stopped, Some(StopReason::DiskFailed(_)));
-        assert_eq!(
-            (has_failed, world.received(0, CONN, "INSERT 0 1")),
-            (!space_is_freed, space_is_freed)
-        );
-    }
+fn writes_wait_for_wal_space() {
+    let mut world = one_with_a_row();
+    world.nodes[0].fail_wal_allocate = true;
+    // Fill the rest of the current segment and the preallocated one.
+    let first_blocked = (2..500).find(|id| {
+        world.query(0, CONN, &format!("insert into t values ({id}, 1)"));
+        world.run(Duration::from_millis(100));
+        !world.received(0, CONN, "INSERT 0 1")
+    });
+    assert!(first_blocked.is_some());
+    world.run(Duration::from_secs(60));
+    assert_eq!((world.nodes[0].stopped.clone(), world.received(0, CONN, "INSERT")), (None, false));
+    world.nodes[0].fail_wal_allocate = false;
+    world.run(Duration::from_secs(2));
+    assert!(world.received(0, CONN, "INSERT 0 1"));
 }
 
 #[test]

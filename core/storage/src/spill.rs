@@ -38,26 +38,34 @@ pub struct SpillSpace {
 struct SpillUsage {
     disk: DiskHandle,
     bytes: Cell<u64>,
-    bytes_max: u64,
-    /// A quota that replaces `bytes_max` if it is higher.
-    extended_bytes_max: Cell<u64>,
+    quota: u64,
+    /// The current limit, which also depends on the free disk space.
+    bytes_max: Cell<u64>,
     /// The number that names the next file.
     next_name: Cell<u64>,
     has_dir: Cell<bool>,
 }
 
 impl SpillSpace {
-    /// Creates a space whose files may use `bytes_max` bytes in total.
-    pub fn new(disk: &DiskHandle, bytes_max: u64) -> SpillSpace {
+    /// Creates a space whose files may use `quota` bytes in total.
+    pub fn new(disk: &DiskHandle, quota: u64) -> SpillSpace {
         let (disk, bytes, has_dir) = (disk.clone(), Cell::new(0), Cell::new(false));
-        let (next_name, extended_bytes_max) = (Cell::new(1), Cell::new(0));
-        let usage = SpillUsage { disk, bytes, bytes_max, extended_bytes_max, next_name, has_dir };
+        let (next_name, bytes_max) = (Cell::new(1), Cell::new(quota));
+        let usage = SpillUsage { disk, bytes, quota, bytes_max, next_name, has_dir };
         SpillSpace { shared: Rc::new(usage) }
     }
 
-    /// Lets the files grow by `bytes` from their current size, even beyond the initial quota.
-    pub fn allow_growth(&self, bytes: u64) {
-        self.shared.extended_bytes_max.set(self.shared.bytes.get().saturating_add(bytes));
+    /// Lets the files grow by at most `bytes` from their current size, and beyond the quota only if
+    /// `ignores_quota` is set.
+    pub fn limit_growth(&self, bytes: u64, ignores_quota: bool) {
+        let SpillUsage { bytes: used, quota, bytes_max, .. } = &*self.shared;
+        let quota = if ignores_quota { u64::MAX } else { *quota };
+        bytes_max.set(quota.min(used.get().saturating_add(bytes)));
+    }
+
+    /// Returns whether any file has contents.
+    pub fn has_files(&self) -> bool {
+        self.shared.bytes.get() > 0
     }
 
     /// Returns an empty spill file, which is created on disk before its first write.
@@ -148,7 +156,7 @@ impl SpillFile {
         else {
             return Err(disk_error(DiskErrorKind::Io, "block size exceeds 4 GiB".into()));
         };
-        let bytes_max = space.bytes_max.max(space.extended_bytes_max.get());
+        let bytes_max = space.bytes_max.get();
         if all > bytes_max {
             let message = format!("temporary files need more than {bytes_max} bytes");
             return Err(disk_error(DiskErrorKind::NoSpace, message));

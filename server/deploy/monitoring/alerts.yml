@@ -79,12 +79,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses connections"
           description: It has reached its limit on connections or on memory.
-      - alert: BasaltColdDiskLow
-        expr: basalt_cold_disk_low == 1
+      - alert: BasaltDiskLow
+        expr: basalt_disk_available_bytes < basalt_disk_reserve_bytes
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses writes to cold tables"
-          description: Free or add disk space.
+          summary: "{{ $labels.instance }} is running out of disk space"
+          description: Free or add disk space. New rows fail when only the reserve is left.
       - alert: BasaltDamagedFiles
         expr: basalt_cold_damaged_files > 0 or increase(basalt_snapshots_unreadable_total[1h]) > 0
         labels: {severity: warning}

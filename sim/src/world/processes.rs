@@ -11,8 +11,6 @@ use crate::faults::{Damage, FaultArea, FaultKind};
 
 /// The delay before the simulated supervisor restarts a stopped instance, in nanoseconds.
 const RESTART_DELAY_NS: u64 = 400_000_000;
-/// How long a disk must be full before a running instance may stop because of it.
-const LONG_FULL_MS: u64 = 2_500;
 
 impl World<'_> {
     /// Starts a process on `host`, unless one is running or a fault keeps the machine off.
@@ -145,15 +143,9 @@ impl World<'_> {
         let mut faults = self.plan.faults.iter();
         let has_groups = !self.hosts[usize::from(host)].views.is_empty();
         match reason {
-            // An instance that has started its groups tolerates a full disk for some seconds,
-            // measured by its own clock.
+            // An instance that has started its groups waits for disk space.
             StopReason::DiskFailed(error) if error.kind == DiskErrorKind::NoSpace && has_groups => {
-                faults.any(|fault| {
-                    let is_long = fault.for_ms.is_none_or(|length| length > LONG_FULL_MS)
-                        || !self.heals(host);
-                    let lasts = fault.kind == FaultKind::DiskFull && is_long;
-                    (lasts || fault.kind == FaultKind::MonoJump) && fault.nodes.contains(&host)
-                })
+                false
             }
             StopReason::DiskFailed(_) => faults.any(|fault| {
                 matches!(fault.kind.area(), FaultArea::Disk | FaultArea::Files)

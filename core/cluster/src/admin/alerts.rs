@@ -16,6 +16,8 @@ use crate::topology::{Instance, Replicaset, ReplicasetState};
 
 /// Memory usage, as a percentage of the limit, at which an instance rejects new rows.
 const MEMORY_PERCENT_MAX: u64 = 85;
+/// Memory usage, as a percentage of the limit, from which an alert warns of that.
+const MEMORY_PERCENT_HIGH: u64 = 75;
 /// The average number of buckets per replica set below which the data is divided too unevenly.
 const BUCKETS_PER_SET_MIN: usize = 30;
 /// Age in seconds at which a transaction or statement that blocks other sessions raises an alert.
@@ -269,7 +271,25 @@ fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut
                 "instance {name} uses {percent} % of its memory limit and rejects new rows"
             );
             alerts.push(Alert::new(AlertSeverity::Outage, text));
+        } else if percent >= MEMORY_PERCENT_HIGH {
+            let text = format!(
+                "instance {name} uses {percent} % of its memory limit, and rejects new rows at \
+                 {MEMORY_PERCENT_MAX} %"
+            );
+            alerts.push(Alert::new(AlertSeverity::Risk, text));
         }
+    }
+    if let Some(disk) = facts.and_then(|facts| facts.disk).filter(|of| of.available < of.reserve) {
+        alerts.push(match disk.available {
+            0 => Alert::new(
+                AlertSeverity::Outage,
+                format!("instance {name} is out of disk space and rejects new rows"),
+            ),
+            bytes => Alert::new(
+                AlertSeverity::Risk,
+                format!("instance {name} has {} MiB of disk space left for new rows", bytes >> 20),
+            ),
+        });
     }
     let is_voter = view.role(instance.replicaset, instance.id) == Some(GroupRole::Voter);
     let lag = view.lag(instance.replicaset, instance.id).unwrap_or(0);
@@ -321,17 +341,13 @@ pub fn skew_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
     sharded.filter_map(alert).collect()
 }
 
-/// Returns the alerts about the disks of the instances that store cold tables.
-pub fn cold_storage_alerts(activity: &Activity) -> Vec<Alert> {
-    let low = activity.cold.values().filter(|cold| cold.is_disk_low).count();
-    let damaged = activity.cold.values().filter(|cold| cold.damaged_files > 0).count();
-    let conditions = [(low, "no disk space left for"), (damaged, "damaged files of")];
-    let alert = |(count, problem): (usize, &str)| {
-        let text =
-            format!("{count} instance(s) have {problem} cold tables; see basalt_stat_cold_storage");
-        (count > 0).then(|| Alert::new(AlertSeverity::Risk, text))
-    };
-    conditions.into_iter().filter_map(alert).collect()
+/// Returns an alert if any instance has damaged files of cold tables.
+pub fn cold_storage_alerts(activity: &Activity) -> Option<Alert> {
+    let count = activity.cold.values().filter(|cold| cold.damaged_files > 0).count();
+    let text = format!(
+        "{count} instance(s) have damaged files of cold tables; see basalt_stat_cold_storage"
+    );
+    (count > 0).then(|| Alert::new(AlertSeverity::Risk, text))
 }
 
 /// Returns an alert for each subscription that has stopped with an error. The error is not quoted,

@@ -15,6 +15,7 @@ use basalt_runtime::Wall;
 use basalt_runtime::memory::MemoryUse;
 
 use crate::activity::{ColdStatistics, RoutingCounters};
+use crate::governor::DiskUse;
 use crate::slots::SlotRegistry;
 
 /// The metrics of one instance. Counters increase monotonically until the process restarts.
@@ -24,6 +25,7 @@ pub struct Metrics {
     pub turns: u64,
     /// Current memory usage, exported as gauges.
     pub memory: MemoryUse,
+    pub disk: DiskUse,
 
     pub connections_opened: u64,
     pub connections_closed: u64,
@@ -166,9 +168,17 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 40] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 42] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
+    gauge(
+        "disk_available_bytes",
+        "Free disk space beyond the reserve. At 0, new rows fail.",
+        |m| m.disk.available,
+    ),
+    gauge("disk_reserve_bytes", "Disk space kept for the WAL, snapshots and compaction.", |m| {
+        m.disk.reserve
+    }),
     gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
     gauge("memory_tracked_bytes", "Memory accounted to rows, logs and statements.", |m| {
         m.memory.counted
@@ -270,15 +280,9 @@ static FEED_METRICS: [UnlabeledMetric; 6] = [
     ),
 ];
 
-static COLD_METRICS: [UnlabeledMetric; 14] = [
+static COLD_METRICS: [UnlabeledMetric; 12] = [
     gauge("cold_files", "Files of cold tables.", |m| m.cold.files),
     gauge("cold_disk_bytes", "Size of the files of cold tables.", |m| m.cold.disk_bytes),
-    gauge("cold_disk_free_bytes", "Free disk space, if there are cold tables.", |m| {
-        m.cold.disk_free_bytes
-    }),
-    gauge("cold_disk_low", "1 if writes to cold tables are refused for lack of space.", |m| {
-        u64::from(m.cold.is_disk_low)
-    }),
     gauge("cold_buffer_bytes", "Memory used by unflushed writes to cold tables.", |m| {
         m.cold.buffer_bytes
     }),

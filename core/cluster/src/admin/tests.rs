@@ -141,6 +141,29 @@ fn alerts_are_sorted_by_severity_and_empty_when_healthy() {
 }
 
 #[test]
+fn alerts_warn_before_an_instance_rejects_rows() {
+    let mut sample = sample();
+    set_online(&mut sample.ring, InstanceId(3));
+    let mut alerts_with = |held, available| {
+        let instance = sample.instances.get_mut(&InstanceId(1)).unwrap();
+        instance.memory.held = held;
+        instance.disk = Some(crate::governor::DiskUse { sharded: 0, available, reserve: 8 << 20 });
+        let alerts = alerts::cluster_alerts(&sample.view());
+        Vec::from_iter(alerts.iter().map(|of| format!("{}: {}", of.severity.name(), of.text)))
+    };
+    assert_eq!(alerts_with(0, 8 << 20), [""; 0]);
+    assert_eq!(
+        alerts_with(768 << 20, 3 << 20),
+        [
+            "risk: instance default_1_1 has 3 MiB of disk space left for new rows",
+            "risk: instance default_1_1 uses 75 % of its memory limit, and rejects new rows at 85 %"
+        ]
+    );
+    let full = "outage: instance default_1_1 is out of disk space and rejects new rows";
+    assert_eq!(alerts_with(0, 0), [full]);
+}
+
+#[test]
 fn incomplete_replica_set_alert_lists_used_failure_domains() {
     let mut ring = cluster(3, "dc=a");
     let domain = parse_failure_domain("dc=a").unwrap();

@@ -39,20 +39,22 @@ pub struct ObservedInstance {
     pub unchanged_for: Duration,
     /// The most recently reported memory usage. A change in this value does not trigger replanning.
     pub memory: MemoryUse,
-    /// The most recently reported disk usage, or `None` if the instance has no cold tables.
+    /// The most recently reported disk usage, or `None` if the instance has not measured it.
     pub disk: Option<DiskUse>,
 }
 
-/// An instance's use of its disk for cold tables, in bytes.
+/// An instance's use of its disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUse {
     /// The files of the sharded cold tables.
     pub sharded: u64,
-    /// The free space beyond the reserve for the WAL and compaction.
+    /// The free space beyond the reserve.
     pub available: u64,
+    /// The space that is kept free for the WAL, snapshots and compaction.
+    pub reserve: u64,
 }
 
-basalt_base::wire_struct!(DiskUse { sharded, available });
+basalt_base::wire_struct!(DiskUse { sharded, available, reserve });
 
 /// The status of a Raft group, as last reported by its leader. If the group has no leader, the
 /// schema version may come from any member.

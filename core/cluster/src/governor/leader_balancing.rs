@@ -41,7 +41,7 @@ pub const FULL_DISK_PERIOD: Duration = Duration::from_secs(5);
 const SUCCESSOR_SPACE_MIN: u64 = 64 << 20;
 
 /// Returns the transfers from leaders with full disks to replicas that have space. Raft cannot
-/// detect such a leader, because it refuses writes to cold tables before they reach its log.
+/// detect such a leader, because it refuses writes before they reach its log.
 pub fn replace_full_leaders(view: &GovernorView<'_>) -> Vec<Step> {
     let transfers = view.ring.replicasets.values().filter_map(|set| {
         let status = view.groups.get(&set.id)?;
@@ -58,7 +58,7 @@ pub fn replace_full_leaders(view: &GovernorView<'_>) -> Vec<Step> {
     transfers.collect()
 }
 
-/// Returns the disk space that the instance `id` has left for cold tables, if it has reported it.
+/// Returns the disk space that the instance `id` has left for rows, if it has reported it.
 fn available_space(view: &GovernorView<'_>, id: InstanceId) -> Option<u64> {
     Some(view.instances.get(&id)?.disk?.available)
 }

@@ -499,7 +499,7 @@ fn full_replica_set_does_not_block_rebalancing() {
 #[test]
 fn buckets_move_only_as_far_as_the_disks_allow() {
     let mut world = three_sets();
-    let disk = |sharded, available| crate::governor::DiskUse { sharded, available };
+    let disk = |sharded, available| crate::governor::DiskUse { sharded, available, reserve: 0 };
     world.disks.insert(InstanceId(1), disk(3_000 << 20, 1 << 40));
     world.disks.insert(InstanceId(2), disk(0, 40 << 20));
     world.disks.insert(InstanceId(3), disk(0, 3 << 20));
