@@ -394,6 +394,20 @@ impl RowCheckStep {
         Ok(checks)
     }
 
+    /// Returns the steps with which an update frees the space of the table's dropped columns.
+    pub fn for_dropped_columns(table: &TableDef) -> impl Iterator<Item = RowCheckStep> {
+        let columns = (0..).zip(&table.columns);
+        columns.filter(|(_, of)| of.is_dropped && of.ty == SqlType::Bytea).map(|(at, _)| {
+            RowCheckStep {
+                kind: CheckKind::Constraint,
+                generates: Some(at),
+                name: String::new(),
+                domain: None,
+                condition: Expr::null(SqlType::Bytea),
+            }
+        })
+    }
+
     /// Returns the partition constraint, or `None` if the table is not a partition.
     pub fn for_partition(table: &TableDef) -> SqlResult<Option<RowCheckStep>> {
         let (kind, name) = (CheckKind::Partition, String::new());

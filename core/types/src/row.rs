@@ -61,6 +61,15 @@ enum ColumnSlot {
     Variable { index: usize },
 }
 
+/// Returns the bytes that a value of type `ty` takes in a row, or `None` if they vary.
+#[inline]
+pub(crate) fn fixed_width(ty: SqlType) -> Option<usize> {
+    // A `name` is stored at its actual length instead of 64 bytes, and an OID alias type stores a
+    // name after the OID.
+    let varies = || matches!(ty.uncollated(), SqlType::Name | SqlType::Void) || ty.is_oid_alias();
+    usize::try_from(ty.info().len).ok().filter(|_| !varies())
+}
+
 /// The locations of a table's columns in encoded rows. Computed once per table version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowLayout {
@@ -96,17 +105,12 @@ impl RowLayout {
         assert!(count <= limits::TABLE_COLUMNS_MAX, "a table of {count} columns");
         let (mut offset, mut index) = (0, 0);
         for ty in &layout.types {
-            match usize::try_from(ty.info().len) {
-                Ok(width)
-                    if !matches!(ty.uncollated(), SqlType::Name | SqlType::Void)
-                        && !ty.is_oid_alias() =>
-                {
+            match fixed_width(*ty) {
+                Some(width) => {
                     layout.slots.push(ColumnSlot::Fixed { offset, width });
                     offset += width;
                 }
-                // A `name` is stored at its actual length instead of 64 bytes, and an OID alias
-                // type stores a name after the OID.
-                _ => {
+                None => {
                     layout.slots.push(ColumnSlot::Variable { index });
                     index += 1;
                 }

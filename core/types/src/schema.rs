@@ -42,9 +42,11 @@ pub struct ColumnDef {
     pub generated: Option<Bytes>,
     /// The OIDs of the user-defined functions on which `generated` depends.
     pub calls: Vec<u32>,
-    /// Whether this is an internal column, which `SELECT *` omits. It is either the implicit
-    /// primary key of a table that declares none, or the value of an index expression.
+    /// Whether this is an internal column, which `SELECT *` omits. It is the implicit primary key
+    /// of a table that declares none, the value of an index expression, or a dropped column.
     pub hidden: bool,
+    /// Whether the column was dropped, and only keeps its place in rows until they are rewritten.
+    pub is_dropped: bool,
     /// The column's domain, if any. In that case `ty` and `typmod` describe the domain's base type.
     pub domain: Option<Arc<DomainDef>>,
     /// The text set by `COMMENT ON COLUMN`.
@@ -70,11 +72,25 @@ impl ColumnDef {
             generated: None,
             calls: Vec::new(),
             hidden: false,
+            is_dropped: false,
             domain: None,
             comment: None,
             missing: None,
             removed_before: 0,
         }
+    }
+
+    /// Returns the remains of this column after it is dropped: an unnamed column that has the same
+    /// place in a row, and depends on no other object. Returns `None` if no type has that width.
+    pub fn dropped(&self) -> Option<ColumnDef> {
+        let ty = match crate::row::fixed_width(self.ty) {
+            None => SqlType::Bytea,
+            Some(_) if self.ty.definition_oid().is_none() => self.ty,
+            Some(4) => SqlType::Int4,
+            Some(_) => return None,
+        };
+        let (removed_before, plain) = (self.removed_before, ColumnDef::plain("", ty, -1));
+        Some(ColumnDef { hidden: true, is_dropped: true, removed_before, ..plain })
     }
 }
 

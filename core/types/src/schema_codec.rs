@@ -32,6 +32,8 @@ const CALLS: u8 = 16;
 const MISSING_VALUE: u8 = 32;
 /// Column flag: the number of removed columns before the column follows.
 const REMOVED_BEFORE: u8 = 64;
+/// Column flag: the column is dropped.
+const DROPPED: u8 = 128;
 
 /// Encodes the name, type, type modifier, nullability, default and identity kind, then a flags
 /// byte, then the optional fields that the flags mark as present.
@@ -50,7 +52,7 @@ impl Wire for ColumnDef {
         let calls = flag(!self.calls.is_empty(), CALLS);
         let missing = flag(self.missing.is_some(), MISSING_VALUE);
         let removed = flag(self.removed_before != 0, REMOVED_BEFORE);
-        let hidden = flag(self.hidden, HIDDEN);
+        let hidden = flag(self.hidden, HIDDEN) | flag(self.is_dropped, DROPPED);
         w.u8(hidden | has_domain | has_comment | generated | calls | missing | removed);
         if let Some(domain) = &self.domain {
             domain.write(w);
@@ -75,9 +77,7 @@ impl Wire for ColumnDef {
         let (name, ty, typmod) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
         let (nullable, default, identity) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
         let flags = r.u8()?;
-        if flags
-            > HIDDEN | HAS_DOMAIN | HAS_COMMENT | GENERATED | CALLS | MISSING_VALUE | REMOVED_BEFORE
-        {
+        if flags & (HIDDEN | DROPPED) == DROPPED {
             return r.unknown_tag(flags);
         }
         let hidden = flags & HIDDEN != 0;
@@ -97,6 +97,7 @@ impl Wire for ColumnDef {
             generated,
             calls,
             hidden,
+            is_dropped: flags & DROPPED != 0,
             domain,
             comment,
             missing,
@@ -312,6 +313,7 @@ mod tests {
                 generated: Some(Bytes::from_static(b"?")),
                 calls: vec![16_389],
                 hidden: false,
+                is_dropped: false,
                 domain: None,
                 comment: Some("a".into()),
                 missing: None,

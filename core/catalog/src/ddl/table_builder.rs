@@ -2,13 +2,14 @@
 //! rows.
 //!
 //! Until the statement ends, all columns keep their positions, including dropped ones, and new
-//! columns are appended. Every action can therefore refer to columns by the same positions. At the
-//! end, dropped columns are removed and the rest are renumbered.
+//! columns are appended. Every action can therefore refer to columns by the same positions. If the
+//! rows are rewritten, dropped columns are then removed and the rest are renumbered. Otherwise they
+//! [stay](ColumnDef::dropped) as hidden columns.
 //!
 //! ```text
-//!   ALTER TABLE t DROP a, ADD d int DEFAULT 7, ADD CHECK (d > b)
+//!   ALTER TABLE t DROP a, ADD d int DEFAULT random(), ADD CHECK (d > b)
 //!
-//!   builder  a  b  c  d       dropped: a      values: b, c unchanged; d = 7      check: #3 > #1
+//!   builder  a  b  c  d       dropped: a      values: b, c unchanged; d computed      check: #3 > #1
 //!   result      b  c  d       check: #2 > #0
 //! ```
 //!
@@ -41,6 +42,9 @@ use super::distribution::complete_stored_key;
 use super::foreign_keys::check_types;
 use super::resolve::check_column_count;
 use super::{BackfillSpec, DependentPolicy, DependentView, Resolver, SchemaOp};
+
+/// The number of dropped columns beyond which a table is rewritten, so that they cost little.
+const DROPPED_COLUMNS_MAX: usize = 64;
 
 /// The source of a column's values in existing rows.
 #[derive(Clone, Debug)]
@@ -192,10 +196,13 @@ impl TableBuilder {
         let is_new = |values: &ColumnValueSource| {
             matches!(values, ColumnValueSource::Computed(_) | ColumnValueSource::Sequence(_))
         };
+        let columns = &self.table.columns;
+        let earlier = columns.iter().filter(|column| column.is_dropped).count();
         self.has_new_key
             || self.has_new_engine
             || self.has_new_generated_columns
-            || !self.dropped.is_empty()
+            || earlier + self.dropped.len() > DROPPED_COLUMNS_MAX
+            || self.dropped.iter().any(|at| columns[usize::from(*at)].dropped().is_none())
             || !self.converted.is_empty()
             || self.values.iter().any(is_new)
     }
@@ -214,6 +221,10 @@ impl TableBuilder {
                 ColumnValueSource::Constant(_, value) => column.missing = Some(value.clone()),
                 _ => {}
             }
+        }
+        for at in self.dropped.iter().filter(|_| !needs_rewrite) {
+            let column = &mut self.table.columns[usize::from(*at)];
+            *column = column.dropped().expect("other columns cause a rewrite");
         }
         let op = if needs_rewrite {
             self.drop_unused_hidden_columns();

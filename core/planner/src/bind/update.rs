@@ -66,6 +66,7 @@ impl Binder<'_> {
         self.require_view_definition(&target)?;
         let is_assigned = |at| assignments.iter().any(|(column, _)| *column == at);
         let checks = RowCheckStep::for_new_values(&table, is_assigned)?;
+        let checks = RowCheckStep::for_dropped_columns(&table).chain(checks).collect();
         let assigned = assignments.iter().map(|(column, _)| *column);
         let assigned = assigned.chain(generated_columns(&table)).collect();
         self.changes.push((table.clone(), DmlKind::Update(assigned)));
