@@ -489,7 +489,10 @@ impl State {
     fn retry_on_full_disk(&mut self, shared: &InstanceHandle, error: &DiskError) {
         let now = self.now.mono;
         if !std::mem::replace(&mut self.replication.persistence.is_waiting_for_space, true) {
-            tracing::error!(error = error.message, "could not extend the WAL: waiting for disk space");
+            tracing::error!(
+                error = error.message,
+                "could not extend the WAL: waiting for disk space"
+            );
         }
         let (instance, pause) = (shared.clone(), self.sleep_until(now + DISK_FULL_RETRY_INTERVAL));
         self.spawner.spawn(async move {

@@ -21,6 +21,9 @@ use basalt_runtime::Wall;
 use crate::catalog_history::CatalogChange;
 pub use crate::slot_entry::{SlotEntry, SlotLease};
 
+/// The output plugin of the slots of backups and live copies, which have the changes of all databases.
+pub const CLUSTER_PLUGIN: &str = "basalt";
+
 /// The maximum number of replication slots in a cluster.
 pub const SLOTS_MAX: usize = 64;
 /// The maximum number of catalog changes that are kept. A slot that needs more is invalidated.
@@ -243,10 +246,14 @@ impl SlotRegistry {
         self.trim_history();
     }
 
-    /// Drops the slots of the databases that `catalog` no longer has.
+    /// Drops the slots of the databases that `catalog` no longer has, except those that serve the
+    /// whole cluster.
     pub(crate) fn drop_orphans(&mut self, catalog: &Catalog) {
         let count = self.by_name.len();
-        self.by_name.retain(|_, slot| catalog.databases.get(DatabaseId(slot.database)).is_some());
+        self.by_name.retain(|_, slot| {
+            slot.plugin == CLUSTER_PLUGIN
+                || catalog.databases.get(DatabaseId(slot.database)).is_some()
+        });
         if self.by_name.len() < count {
             self.trim_history();
         }

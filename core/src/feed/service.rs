@@ -6,6 +6,7 @@ use basalt_backup::protocol::{self, Apply, Batch, Description, Read, Request, Re
 use basalt_backup::restore::restore_in_progress;
 use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState, Timestamp};
 use basalt_cluster::RingState;
+use basalt_cluster::slots::CLUSTER_PLUGIN;
 use basalt_cluster::slots::{Restore, SlotEntry};
 use basalt_session::Interrupt;
 use bytes::Bytes;
@@ -19,8 +20,6 @@ use super::state::ParkedStream;
 use crate::errors::{no_leader, starting};
 use crate::state::InstanceHandle;
 
-/// The name under which `pg_replication_slots` shows the output plugin of these slots.
-pub const PLUGIN: &str = "basalt";
 /// How long a stream stays open without a request. Its slot is shown as active until then.
 const PARK_TIME: Duration = Duration::from_secs(10);
 
@@ -66,7 +65,10 @@ async fn handle(client: SlotClient<'_>, caller: Caller, request: Request) -> Sql
             check_slot(client.instance, &slot).await?;
             let (name, database) = (&slot, caller.database.0);
             client
-                .create(NewSlot { name, plugin: PLUGIN, database, is_temporary: false }, None)
+                .create(
+                    NewSlot { name, plugin: CLUSTER_PLUGIN, database, is_temporary: false },
+                    None,
+                )
                 .await?;
         }
         Request::DropSlot { slot } => drop_slot(client, &slot).await?,
@@ -102,7 +104,7 @@ async fn describe(instance: &InstanceHandle) -> SqlResult<Description> {
 async fn check_slot(instance: &InstanceHandle, name: &str) -> SqlResult<()> {
     sync_with_ring(instance).await?;
     with_ring(instance, |ring| match ring.slots.by_name.get(name) {
-        Some(slot) if slot.plugin != PLUGIN => {
+        Some(slot) if slot.plugin != CLUSTER_PLUGIN => {
             let message =
                 format!("replication slot \"{name}\" has the output plugin \"{}\"", slot.plugin);
             Err(SqlError::new(SqlState::WrongObjectType, message))

@@ -272,6 +272,22 @@ fn every_point_of_an_incremental_backup_can_be_restored() {
 }
 
 #[test]
+fn a_dropped_database_can_be_restored_from_a_backup_that_was_connected_to_it() {
+    let (mut source, mut store) = (source(1), Store::new());
+    source.run("create database other");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.run("update account set balance = 7");
+    source.remember();
+    source.connect("admin", "other");
+    source.run("drop database basalt");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let (stamp, dump) = source.history.pop().unwrap();
+    let mut target = Cluster::empty(1, 7);
+    target.restore(&mut store, Some(stamp)).unwrap();
+    assert_eq!(target.dump(), dump);
+}
+
+#[test]
 fn copy_is_consistent_while_rows_and_definitions_change() {
     let (mut source, mut store) = (source(2), Store::new());
     add_large_table(&mut source);
@@ -282,7 +298,7 @@ fn copy_is_consistent_while_rows_and_definitions_change() {
         "update large set code = code + 1000 where id % 5 = 0",
         "truncate app.event",
         "create index on large (extra)",
-        "alter table large drop column extra",
+        "alter table large drop column extra, alter code type bigint",
     ];
     source.load = ["select"; 3].iter().chain(&changes).rev().map(|sql| (*sql).to_owned()).collect();
     source.back_up(&mut store, Mode::Incremental).unwrap();

@@ -120,3 +120,21 @@ fn the_publication_of_a_live_copy_needs_no_replica_identity() {
     session.expect(&publish("rows", ""), "CREATE PUBLICATION");
     session.expect("update log set v = 3", "ERROR 55000");
 }
+
+#[test]
+fn dropping_a_column_needs_no_memory_and_an_update_frees_its_values() {
+    let mut world = with_small_disk();
+    world.nodes[0].disk.capacity = None;
+    change_limits(&mut world, |limits| limits.memory = 4 << 20);
+    world.expect(0, CONN, &[("alter table m add n int", "ALTER TABLE")]);
+    fill(&mut world, "53200");
+    world.expect(0, CONN, &[("alter table m drop n", "ALTER TABLE")]);
+    world.expect(0, CONN, &[("alter table m drop v, add v text", "ALTER TABLE")]);
+    world.expect(0, CONN, &[("select m::text from m where id = 1", "(1,)")]);
+    change_limits(&mut world, |limits| limits.memory = 64 << 20);
+    let bytes = |state: &State| state.shard.as_ref().unwrap().store.bytes();
+    let before = world.state(0, bytes);
+    world.expect(0, CONN, &[("update m set v = ''", "UPDATE")]);
+    world.run(Duration::from_secs(5));
+    assert!(world.state(0, bytes) < before / 2, "{} of {before}", world.state(0, bytes));
+}
