@@ -172,10 +172,7 @@ features! {
 
 /// The features that expose a known bug of the server. A run has them only if it asks for them by
 /// name. Remove a feature from this list together with its bug.
-pub const KNOWN_BUGS: &[Feature] = &[
-    // The logical stream has the net effect of a transaction on each row, in the order of the keys.
-    ChangeOrder,
-];
+pub const KNOWN_BUGS: &[Feature] = &[];
 
 impl Feature {
     pub fn by_name(name: &str) -> Option<Feature> {
@@ -240,6 +237,8 @@ impl Feature {
             | (EvenReplicas, Failovers | Permanent | PartialSet)
             | (PartialSet, Permanent | Membership)
             | (CatalogOutage, Replicated) => true,
+            // A transaction of several log entries publishes only its net effect.
+            (ChangeOrder, SmallEntries) => true,
             // A tight limit is derived from the size of the rows in memory.
             (TightLimit, ColdTables | QuerySpills) => true,
             // A spill would always fail on a disk that stays full.

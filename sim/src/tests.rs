@@ -115,11 +115,9 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
     }
 }
 
-/// Remove this test together with the bug.
 #[test]
-fn change_order_still_exposes_its_bug() {
-    let failure = run(&plan_of(&[ChangeOrder, Calm], 0)).failure.unwrap();
-    assert!(failure.message.contains("the changes differ from the statements"), "{failure:?}");
+fn the_logical_stream_has_each_change_in_order() {
+    assert_eq!(run(&plan_of(&[ChangeOrder, Sharded, Calm], 0)).failure, None);
 }
 
 #[test]

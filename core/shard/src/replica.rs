@@ -47,7 +47,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
-use crate::feed::{FeedLog, ReplacedRowReads};
+use crate::feed::{FeedLog, ReplacedRowReads, WriteHistory};
 use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};
@@ -335,9 +335,14 @@ impl ShardReplica {
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
-    pub fn write(&mut self, now: Now, writes: &[RowWrite]) -> Result<LogIndex, ProposeError> {
+    pub fn write(
+        &mut self,
+        now: Now,
+        writes: &[RowWrite],
+        history: &WriteHistory,
+    ) -> Result<LogIndex, ProposeError> {
         let timestamp = self.clock.tick(now.wall);
-        let index = self.append(now, ShardEntry::encode_write(timestamp, writes))?;
+        let index = self.append(now, ShardEntry::encode_write(timestamp, writes, history))?;
         self.load.record_writes(writes);
         self.store.apply(index, timestamp, writes);
         Ok(index)
@@ -372,12 +377,14 @@ impl ShardReplica {
         now: Now,
         receipt: &Receipt,
         writes: Option<&[RowWrite]>,
+        history: &WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
         if self.leader_term != Some(receipt.id.term) || self.receipts.is_fenced(receipt.id) {
             return Err(ProposeError::NotLeader);
         }
         let timestamp = self.clock.tick(now.wall);
-        let index = self.append(now, ShardEntry::encode_forwarded(timestamp, receipt, writes))?;
+        let entry = ShardEntry::encode_forwarded(timestamp, receipt, writes, history);
+        let index = self.append(now, entry)?;
         self.load.record_writes(writes.unwrap_or_default());
         match writes {
             Some(writes) => self.store.apply(index, timestamp, writes),
@@ -444,8 +451,9 @@ impl ShardReplica {
         transaction: TransactionId,
         primary: GroupId,
         writes: Vec<RowWrite>,
+        history: WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
-        let entry = ShardEntry::Prepare { transaction, primary, writes };
+        let entry = ShardEntry::Prepare { transaction, primary, writes, history };
         let index = self.append(now, entry.encode())?;
         self.read_index_min = index;
         let ShardEntry::Prepare { writes, .. } = entry else { return Ok(index) };

@@ -266,7 +266,7 @@ impl Sequences {
             let at = SequenceValue { last, ..open.value };
             writes.push(write_of(table, at).map_err(|_| LeadershipLost)?);
         }
-        let logged = shard.write(now, &writes).map_err(|_| LeadershipLost)?;
+        let logged = shard.write(now, &writes, &Default::default()).map_err(|_| LeadershipLost)?;
         for id in unlogged.keys() {
             if let Some(open) = self.open.get_mut(id) {
                 open.logged = logged;

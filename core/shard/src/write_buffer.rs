@@ -12,7 +12,10 @@ use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_storage::{Store, VisibleVersion};
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
+use bytes::Bytes;
 use itertools::{Either, Itertools};
+
+use crate::transactions::size_of_write;
 
 /// The number of writes up to which a linear search is cheaper than building a store.
 const LISTED_WRITES_MAX: usize = 64;
@@ -45,12 +48,9 @@ impl WriteList {
 
     /// Returns the newest write to each key, in the order of table, bucket and key.
     fn newest(&self) -> Vec<RowWrite> {
-        fn place(write: &RowWrite) -> (TableId, BucketId, &[u8]) {
-            (write.table, write.bucket, &write.key)
-        }
         let mut writes: Vec<_> = self.writes.iter().rev().map(|(_, write)| write.clone()).collect();
-        writes.sort_by(|a, b| place(a).cmp(&place(b)));
-        writes.dedup_by(|a, b| place(a) == place(b));
+        writes.sort_by(|a, b| a.place().cmp(&b.place()));
+        writes.dedup_by(|a, b| a.place() == b.place());
         writes
     }
 
@@ -177,6 +177,41 @@ impl WriteBuffer {
         }
     }
 
+    /// Returns all writes with their positions, in the order of table, bucket, key and position.
+    /// Returns `None` if there are more than `count_max`, or they take more than `bytes_max` bytes.
+    pub fn versions(
+        &self,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Option<Vec<(LogIndex, RowWrite)>> {
+        let all = match self.built_store() {
+            Some(store) => {
+                let versions_of = move |newest: RowWrite| {
+                    store.versions(newest.table, newest.bucket, &newest.key).map(move |version| {
+                        let row = version.row.map(Bytes::copy_from_slice);
+                        (version.log_index, RowWrite { row, ..newest.clone() })
+                    })
+                };
+                Either::Left(
+                    store.next_writes(None, count_max + 1).into_iter().flat_map(versions_of),
+                )
+            }
+            None => {
+                let listed = self.list.writes.iter().cloned();
+                Either::Right(listed.sorted_by(|a, b| a.1.place().cmp(&b.1.place())))
+            }
+        };
+        let (mut versions, mut bytes) = (Vec::new(), 0);
+        for version in all {
+            bytes += size_of_write(&version.1);
+            if versions.len() == count_max || bytes > bytes_max {
+                return None;
+            }
+            versions.push(version);
+        }
+        Some(versions)
+    }
+
     /// Prepares for writes to `table`, unless the buffer already has a definition of it.
     pub fn add_table(&mut self, table: &TableRef) {
         if self.table(table.id).is_some() {
@@ -238,7 +273,6 @@ impl WriteBuffer {
 mod tests {
     use basalt_types::SqlType;
     use basalt_types::schema::{ColumnDef, TableDef};
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;

@@ -390,7 +390,7 @@ impl State {
         // Other transactions share the value only if the draft uses the committed storage.
         let mut catalogs = self.ring.iter().map(|ring| &ring.state.catalog);
         if catalogs.any(|catalog| catalog.by_id(storage).is_some()) {
-            return self.commit(&[write], None).map(|_| values);
+            return self.commit(&[write], &Default::default(), None).map(|_| values);
         }
         let now = self.now;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;

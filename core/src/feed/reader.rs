@@ -1,9 +1,13 @@
 //! Turns the merged feed into transactions on tables.
 //!
-//! The feed has the net effect of a transaction on each row, not its statements. For a consumer that
-//! checks unique keys after every row, the changes of one stamp are ordered as deletes, updates and
-//! inserts. If several updates change unique keys, they could exchange values, so each of them
-//! becomes a delete and an insert. A change of the primary key always does.
+//! Changes are returned in the order of their statements. For a consumer that checks unique keys
+//! after every row, those of one statement are ordered as deletes, updates and inserts. If one update
+//! takes a unique key that another gives up, each update of such a key becomes a delete and an
+//! insert. A change of the primary key always does.
+//!
+//! A large transaction has no [history](basalt_shard::feed::WriteHistory), and counts as one
+//! statement. If that is so only on some replica sets, their deletes precede the statements of the
+//! others, and their updates and inserts follow them.
 //!
 //! A table rewrite is omitted, as in PostgreSQL. The exception is a transaction that has written to
 //! a table before rewriting it: those writes are only in the new contents, which are then sent after
@@ -18,9 +22,11 @@ use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::SchemaOp;
 use basalt_catalog::ddl::import::is_local_schema;
 use basalt_cluster::catalog_history::CatalogChange;
-use basalt_shard::feed::{Previous, RowChange, StagedChanges};
-use basalt_types::RowWrite;
+use basalt_exec::key_encoding::unique_prefix;
+use basalt_plan::layout_of;
+use basalt_shard::feed::{FeedRecord, Previous, RowChange, StagedChanges};
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
+use basalt_types::{RowRef, RowWrite};
 
 use super::merge::{Committed, Merge, Pace, ReadSlot, decode};
 use super::message::FeedRequest;
@@ -81,22 +87,27 @@ enum Pass {
     Inserts,
 }
 
-#[derive(Debug)]
+/// Changes, each with its replica set.
+type InlineRows = Rc<[(GroupId, RowChange)]>;
+
+#[derive(Clone, Debug)]
 enum StepRows {
-    Inline(Rc<[RowChange]>),
-    /// The batches that follow the log index `after`.
+    Inline(InlineRows),
+    /// The batches of `group` that follow the log index `after`.
     Staged {
+        group: GroupId,
         staged: StagedChanges,
         after: LogIndex,
     },
 }
 
-/// One pass over some rows of one replica set.
+/// One pass over some rows.
 #[derive(Debug)]
 struct Step {
-    group: GroupId,
     pass: Pass,
     rows: StepRows,
+    /// Whether an update of a unique key is returned as a delete and an insert.
+    splits_key_changes: bool,
 }
 
 /// The interpretation of the rows of one stamp.
@@ -108,7 +119,6 @@ struct StampContext {
     omitted_fills: BTreeSet<TableId>,
     /// The replica set whose changes of global tables are returned. All have the same ones.
     global_source: Option<GroupId>,
-    splits_key_changes: bool,
 }
 
 /// A reader of a replication slot. The slot is in use until the reader is dropped.
@@ -240,39 +250,82 @@ impl FeedReader {
                 records.iter().any(|(_, record)| record.has_discarded_writes);
             self.change_catalog(&catalog_changes, has_discarded_writes);
         }
-        let staged =
-            || records.iter().flat_map(|(group, of)| of.staged.iter().map(|s| (*group, *s)));
-        let inline = records.iter().flat_map(|(_, record)| &record.changes);
-        let key_changes = inline.filter(|change| change.changes_unique_key).count() as u64
-            + staged().map(|(_, staged)| staged.unique_key_changes).sum::<u64>();
-        self.context.splits_key_changes = key_changes > 1;
-        let step = |pass, (group, staged)| Step {
-            group,
-            pass,
-            rows: StepRows::Staged { staged, after: LogIndex(0) },
-        };
-        let fills = staged().filter(|(_, staged)| staged.is_fill);
-        if self.scope == FeedScope::Storage || self.has_wanted_fills() {
-            self.steps.extend(fills.map(|fill| step(Pass::All, fill)));
+        let (mut staged, mut inline) = (Vec::new(), Vec::new());
+        for (group, FeedRecord { staged: sets, changes, .. }) in records {
+            staged.extend(sets.into_iter().map(|set| (group, set)));
+            inline.extend(changes.into_iter().map(|change| (group, change)));
         }
-        let staged: Vec<_> = staged().filter(|(_, staged)| !staged.is_fill).collect();
-        let inline: Vec<(GroupId, Rc<[RowChange]>)> =
-            records.into_iter().map(|(group, record)| (group, record.changes.into())).collect();
-        let passes = match self.scope {
-            FeedScope::Tables => &[Pass::Deletes, Pass::Updates, Pass::Inserts][..],
-            FeedScope::Storage => &[Pass::All],
-        };
-        for pass in passes.iter().copied() {
+        let whole = |rows| Step { pass: Pass::All, rows, splits_key_changes: false };
+        let (fills, staged): (Vec<_>, Vec<_>) = staged.into_iter().partition(|(_, of)| of.is_fill);
+        if self.scope == FeedScope::Storage || self.has_wanted_fills() {
+            self.steps.extend(fills.iter().map(StepRows::of_staged).map(whole));
+        }
+        if self.scope == FeedScope::Tables {
+            return self.plan_passes(&staged, inline);
+        }
+        inline.retain(|(_, change)| !change.is_superseded);
+        let rows = staged.iter().map(StepRows::of_staged).chain([StepRows::Inline(inline.into())]);
+        self.steps.extend(rows.map(whole));
+    }
+
+    /// Queues the steps that return the `staged` and `inline` changes of one stamp in order.
+    fn plan_passes(
+        &mut self,
+        staged: &[(GroupId, StagedChanges)],
+        mut inline: Vec<(GroupId, RowChange)>,
+    ) {
+        fn order((_, of): &(GroupId, RowChange)) -> (u64, TableId, &[u8]) {
+            (of.statement, of.write.table, &of.write.key)
+        }
+        inline.sort_by(|a, b| order(a).cmp(&order(b)));
+        let (net, history) = inline.split_at(inline.partition_point(|(_, of)| of.statement == 0));
+        let staged_keys: u64 = staged.iter().map(|(_, of)| of.unique_key_changes).sum();
+        let net_keys = net.iter().filter(|(_, of)| of.changes_unique_key).count() as u64;
+        // The keys of staged changes are not known yet.
+        let splits_key_changes = !history.is_empty()
+            || staged_keys > 0 && staged_keys + net_keys > 1
+            || self.exchanges_keys(net);
+        let net = StepRows::Inline(net.into());
+        for pass in Pass::IN_ORDER {
             let matching = staged.iter().filter(|(_, staged)| pass.may_match(staged));
-            self.steps.extend(matching.map(|staged| step(pass, *staged)));
-            for (group, rows) in &inline {
-                self.steps.push_back(Step {
-                    group: *group,
-                    pass,
-                    rows: StepRows::Inline(rows.clone()),
-                });
+            let rows = matching.map(StepRows::of_staged).chain([net.clone()]);
+            self.steps.extend(rows.map(|rows| Step { pass, rows, splits_key_changes }));
+            if pass != Pass::Deletes {
+                continue;
+            }
+            for statement in history.chunk_by(|a, b| a.1.statement == b.1.statement) {
+                let splits_key_changes = self.exchanges_keys(statement);
+                let rows = StepRows::Inline(statement.into());
+                let step = |pass| Step { pass, rows: rows.clone(), splits_key_changes };
+                self.steps.extend(Pass::IN_ORDER.map(step));
             }
         }
+    }
+
+    /// Returns whether one of `changes` may take a unique key that another one gives up.
+    fn exchanges_keys(&self, changes: &[(GroupId, RowChange)]) -> bool {
+        let (mut released, mut taken) = (BTreeSet::new(), Vec::new());
+        let mut add = |change: &RowChange| {
+            let Some(table) = self.table_stored_in(change.write.table) else { return Some(()) };
+            let (Previous::Row(old), Some(new)) = (&change.previous, &change.write.row) else {
+                return None;
+            };
+            let layout = layout_of(table);
+            let decode = |row| RowRef::new(&layout, row).and_then(|row| row.datums()).ok();
+            let (old, new) = (decode(old)?, decode(new)?);
+            for index in table.indexes.iter().filter(|index| index.unique) {
+                let key = |row| unique_prefix(table, index, row).ok();
+                let (old, new) = (key(&old)?, key(&new)?);
+                if old != new {
+                    released.extend(old.map(|key| (table.id, index.id, key)));
+                    taken.extend(new.map(|key| (table.id, index.id, key)));
+                }
+            }
+            Some(())
+        };
+        let mut updates = changes.iter().filter(|(_, change)| change.changes_unique_key);
+        !updates.all(|(_, change)| add(change).is_some())
+            || taken.iter().any(|key| released.contains(key))
     }
 
     fn has_wanted_fills(&self) -> bool {
@@ -331,17 +384,20 @@ impl FeedReader {
 
     /// Executes the first step, or its next page.
     async fn run_step(&mut self, instance: &InstanceHandle) -> SqlResult<()> {
-        let Some(Step { group, pass, rows }) = self.steps.front_mut() else { return Ok(()) };
-        let (group, pass) = (*group, *pass);
-        let (rows, is_fill, is_done) = match rows {
+        let Some(Step { pass, rows, splits_key_changes }) = self.steps.front_mut() else {
+            return Ok(());
+        };
+        let (pass, splits) = (*pass, *splits_key_changes);
+        let (rows, is_fill, is_done): (InlineRows, _, _) = match rows {
             StepRows::Inline(rows) => (rows.clone(), false, true),
-            StepRows::Staged { staged, after } => {
+            StepRows::Staged { group, staged, after } => {
                 basalt_runtime::sometimes!("feed: a reader fetches staged changes");
                 let request = FeedRequest::ReadStaged { staged: *staged, after: *after };
-                let page = self.merge.slot().fetch(instance, group, request).await?;
+                let page = self.merge.slot().fetch(instance, *group, request).await?;
                 let mut rows = Vec::new();
                 for (_, batch) in &page.values {
-                    rows.extend(decode::<Vec<RowChange>>(batch.clone())?);
+                    let batch = decode::<Vec<RowChange>>(batch.clone())?;
+                    rows.extend(batch.into_iter().map(|change| (*group, change)));
                 }
                 *after = page.values.last().map_or(*after, |(key, _)| key.index);
                 (rows.into(), staged.is_fill, page.is_last)
@@ -352,10 +408,10 @@ impl FeedReader {
         }
         instance.borrow().charge_rows(rows.len());
         let mut changes = Vec::new();
-        for row in rows.iter() {
+        for (group, row) in rows.iter() {
             let is_global = row.write.bucket == BucketId::GLOBAL;
-            if !is_global || *self.context.global_source.get_or_insert(group) == group {
-                changes.extend(self.select(row, pass, is_fill));
+            if !is_global || *self.context.global_source.get_or_insert(*group) == *group {
+                changes.extend(self.select(row, pass, splits, is_fill));
             }
         }
         if !changes.is_empty() {
@@ -364,9 +420,9 @@ impl FeedReader {
         Ok(())
     }
 
-    /// Returns the change that `row` makes in `pass`, if any.
-    fn select(&self, row: &RowChange, pass: Pass, is_fill: bool) -> Option<Change> {
-        let is_split = row.changes_unique_key && self.context.splits_key_changes;
+    /// Returns the change that `row` makes in `pass`, if any. `splits` is [`Step::splits_key_changes`].
+    fn select(&self, row: &RowChange, pass: Pass, splits: bool, is_fill: bool) -> Option<Change> {
+        let is_split = row.changes_unique_key && splits;
         let (is_delete, is_insert) = (row.write.row.is_none(), row.previous == Previous::Absent);
         let (previous, new) = match pass {
             Pass::Deletes if is_delete || is_split => (&row.previous, None),
@@ -387,7 +443,15 @@ impl FeedReader {
     }
 }
 
+impl StepRows {
+    fn of_staged(&(group, staged): &(GroupId, StagedChanges)) -> StepRows {
+        StepRows::Staged { group, staged, after: LogIndex(0) }
+    }
+}
+
 impl Pass {
+    const IN_ORDER: [Pass; 3] = [Pass::Deletes, Pass::Updates, Pass::Inserts];
+
     /// Returns whether this pass may return any of the changes in `staged`.
     fn may_match(self, staged: &StagedChanges) -> bool {
         match self {

@@ -290,7 +290,8 @@ impl State {
             return AttemptOutcome::Finished((Err(error), None));
         }
         let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
-        AttemptOutcome::Finished(match self.commit(&outcome.writes, receipt.as_ref()) {
+        let committed = self.commit(&outcome.writes, &Default::default(), receipt.as_ref());
+        AttemptOutcome::Finished(match committed {
             Ok(index) => (Ok(outcome.tag), Some(index)),
             Err(error) if error.state == SqlState::OutOfMemory && self.is_reclaiming_memory() => {
                 return AttemptOutcome::OutOfMemory(Store::memory_for(&outcome.writes), error);

@@ -15,6 +15,7 @@ use basalt_expr::{EvalContext, SessionValues};
 use basalt_runtime::{Rng, WorkKind};
 use basalt_session::CommitBarrier;
 use basalt_shard::ShardReplica;
+use basalt_shard::feed::WriteHistory;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions::transaction_lost;
@@ -163,6 +164,7 @@ impl State {
     pub fn commit(
         &mut self,
         writes: &[RowWrite],
+        history: &WriteHistory,
         receipt: Option<&Receipt>,
     ) -> SqlResult<LogIndex> {
         let now = self.now;
@@ -174,8 +176,8 @@ impl State {
             total => total,
         };
         let proposed = match receipt {
-            Some(receipt) => shard.commit_forwarded(now, receipt, Some(writes)),
-            None => shard.write(now, writes),
+            Some(receipt) => shard.commit_forwarded(now, receipt, Some(writes), history),
+            None => shard.write(now, writes, history),
         };
         proposed.map_err(|_| {
             SqlError::new(SqlState::SerializationFailure, "leadership changed during the statement")

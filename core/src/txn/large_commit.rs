@@ -405,7 +405,7 @@ impl State {
     ) -> Result<LogIndex, LargeCommitError> {
         let shard = self.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
         let appended = match receipt {
-            Some(receipt) => shard.commit_forwarded(self.now, receipt, None),
+            Some(receipt) => shard.commit_forwarded(self.now, receipt, None, &Default::default()),
             None => shard.decide_intents(self.now, true),
         };
         appended.map_err(|_| LargeCommitError::LeadershipLost)

@@ -166,14 +166,14 @@ impl State {
             // A read-only transaction needs no validation, because it read one consistent snapshot.
             return transactions.check_intact(shard, progress).map(|()| None);
         }
-        let writes = transactions.validate(shard, progress)?.newest_writes();
-        let writes = shard.without_noop_deletes(writes);
-        if writes.is_empty() {
+        let buffer = transactions.validate(shard, progress)?;
+        let (writes, history) = shard.writes_to_log(buffer);
+        if writes.is_empty() && history.is_empty() {
             return Ok(None);
         }
         transactions.check_writes(shard, &writes, progress.id)?;
         basalt_runtime::sometimes!("transaction: multi-statement commit");
-        self.commit(&writes, receipt).map(Some)
+        self.commit(&writes, &history, receipt).map(Some)
     }
 
     /// Executes `SET CONSTRAINTS` in a local transaction. An empty `names` means `ALL`.

@@ -700,8 +700,8 @@ impl State {
         // Deferred checks may remain from when this replica set owned all data.
         self.check_deferred_fks(id, &[])?;
         let (transactions, shard) = self.transactions_and_shard()?;
-        let writes = transactions.validate(shard, progress)?.newest_writes();
-        let writes = shard.without_noop_deletes(writes);
+        let buffer = transactions.validate(shard, progress)?;
+        let (writes, history) = shard.writes_to_log(buffer);
         transactions.check_writes(shard, &writes, id)?;
         self.admit(Store::memory_for(&writes))?;
         self.check_disk_space(&writes)?;
@@ -717,8 +717,8 @@ impl State {
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
         basalt_runtime::sometimes!("transaction: prepared in one of several replica sets");
-        let index = shard.prepare(now, id, primary, writes).map_err(|_| transaction_lost())?;
-        Ok((Some(index), has_read))
+        let index = shard.prepare(now, id, primary, writes, history);
+        Ok((Some(index.map_err(|_| transaction_lost())?), has_read))
     }
 
     /// Appends the entry with the `outcome` of the transaction `id`, and wakes its waiters. Returns

@@ -618,7 +618,7 @@ impl Store {
         table: TableId,
         bucket: BucketId,
         key: &[u8],
-    ) -> impl DoubleEndedIterator<Item = VersionRef<'_>> {
+    ) -> impl DoubleEndedIterator<Item = VersionRef<'_>> + use<'_> {
         self.chain(table, bucket, key).into_iter().flat_map(VersionChain::versions)
     }
 

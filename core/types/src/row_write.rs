@@ -16,6 +16,14 @@ pub struct RowWrite {
     pub row: Option<Bytes>,
 }
 
+impl RowWrite {
+    /// Returns the table, bucket and key of the row, by which the writes of a transaction are sorted.
+    #[inline]
+    pub fn place(&self) -> (TableId, BucketId, &[u8]) {
+        (self.table, self.bucket, &self.key)
+    }
+}
+
 /// Encodes the table, bucket, key and optional row, in that order.
 impl Wire for RowWrite {
     fn write(&self, w: &mut Writer) {

@@ -347,7 +347,10 @@ fn shard_entries() -> Vec<(&'static str, ShardEntry)> {
     let writes = vec![write(Some(Bytes::from_static(b"row"))), write(None)];
     let (_, change) = schema_changes().remove(0);
     vec![
-        ("write", ShardEntry::Write { timestamp: Timestamp(9), writes }),
+        (
+            "write",
+            ShardEntry::Write { timestamp: Timestamp(9), writes, history: Default::default() },
+        ),
         ("schema", ShardEntry::Schema { version: CatalogVersion(2), change: change.encode() }),
     ]
 }

@@ -65,7 +65,7 @@ fn append() -> Message {
         w.u8(NORMAL);
         w.varint(term);
         w.varint(before + k);
-        w.bytes(&ShardEntry::encode_write(Timestamp(1 << 62 | k), &[write]));
+        w.bytes(&ShardEntry::encode_write(Timestamp(1 << 62 | k), &[write], &Default::default()));
     }
     let mut r = Reader::new(w.into_bytes(), "raft message");
     let message = Message::decode(&mut r).expect("valid Raft message");

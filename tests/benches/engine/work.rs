@@ -114,7 +114,7 @@ fn scan(store: &mut Store, _: &[RowWrite]) {
 }
 
 fn encode_and_decode(store: &mut Store, writes: &[RowWrite]) {
-    let entry = ShardEntry::encode_write(Timestamp(1), writes);
+    let entry = ShardEntry::encode_write(Timestamp(1), writes, &Default::default());
     store.work().add(WorkKind::Code, 2 * entry.len());
     let decoded = ShardEntry::decode(entry).expect("an encoded entry must decode");
     assert!(matches!(decoded, ShardEntry::Write { writes: all, .. } if all.len() == writes.len()));

@@ -19,10 +19,12 @@
 //! the applied log, unless a prepared transaction may still commit below that. It depends only on
 //! the log, so it holds under every later leader.
 
+mod history;
 mod log;
 mod record;
 mod replaced_rows;
 
+pub use history::WriteHistory;
 pub use log::{AppliedEntry, FeedChange, FeedLog, FeedRetention};
 pub use record::{FeedRecord, Previous, RecordKey, RowChange, StagedChanges};
 pub use replaced_rows::ReplacedRowReads;

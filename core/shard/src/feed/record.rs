@@ -21,13 +21,18 @@ pub enum Previous {
     Row(Bytes),
 }
 
-/// The net change of one row by one transaction.
+/// The change of one row by one statement or, without a [history](super::WriteHistory), by one
+/// transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowChange {
     pub write: RowWrite,
     pub previous: Previous,
     /// Whether this is an update that changes the row's key in a unique secondary index.
     pub changes_unique_key: bool,
+    /// The number of the statement, or 0 without a history.
+    pub statement: u64,
+    /// Whether the transaction changes the row again, or this undoes its own insert.
+    pub is_superseded: bool,
 }
 
 /// A reference to changes that were recorded before their transaction committed, because they are
@@ -118,7 +123,7 @@ wire_enum!(Previous {
     1 = Present,
     2 = Row(row),
 });
-wire_struct!(RowChange { write, previous, changes_unique_key });
+wire_struct!(RowChange { write, previous, changes_unique_key, statement, is_superseded });
 wire_struct!(StagedChanges {
     segment,
     first,

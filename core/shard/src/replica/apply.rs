@@ -212,7 +212,7 @@ impl ShardReplica {
                 1
             }
             Ok(
-                ShardEntry::Write { timestamp, writes }
+                ShardEntry::Write { timestamp, writes, .. }
                 | ShardEntry::Fill { timestamp, writes, .. }
                 | ShardEntry::Forwarded { timestamp, writes: Some(writes), .. },
             ) => {
@@ -239,7 +239,7 @@ impl ShardReplica {
                 self.store.decide_intents(index, commit);
                 1
             }
-            Ok(ShardEntry::Prepare { transaction, primary, writes }) => {
+            Ok(ShardEntry::Prepare { transaction, primary, writes, .. }) => {
                 let rows = writes.len();
                 let prepared = PreparedTransaction { primary, writes, intents: BTreeSet::new() };
                 self.ledger.prepare(index, transaction, prepared);

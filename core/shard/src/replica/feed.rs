@@ -16,8 +16,10 @@ use bytes::Bytes;
 use super::ShardReplica;
 use crate::feed::{
     AppliedEntry, FeedChange, FeedRecord, Previous, RecordKey, ReplacedRowReads, RowChange,
+    WriteHistory,
 };
 use crate::txn::ShardEntry;
+use crate::write_buffer::WriteBuffer;
 
 /// The number of later entries whose replaced rows are requested together with a missing one.
 const LOOKAHEAD_ENTRIES: usize = 64;
@@ -31,6 +33,15 @@ fn replacing_writes(entry: &ShardEntry) -> &[RowWrite] {
         | ShardEntry::StagedIntents { writes }
         | ShardEntry::Prepare { writes, .. } => writes,
         _ => &[],
+    }
+}
+
+fn history_of(entry: &ShardEntry) -> Option<&WriteHistory> {
+    match entry {
+        ShardEntry::Write { history, .. }
+        | ShardEntry::Forwarded { history, .. }
+        | ShardEntry::Prepare { history, .. } => Some(history),
+        _ => None,
     }
 }
 
@@ -54,6 +65,14 @@ impl ShardReplica {
             self.last_tick = self.last_tick.max(stamp);
         }
         Ok(index)
+    }
+
+    /// Returns what a transaction with the writes in `buffer` must log: the newest writes that have
+    /// an effect and, if the feed is recording, its history.
+    pub fn writes_to_log(&self, buffer: &WriteBuffer) -> (Vec<RowWrite>, WriteHistory) {
+        let writes = self.without_noop_deletes(buffer.newest_writes());
+        let history = self.feed.is_recording().then(|| WriteHistory::of(buffer, &writes));
+        (writes, history.unwrap_or_default())
     }
 
     /// Ensures that the log gets a stamp of at least `stamp`, so that every later transaction has a
@@ -85,7 +104,11 @@ impl ShardReplica {
                 return false;
             }
             let decoded = decode(entry);
-            match self.describe_writes(decoded.as_ref().map_or(&[], replacing_writes)) {
+            let (writes, unknown) =
+                (decoded.as_ref().map_or(&[][..], replacing_writes), WriteHistory::default());
+            match self
+                .describe_writes(writes, decoded.as_ref().and_then(history_of).unwrap_or(&unknown))
+            {
                 Ok(changes) => self.record(at, decoded, changes),
                 Err(wait) => {
                     basalt_runtime::sometimes!(
@@ -144,6 +167,8 @@ impl ShardReplica {
                     write,
                     previous: Previous::Absent,
                     changes_unique_key: false,
+                    statement: 0,
+                    is_superseded: false,
                 };
                 feed.stage_fill(
                     store,
@@ -177,13 +202,22 @@ impl ShardReplica {
         self.feed.commit(&mut self.store, key, &record);
     }
 
-    /// Compares `writes` with the rows that they replace. Omits those that change nothing.
-    fn describe_writes(&self, writes: &[RowWrite]) -> Result<Vec<RowChange>, ColdWait> {
+    /// Compares `writes`, and the other versions in their `history`, with the rows that they replace.
+    /// Omits those that change nothing.
+    fn describe_writes(
+        &self,
+        writes: &[RowWrite],
+        history: &WriteHistory,
+    ) -> Result<Vec<RowChange>, ColdWait> {
         let (mut changes, mut wait) = (Vec::with_capacity(writes.len()), None::<ColdWait>);
         self.store.work().add(WorkKind::Scan, writes.len());
-        for write in writes {
+        let mut last: Option<&RowWrite> = None;
+        for version in history.versions(writes) {
+            let (write, statement) = (version.write, version.statement);
             let Some(table) = self.store.table(write.table) else { continue };
-            let (previous, changes_unique_key) = match self.replaced_row(write) {
+            let own = last.replace(write).filter(|last| last.place() == write.place());
+            let replaced = own.map_or_else(|| self.replaced_row(write), |own| Ok(own.row.clone()));
+            let (previous, changes_unique_key) = match replaced {
                 Ok(None) if write.row.is_none() => continue,
                 Ok(None) => (Previous::Absent, false),
                 Ok(Some(old)) => {
@@ -202,7 +236,14 @@ impl ShardReplica {
                     continue;
                 }
             };
-            changes.push(RowChange { write: write.clone(), previous, changes_unique_key });
+            let (write, is_superseded) = (write.clone(), version.is_superseded);
+            changes.push(RowChange {
+                write,
+                previous,
+                changes_unique_key,
+                statement,
+                is_superseded,
+            });
         }
         wait.map_or(Ok(changes), Err)
     }

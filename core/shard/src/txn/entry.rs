@@ -5,19 +5,20 @@
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
 //!                    210 fill · 211 feed · 212 format, which has no fields
-//! write     timestamp u64, writes
+//! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents    writes
 //! decision  option<timestamp u64>
-//! prepare   transaction, primary participant varint, writes
+//! prepare   transaction, primary participant varint, writes, history
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
 //! forget    list<transaction>
 //! prepare intents    transaction, primary participant varint
-//! forwarded timestamp u64, a [`Receipt`], option<writes>
+//! forwarded timestamp u64, a [`Receipt`], option<writes>, history
 //! fill      timestamp u64, transaction, writes
 //! feed      a [`FeedChange`], tag first
 //! buckets   a [`BucketChange`], tag first
 //! writes    count varint, then: table varint, bucket varint, key bytes, row option<bytes>
+//! history   a [`WriteHistory`], or nothing if it is empty
 //! transaction        instance varint, number u64
 //! ```
 //! `prepare`, `prepare intents`, `end` and `forget` implement two-phase commit: see
@@ -39,7 +40,7 @@ use bytes::Bytes;
 
 use super::ledger::BucketChange;
 use super::receipts::Receipt;
-use crate::feed::FeedChange;
+use crate::feed::{FeedChange, WriteHistory};
 
 const FORWARDED: u8 = 20;
 const STAGED_INTENTS: u8 = 60;
@@ -54,6 +55,7 @@ pub enum ShardEntry {
     Write {
         timestamp: Timestamp,
         writes: Vec<RowWrite>,
+        history: WriteHistory,
     },
     /// A schema change, which takes effect at this log position.
     Schema {
@@ -78,6 +80,7 @@ pub enum ShardEntry {
         transaction: TransactionId,
         primary: GroupId,
         writes: Vec<RowWrite>,
+        history: WriteHistory,
     },
     /// Commits a prepared transaction at the timestamp `commit`, or aborts it if that is `None`. On
     /// the primary participant this is the decision, and `others` are the participants to notify.
@@ -106,6 +109,7 @@ pub enum ShardEntry {
         timestamp: Timestamp,
         receipt: Receipt,
         writes: Option<Vec<RowWrite>>,
+        history: WriteHistory,
     },
     /// Writes to storage that is private to the uncommitted schema changes of `transaction`.
     Fill {
@@ -129,13 +133,33 @@ fn encoded_capacity(writes: &[RowWrite]) -> usize {
     writes.iter().map(|x| x.key.len() + x.row.as_ref().map_or(0, Bytes::len) + 16).sum()
 }
 
+/// Returns the entry in `w`, which ends with `history`.
+fn with_history(mut w: Writer, history: &WriteHistory) -> Bytes {
+    if !history.is_empty() {
+        history.write(&mut w);
+    }
+    w.into_bytes()
+}
+
+fn read_history(r: &mut Reader) -> CodecResult<WriteHistory> {
+    if r.remaining() == 0 {
+        return Ok(WriteHistory::default());
+    }
+    let history = WriteHistory::read(r)?;
+    if history.is_empty() { r.unknown_tag(0_u8) } else { Ok(history) }
+}
+
 impl ShardEntry {
     /// Encodes a `Write` entry from borrowed writes.
-    pub fn encode_write(timestamp: Timestamp, writes: &[RowWrite]) -> Bytes {
-        let mut w = write_header(1, encoded_capacity(writes) + 24);
+    pub fn encode_write(
+        timestamp: Timestamp,
+        writes: &[RowWrite],
+        history: &WriteHistory,
+    ) -> Bytes {
+        let mut w = write_header(1, encoded_capacity(writes) + history.bytes() + 24);
         w.u64(timestamp.0);
         w.list(writes, |w, write| write.write(w));
-        w.into_bytes()
+        with_history(w, history)
     }
 
     /// Encodes a `Forwarded` entry from borrowed writes.
@@ -143,13 +167,14 @@ impl ShardEntry {
         timestamp: Timestamp,
         receipt: &Receipt,
         writes: Option<&[RowWrite]>,
+        history: &WriteHistory,
     ) -> Bytes {
         let capacity = writes.map_or(0, encoded_capacity) + receipt.response.len() + 64;
         let mut w = write_header(FORWARDED, capacity);
         w.u64(timestamp.0);
         receipt.write(&mut w);
         w.option(writes, |w, writes| w.list(writes, |w, write| write.write(w)));
-        w.into_bytes()
+        with_history(w, history)
     }
 
     /// Returns the receipt of an encoded entry, or `None` unless it is a `Forwarded` entry.
@@ -208,9 +233,11 @@ impl ShardEntry {
 
     pub fn encode(&self) -> Bytes {
         match self {
-            ShardEntry::Write { timestamp, writes } => Self::encode_write(*timestamp, writes),
-            ShardEntry::Forwarded { timestamp, receipt, writes } => {
-                Self::encode_forwarded(*timestamp, receipt, writes.as_deref())
+            ShardEntry::Write { timestamp, writes, history } => {
+                Self::encode_write(*timestamp, writes, history)
+            }
+            ShardEntry::Forwarded { timestamp, receipt, writes, history } => {
+                Self::encode_forwarded(*timestamp, receipt, writes.as_deref(), history)
             }
             ShardEntry::Schema { version, change } => {
                 let mut w = write_header(2, change.len() + 16);
@@ -225,12 +252,12 @@ impl ShardEntry {
                 w.option(*commit, |w, commit| w.u64(commit.0));
                 w.into_bytes()
             }
-            ShardEntry::Prepare { transaction, primary, writes } => {
+            ShardEntry::Prepare { transaction, primary, writes, history } => {
                 let mut w = write_header(5, encoded_capacity(writes) + 32);
                 transaction.write(&mut w);
                 primary.write(&mut w);
                 writes.write(&mut w);
-                w.into_bytes()
+                with_history(w, history)
             }
             ShardEntry::Fill { timestamp, transaction, writes } => {
                 let mut w = write_header(FILL, encoded_capacity(writes) + 40);
@@ -280,7 +307,11 @@ impl ShardEntry {
         let entry = match r.u8()? {
             1 => {
                 let timestamp = Timestamp(r.u64()?);
-                ShardEntry::Write { timestamp, writes: Wire::read(&mut r)? }
+                ShardEntry::Write {
+                    timestamp,
+                    writes: Wire::read(&mut r)?,
+                    history: read_history(&mut r)?,
+                }
             }
             2 => ShardEntry::Schema { version: CatalogVersion(r.varint()?), change: r.bytes()? },
             3 => ShardEntry::Intents { writes: Wire::read(&mut r)? },
@@ -291,7 +322,12 @@ impl ShardEntry {
             }
             5 => {
                 let (transaction, primary) = Wire::read(&mut r)?;
-                ShardEntry::Prepare { transaction, primary, writes: Wire::read(&mut r)? }
+                ShardEntry::Prepare {
+                    transaction,
+                    primary,
+                    writes: Wire::read(&mut r)?,
+                    history: read_history(&mut r)?,
+                }
             }
             6 => {
                 let commit = r.option(Reader::u64)?.map(Timestamp);
@@ -313,7 +349,7 @@ impl ShardEntry {
             FORWARDED => {
                 let timestamp = Timestamp(r.u64()?);
                 let (receipt, writes) = Wire::read(&mut r)?;
-                ShardEntry::Forwarded { timestamp, receipt, writes }
+                ShardEntry::Forwarded { timestamp, receipt, writes, history: read_history(&mut r)? }
             }
             tag => return r.unknown_tag(tag),
         };
@@ -331,6 +367,7 @@ mod tests {
     fn golden_bytes() {
         let entry = ShardEntry::Write {
             timestamp: Timestamp(0x0102),
+            history: WriteHistory::default(),
             writes: vec![
                 RowWrite {
                     table: TableId(16_384),
@@ -377,7 +414,12 @@ mod tests {
         let commit = Some(Timestamp(0x0304));
         for (entry, expected) in [
             (
-                ShardEntry::Prepare { transaction, primary: GroupId(2), writes: vec![write] },
+                ShardEntry::Prepare {
+                    transaction,
+                    primary: GroupId(2),
+                    writes: vec![write],
+                    history: WriteHistory::default(),
+                },
                 "0205030201000000000000020109010 16b00",
             ),
             (
