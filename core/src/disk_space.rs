@@ -31,11 +31,16 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
 /// The last measurement of the free disk space.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
-    /// The free bytes, or `None` if they could not be measured.
+    /// The free bytes, or `None` if they could not be measured. They include those that a snapshot
+    /// in progress has taken from the reserve.
     pub free: Option<u64>,
+    /// The sum of the free bytes and the size of all WAL writes before the current snapshot.
+    before_snapshot: u64,
     /// The time and the size of all WAL writes at its start.
     started: Option<(Mono, u64)>,
     is_measuring: bool,
+    /// Whether no table could grow at the time.
+    was_full: bool,
     /// When a snapshot was last in progress.
     snapshot_at: Mono,
 }
@@ -66,12 +71,14 @@ async fn measure(instance: InstanceHandle) {
     let disk = instance.borrow().disk.clone();
     let measured = disk.run(DiskOp::FreeSpace).await;
     let state = &mut *instance.borrow_mut();
-    let was_full = state.is_disk_full();
     state.disk_space.is_measuring = false;
-    state.disk_space.free =
-        if let Ok(DiskOk::FreeSpace(bytes)) = measured { Some(bytes) } else { None };
+    state.disk_space.free = match measured {
+        Ok(DiskOk::FreeSpace(bytes)) => Some(state.with_snapshot_space(bytes)),
+        _ => None,
+    };
     let Some(DiskUse { available, reserve, .. }) = state.disk_use() else { return };
-    match (was_full, state.is_disk_full()) {
+    let is_full = state.is_disk_full();
+    match (std::mem::replace(&mut state.disk_space.was_full, is_full), is_full) {
         (false, true) => tracing::warn!(reserve, "the disk is nearly full: rejecting new rows"),
         (true, false) => tracing::info!(available, "the disk has space again: accepting new rows"),
         _ => {}
@@ -95,12 +102,22 @@ impl State {
         self.shard.as_ref().map_or(0, |shard| shard.store.bytes())
     }
 
+    /// Returns the `measured` free bytes, plus those that a snapshot has used until it replaces the
+    /// previous one.
+    fn with_snapshot_space(&mut self, measured: u64) -> u64 {
+        let (rows, is_creating) = (self.row_bytes(), self.is_creating_snapshot());
+        let space = &mut self.disk_space;
+        let (started_at, written) = space.started.expect("a measurement has started");
+        if !is_creating && started_at > space.snapshot_at {
+            space.before_snapshot = measured.saturating_add(written);
+        }
+        let without_snapshot = space.before_snapshot.saturating_sub(written);
+        without_snapshot.clamp(measured, measured.saturating_add(rows))
+    }
+
     /// Returns the free bytes that are needed to take a snapshot and to log deletes meanwhile.
     fn wal_reserve(&self) -> u64 {
-        // A snapshot uses up its own share, and a measurement that began during it still shows that.
-        let is_spent = self.is_creating_snapshot()
-            || self.now.mono < self.disk_space.snapshot_at + 2 * BUSY_INTERVAL;
-        2 * self.config.limits.wal_segment + if is_spent { 0 } else { self.row_bytes() }
+        2 * self.config.limits.wal_segment + self.row_bytes()
     }
 
     /// Returns the free bytes that the WAL and snapshots need at their usual intervals.
@@ -108,8 +125,8 @@ impl State {
         self.wal_reserve() + self.snapshot_interval()
     }
 
-    /// Returns the free bytes below which some table cannot grow. With cold tables, they include the
-    /// space that a flush and a compaction need.
+    /// Returns the free bytes below which some table cannot grow. With cold tables, they include
+    /// the space that a flush and a compaction need.
     pub fn disk_reserve(&self) -> u64 {
         let limits = self.config.limits.cold;
         match self.has_cold_tables() {

@@ -21,7 +21,8 @@ use basalt_runtime::Wall;
 use crate::catalog_history::CatalogChange;
 pub use crate::slot_entry::{SlotEntry, SlotLease};
 
-/// The output plugin of the slots of backups and live copies, which have the changes of all databases.
+/// The output plugin of the slots of backups and live copies, which have the changes of all
+/// databases.
 pub const CLUSTER_PLUGIN: &str = "basalt";
 
 /// The maximum number of replication slots in a cluster.

@@ -21,11 +21,11 @@ pub struct TableAccess {
     pub forward: Option<ForwardMode>,
     /// Whether the statement was planned with `session_replication_role` set to `replica`.
     pub is_replica_session: bool,
-    /// Whether the statement is a piece of a [hosted](crate::hosted) one. It has no text, so it is never
-    /// forwarded.
+    /// Whether the statement is a piece of a [hosted](crate::hosted) one. It has no text, so it is
+    /// never forwarded.
     pub is_internal: bool,
-    /// Whether the statement's parameters are the [packed rows](crate::Prepared::with_packed_rows) that it
-    /// inserts.
+    /// Whether the statement's parameters are the [packed rows](crate::Prepared::with_packed_rows)
+    /// that it inserts.
     pub has_packed_rows: bool,
     /// Whether the statement reads [one page](crate::Prepared::with_buckets) of a table, and its
     /// transaction will go on to read the others.
@@ -56,8 +56,8 @@ pub struct Relations {
     /// The catalog version of each referenced table's definition. If these are equal on two
     /// instances, so are the plans.
     pub definitions: Vec<CatalogVersion>,
-    /// The catalog lookups that a serializable transaction validates. Empty for internal statements,
-    /// and for schema changes, which are resolved again at the commit.
+    /// The catalog lookups that a serializable transaction validates. Empty for internal
+    /// statements, and for schema changes, which are resolved again at the commit.
     pub definition_reads: DefinitionReads,
     /// The OIDs of the user-defined functions that the statement calls.
     pub calls: Vec<u32>,
@@ -85,8 +85,8 @@ pub struct SideEffects {
     /// Whether the statement calls a function that waits, such as `pg_sleep` or `pg_advisory_lock`.
     pub may_wait: bool,
     /// Whether the statement calls `setval`, an advisory lock function or a function that signals a
-    /// session. It is never forwarded, because such a call cannot be repeated or undone after a lost
-    /// response.
+    /// session. It is never forwarded, because such a call cannot be repeated or undone after a
+    /// lost response.
     pub has_lasting_effects: bool,
     /// Whether the statement calls `pg_notify`.
     pub notifies: bool,
@@ -107,8 +107,8 @@ pub struct SideEffects {
 /// The row locks that a statement takes in addition to those of its writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Locking {
-    /// Whether `ON CONFLICT` locks the existing rows that it finds, because it may not write them at
-    /// once.
+    /// Whether `ON CONFLICT` locks the existing rows that it finds, because it may not write them
+    /// at once.
     pub locks_conflicts: bool,
     /// The strongest mode among the locking clauses, if there are any. It determines the route and
     /// the table locks. Rows are locked by [`LockRows`](crate::Physical::LockRows).

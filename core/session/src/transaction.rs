@@ -60,6 +60,8 @@ pub struct Transaction {
     /// was restarted before the client saw any result.
     void_attempts: Cell<(u64, u64)>,
     reads: Cell<ReadConsistency>,
+    /// The first attempt that has read rows.
+    first_read: Cell<Option<u64>>,
     shared_snapshot: RefCell<Option<SharedSnapshot>>,
     /// The guard of a shared snapshot that the transaction has exported, and may since have left.
     exported_guard: RefCell<Option<Rc<Resolver<()>>>>,
@@ -180,6 +182,7 @@ impl Transaction {
             statement_first_attempt: Cell::new(0),
             void_attempts: Cell::default(),
             reads: Cell::default(),
+            first_read: Cell::default(),
             shared_snapshot: RefCell::default(),
             exported_guard: RefCell::default(),
             horizon: RefCell::default(),
@@ -225,6 +228,7 @@ impl Transaction {
         if progress.has_global_snapshot {
             transaction.take_global_snapshot();
         }
+        transaction.first_read.set(progress.first_answered);
         if let Some(holder) = progress.snapshot_holder {
             transaction.share_snapshot(SharedSnapshot { holder, groups: [].into(), guard: None });
         }
@@ -481,7 +485,13 @@ impl Transaction {
         {
             self.reads.set(ReadConsistency::Unverified);
         }
+        self.first_read.update(|first| first.or(Some(self.attempt.get())));
         self.record_participant(group);
+    }
+
+    /// Returns whether the client may have seen rows. `LOCK TABLE` does not count.
+    pub fn has_read(&self) -> bool {
+        self.first_read.get().is_some() && !self.participants.borrow().is_empty()
     }
 
     /// Records that `group` responded to a request that reads nothing, and now has state of the

@@ -20,6 +20,7 @@ use basalt_exec::write_sorter::WriteSorter;
 use basalt_exec::{CteRows, ExecContext, KeyRange, ScanSource, Slice, VirtualRows};
 use basalt_expr::Expr;
 use basalt_plan::layout_of;
+use basalt_runtime::memory::MemoryDemand;
 use basalt_session::{Call, SessionContext};
 use basalt_shard::reader::StoreReader;
 use basalt_shard::transactions::size_of_write;
@@ -108,7 +109,10 @@ pub async fn fill_from(
     }
     let (memory, bytes_max) = {
         let state = owners.instance.borrow();
-        (state.statement_memory(), SORTED_BYTES_MAX.min(state.config.limits.statement_memory / 4))
+        // Leave most of the free memory for the rows that are written.
+        let free = usize::try_from(state.memory_use().available(MemoryDemand::Delete));
+        let usable = state.config.limits.statement_memory.min(free.unwrap_or(usize::MAX));
+        (state.statement_memory(), SORTED_BYTES_MAX.min(usable / 4))
     };
     let (mut sorter, mut target) = (WriteSorter::default(), table.id);
     for group in groups {

@@ -105,6 +105,7 @@ impl Owners<'_> {
 
     /// Sends `request` to the leader of `group`, and returns its status.
     pub async fn call(&self, group: GroupId, request: DraftRequest) -> SqlResult<DraftStatus> {
+        let is_lock = matches!(request, DraftRequest::Lock { .. });
         let joins = !matches!(request, DraftRequest::WaitForSchema { .. });
         if joins {
             self.transaction.record_request(group);
@@ -112,7 +113,10 @@ impl Owners<'_> {
         match self.send(group, ShardRequest::Draft(request)).await? {
             ResponseKind::Draft(status) => {
                 if joins {
-                    self.transaction.record_response(group);
+                    match is_lock {
+                        true => self.transaction.record_participant(group),
+                        false => self.transaction.record_response(group),
+                    }
                 }
                 Ok(status)
             }

@@ -315,6 +315,16 @@ impl State {
         {
             return Ok(false);
         }
+        let (mut wanted, store) = (Store::memory_for(writes), &self.led_shard()?.store);
+        if writes.iter().all(|write| store.is_cold(write.table)) {
+            // Moving a table to the disk frees memory, so it may use the reserve of deletes.
+            wanted.demand = MemoryDemand::Delete;
+        }
+        let admitted = self.admit(wanted);
+        if admitted.is_err() && wanted.demand == MemoryDemand::Delete && self.is_reclaiming_memory()
+        {
+            return Ok(false);
+        }
         if !self.transactions.is_new_fill(progress) {
             return Ok(true);
         }
@@ -336,13 +346,8 @@ impl State {
                 return Err(constraint_errors::duplicated(table, name, columns, &row));
             }
         }
-        let mut wanted = Store::memory_for(writes);
-        if writes.iter().all(|write| store.is_cold(write.table)) {
-            // Moving a table to the disk is a way to free memory, so it may use the same reserve.
-            wanted.demand = basalt_runtime::memory::MemoryDemand::Delete;
-        }
         self.charge_rows(writes.len());
-        self.admit(wanted)?;
+        admitted?;
         self.check_disk_space(writes)?;
         let now = self.now;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;

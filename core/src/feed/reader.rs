@@ -1,9 +1,9 @@
 //! Turns the merged feed into transactions on tables.
 //!
 //! Changes are returned in the order of their statements. For a consumer that checks unique keys
-//! after every row, those of one statement are ordered as deletes, updates and inserts. If one update
-//! takes a unique key that another gives up, each update of such a key becomes a delete and an
-//! insert. A change of the primary key always does.
+//! after every row, those of one statement are ordered as deletes, updates and inserts. If one
+//! update takes a unique key that another gives up, each update of such a key becomes a delete and
+//! an insert. A change of the primary key always does.
 //!
 //! A large transaction has no [history](basalt_shard::feed::WriteHistory), and counts as one
 //! statement. If that is so only on some replica sets, their deletes precede the statements of the
@@ -420,7 +420,8 @@ impl FeedReader {
         Ok(())
     }
 
-    /// Returns the change that `row` makes in `pass`, if any. `splits` is [`Step::splits_key_changes`].
+    /// Returns the change that `row` makes in `pass`, if any. `splits` is
+    /// [`Step::splits_key_changes`].
     fn select(&self, row: &RowChange, pass: Pass, splits: bool, is_fill: bool) -> Option<Change> {
         let is_split = row.changes_unique_key && splits;
         let (is_delete, is_insert) = (row.write.row.is_none(), row.previous == Previous::Absent);

@@ -65,6 +65,7 @@ wire_enum!(QuerySnapshot { 1 = Statement, 2 = NewTransaction, 3 = Transaction { 
 
 /// A request about a transaction that a follower holds for a distributed query.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "most requests are `Execute`")]
 pub enum FollowerRequest {
     /// Executes `request`, which must only read, in the transaction that the attempt `opened_by`
     /// has opened. With `None`, opens the transaction first.

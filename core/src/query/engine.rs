@@ -475,6 +475,7 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
 fn leave_snapshot_to_write(call: &Call<'_>) {
     if let Some(transaction) = &call.context.transaction
         && transaction.has_global_snapshot()
+        && !matches!(call.prepared.plan, Plan::Explain(_))
         && (!is_read_only(call.prepared)
             || matches!(call.prepared.plan, Plan::Ddl(..) | Plan::Access(_)))
     {

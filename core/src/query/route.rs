@@ -127,15 +127,22 @@ impl State {
             let listed_at = self.bucket_map.ring_index();
             self.shard.as_ref().is_some_and(|shard| shard.ledger.copied_at() > listed_at)
         };
-        // Followers serve a transaction only from a copy of its global snapshot.
-        let is_on_one_leader = || {
-            statement.context.settings.borrow().read_preference() == ReadPreference::Leader
-                && self.owner_of_home(statement.context.database).is_some()
-        };
         let (settings, context) = (statement.context.settings.borrow(), statement.context);
         let is_first_query = || {
             let transaction = context.transaction.as_ref().filter(|_| !context.is_remote);
-            transaction.is_some_and(|own| own.participants().is_empty())
+            transaction.is_some_and(|own| !own.has_read())
+        };
+        // Followers serve a transaction only from a copy of its global snapshot, and table locks
+        // can have involved other leaders.
+        let is_on_one_leader = || {
+            let is_alone = |owner| {
+                context
+                    .transaction
+                    .as_ref()
+                    .is_none_or(|own| own.has_read() || own.involves_only(owner))
+            };
+            settings.read_preference() == ReadPreference::Leader
+                && self.owner_of_home(context.database).is_some_and(is_alone)
         };
         (settings.requires_snapshot() || settings.is_repeatable_read() && is_first_query())
             && super::distributed::coordinator::may_take_snapshot(statement)

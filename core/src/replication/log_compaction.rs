@@ -51,7 +51,8 @@
 //! - The last two segments are slack, because truncation removes whole segments and waits for
 //!   concurrent writes to become durable.
 //!
-//! While [disk space is short](crate::disk_space), the intervals count as zero.
+//! While [disk space is short](crate::disk_space), each new WAL segment causes a snapshot, and no
+//! fallback is kept.
 //!
 //! If snapshots fail, the WAL grows until the disk is full. It also keeps growing from the fallback
 //! while the newest snapshot is known to be corrupt, because recovery has nothing else to start
@@ -124,15 +125,15 @@ impl State {
         let limits = &self.config.limits;
         let Some(wal) = self.replication.persistence.wal() else { return Vec::new() };
         // Allow one snapshot interval before the newest snapshot and one after it.
-        let interval = if self.is_disk_short() { 0 } else { self.snapshot_interval() };
-        let long = 2 * interval + 2 * limits.wal_segment;
+        let usual = 2 * self.snapshot_interval() + 2 * limits.wal_segment;
+        let long = if self.is_disk_short() { limits.wal_segment } else { usual };
         let full = wal.retains_more_than(long);
         if full { wal.pinned_by().into_iter().map(|(g, _)| g).collect() } else { Vec::new() }
     }
 
     /// Gives up the fallback snapshots of the `pinned` groups if the WAL exceeds its limit because
-    /// new snapshots fail or lag, and those of all groups if disk space is short. A fallback is kept
-    /// if the newest snapshot is unreadable.
+    /// new snapshots fail or lag, and those of all groups if disk space is short. A fallback is
+    /// kept if the newest snapshot is unreadable.
     fn enforce_wal_limit(&mut self, pinned: &[GroupId]) {
         let bound = 3 * self.snapshot_interval() + 3 * self.config.limits.wal_segment;
         let too_long = |wal: &Wal| !pinned.is_empty() && wal.retains_more_than(bound);

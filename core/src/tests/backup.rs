@@ -279,7 +279,7 @@ fn a_dropped_database_can_be_restored_from_a_backup_that_was_connected_to_it() {
     source.run("update account set balance = 7");
     source.remember();
     source.connect("admin", "other");
-    source.run("drop database basalt");
+    source.run("drop database basalt with (force)");
     source.back_up(&mut store, Mode::Incremental).unwrap();
     let (stamp, dump) = source.history.pop().unwrap();
     let mut target = Cluster::empty(1, 7);

@@ -68,7 +68,7 @@ fn temporary_files_leave_the_reserve_free() {
 fn a_table_can_move_to_the_disk_when_the_memory_is_full() {
     let mut world = with_small_disk();
     world.nodes[0].disk.capacity = None;
-    change_limits(&mut world, |limits| limits.memory = 4 << 20);
+    change_limits(&mut world, |limits| (limits.memory, limits.page_rows) = (4 << 20, 20));
     fill(&mut world, "53200");
     world.query(0, CONN, "alter table m set access method vinyl");
     world.run(Duration::from_secs(30));

@@ -444,6 +444,8 @@ fn a_snapshot_by_stamp_has_a_commit_that_a_participant_applies_late() {
     let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
     let set = |id, balance| format!("update account set balance = {balance} where id = {id}");
     let read = |id| format!("select 'n', balance, 'n' from account where id = {id}");
+    let other = "create table other (id int primary key) distributed globally";
+    world.expect(0, A, &[(other, "CREATE TABLE")]);
     world.expect(0, A, &[("begin", "BEGIN"), (&set(a, 7), "UPDATE 1"), (&set(b, 7), "UPDATE 1")]);
     world.query(0, A, "commit");
     while !world.state(1, |state| state.shard.as_ref().unwrap().ledger.has_prepared()) {
@@ -458,6 +460,14 @@ fn a_snapshot_by_stamp_has_a_commit_that_a_participant_applies_late() {
     world.deliver_delayed();
     world.run(Duration::from_millis(100));
     assert!(world.received(1, B, "n7n"), "{:?}", world.response(1, B));
+    // An importer cannot keep the late commit once it writes, which matters only for its table.
+    world.expect(1, B, &[("select '<' || pg_export_snapshot() || '>'", "SELECT 1")]);
+    let (response, _) = world.response(1, B).unwrap();
+    let name = response.rsplit_once('<').unwrap().1.split_once('>').unwrap().0;
+    let import = format!("{REPEATABLE_READ}; set transaction snapshot '{name}'");
+    let write = format!("{import}; insert into other values (1)");
+    world.expect(0, A, &[(&write, "INSERT 0 1"), (&read(b), "40001"), ("rollback", "ROLLBACK")]);
+    world.expect(0, A, &[(&write, "INSERT 0 1"), ("commit", "COMMIT")]);
     world.expect(1, B, &[(&read(b), "n7n"), (&set(b, 8), "UPDATE 1"), ("commit", "COMMIT")]);
     world.expect(0, A, &[(&read(b), "n8n")]);
 }
@@ -474,4 +484,29 @@ fn a_repeatable_read_transaction_cannot_overwrite_a_row_that_changed_after_its_s
     world.expect(0, A, &[(&read(b), "n100n")]);
     assert!(world.returns(0, A, &format!("{}; commit", add(b)), "40001"));
     world.expect(0, B, &[(&read(b), "n101n")]);
+}
+
+#[test]
+fn table_locks_and_explain_leave_a_repeatable_read_reader_on_its_snapshot() {
+    let mut world = replica_sets(3);
+    world.connect(0, B);
+    let sum = "select 's', sum(balance) from account";
+    let lock = "lock account in access share mode";
+    let explain = "explain update account set balance = 0";
+    for (round, (before, after)) in (0..).zip([(lock, ""), ("", lock), ("", explain)]) {
+        let expected = format!("s{}", 100_000 + 1_000 * round);
+        world.expect(1, A, &[(&format!("{REPEATABLE_READ}; {before}; {sum}; {after}"), &expected)]);
+        world.expect(0, B, &[("update account set balance = balance + 1", "UPDATE 1000")]);
+        world.expect(1, A, &[(sum, &expected), ("commit", "COMMIT")]);
+    }
+}
+
+#[test]
+fn the_snapshots_of_pg_dump_do_not_stop_writers() {
+    let sum = "select 's', sum(balance) from account where id < 0 union select 's', 7";
+    for first in ["lock account in access share mode", "select pg_export_snapshot()"] {
+        let reader = format!("{REPEATABLE_READ}, read only; {first}; {sum}; commit");
+        let (_, reads, was_frozen) = transfer_beside_readers(&mut replica_sets(3), &reader, "s7");
+        assert!(reads > 100 && !was_frozen, "{first}: {reads} {was_frozen}");
+    }
 }

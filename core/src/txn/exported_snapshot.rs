@@ -9,7 +9,8 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TransactionId, Transac
 use basalt_session::{Call, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
-use super::global_snapshot::{self, SnapshotRequest, call_expecting_done};
+use super::global_snapshot::{self, SnapshotKind, SnapshotRequest, call_expecting_done};
+use super::shared_snapshot;
 use crate::rpc::message::ShardRequest;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -44,17 +45,24 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
         return Err(SqlError::unsupported("exporting a snapshot after reading from a follower")
             .with_hint("Export the snapshot before the first query."));
     }
-    let earlier = transaction.participants();
+    let has_read = transaction.has_read();
+    let kind = shared_snapshot::kind_for(call.context);
+    let is_by_stamp = !has_read && kind == Some(SnapshotKind::ByStamp);
     let deadline = instance.borrow().leader_wait_deadline();
     transaction.begin_statement();
     let mut attempts = 0;
     loop {
-        let request = SnapshotRequest::default();
-        let taken = global_snapshot::take(instance, transaction, request, call.interrupt).await;
+        let taken = if is_by_stamp {
+            shared_snapshot::join(instance, transaction, SnapshotKind::ByStamp, call.interrupt)
+                .await
+        } else {
+            let request = SnapshotRequest::default();
+            global_snapshot::take(instance, transaction, request, call.interrupt).await
+        };
         attempts += 1;
         // Until the client has seen a row, the transaction can start over.
         let is_rerouted = taken.as_ref().is_err_and(SqlError::is_bucket_not_owned);
-        let may_retry = (earlier.is_empty() || is_rerouted)
+        let may_retry = (!has_read || is_rerouted)
             && attempts < ATTEMPTS_MAX
             && instance.borrow().now.mono < deadline;
         if taken.is_ok() || !may_retry {

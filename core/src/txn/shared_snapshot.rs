@@ -1,9 +1,9 @@
-//! One [global snapshot](super::global_snapshot) for all transactions of an instance that are waiting
-//! for one.
+//! One [global snapshot](super::global_snapshot) for all transactions of an instance that are
+//! waiting for one.
 //!
-//! A background task takes the snapshot in a transaction of its own, the *holder*, and keeps it until
-//! the last reader has ended. A reader names the holder in its requests, so it costs no message of its
-//! own and has only the participants that it reads.
+//! A background task takes the snapshot in a transaction of its own, the *holder*, and keeps it
+//! until the last reader has ended. A reader names the holder in its requests, so it costs no
+//! message of its own and has only the participants that it reads.
 //!
 //! A snapshot must have all commits that precede its readers. It therefore accepts readers until it
 //! asks for the clocks if it is one by stamp, and until it freezes commits otherwise.
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use basalt_base::SqlResult;
 use basalt_runtime::{Mono, Resolver};
-use basalt_session::{Interrupt, SharedSnapshot, Transaction};
+use basalt_session::{Interrupt, SessionContext, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
@@ -41,6 +41,19 @@ impl WaitingReaders {
             SnapshotKind::Strict => &mut self.strict,
             SnapshotKind::ByStamp => &mut self.by_stamp,
         }
+    }
+}
+
+/// Returns the kind of shared snapshot that the transaction of `context` takes at its first query,
+/// if any. Followers copy only a snapshot that belongs to one transaction.
+pub fn kind_for(context: &SessionContext) -> Option<SnapshotKind> {
+    let (settings, transaction) = (context.settings.borrow(), context.transaction.as_ref()?);
+    if transaction.followers.borrow().policy().is_some() || transaction.has_draft() {
+        None
+    } else if settings.is_repeatable_read() {
+        Some(SnapshotKind::ByStamp)
+    } else {
+        settings.read_only().then_some(SnapshotKind::Strict)
     }
 }
 
@@ -73,7 +86,8 @@ pub async fn join(
     Ok(())
 }
 
-/// Takes a snapshot for the readers that wait for one of `kind`, and holds it until they have ended.
+/// Takes a snapshot for the readers that wait for one of `kind`, and holds it until they have
+/// ended.
 async fn hold(instance: InstanceHandle, kind: SnapshotKind) {
     let take_readers = || take(instance.borrow_mut().query.snapshot_readers.of(kind));
     let mut readers = None;

@@ -17,7 +17,8 @@ pub struct RowWrite {
 }
 
 impl RowWrite {
-    /// Returns the table, bucket and key of the row, by which the writes of a transaction are sorted.
+    /// Returns the table, bucket and key of the row, by which the writes of a transaction are
+    /// sorted.
     #[inline]
     pub fn place(&self) -> (TableId, BucketId, &[u8]) {
         (self.table, self.bucket, &self.key)

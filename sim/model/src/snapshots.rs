@@ -40,7 +40,8 @@ enum Part {
     #[default]
     Closed,
     Open,
-    /// The prepared transactions whose primaries have yet to be asked, and those that have committed.
+    /// The prepared transactions whose primaries have yet to be asked, and those that have
+    /// committed.
     Pinning {
         unknown: Vec<Txn>,
         committed: Vec<Txn>,

@@ -1,7 +1,8 @@
 //! Point writes: an `INSERT` of one row, or an `UPDATE` or `DELETE` by primary key.
 //!
 //! Such a statement needs no operators and no write set if its change affects no other key. Its row
-//! passes through the same [rules](RowRules) as in the rest of the pipeline, and becomes the only write.
+//! passes through the same [rules](RowRules) as in the rest of the pipeline, and becomes the only
+//! write.
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;

@@ -68,8 +68,8 @@ impl WriteHistory {
         self.superseded.iter().map(|(_, write)| size_of_write(write)).sum()
     }
 
-    /// Returns all versions, given the `writes` of the log entry. Those of one row are adjacent, and
-    /// in the order of their statements.
+    /// Returns all versions, given the `writes` of the log entry. Those of one row are adjacent,
+    /// and in the order of their statements.
     pub fn versions<'a>(&'a self, writes: &'a [RowWrite]) -> impl Iterator<Item = HistoryItem<'a>> {
         let statements = self.statements.iter().copied().chain(std::iter::repeat(0));
         let logged = writes.iter().zip(statements);

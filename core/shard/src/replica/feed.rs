@@ -202,8 +202,8 @@ impl ShardReplica {
         self.feed.commit(&mut self.store, key, &record);
     }
 
-    /// Compares `writes`, and the other versions in their `history`, with the rows that they replace.
-    /// Omits those that change nothing.
+    /// Compares `writes`, and the other versions in their `history`, with the rows that they
+    /// replace. Omits those that change nothing.
     fn describe_writes(
         &self,
         writes: &[RowWrite],

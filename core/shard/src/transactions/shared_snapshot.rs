@@ -29,7 +29,7 @@ impl Transactions {
     }
 
     /// Returns the snapshot of the holder in `progress`, unless the transaction already has it.
-    /// Discards the state of earlier attempts then, whose results the client has not seen.
+    /// The client has then seen no result of earlier attempts, but they may have locked tables.
     ///
     /// # Errors
     /// SQLSTATE `40001` if this leader does not have the snapshot, or the request is stale.
@@ -43,20 +43,23 @@ impl Transactions {
         if own.is_some_and(|own| own.snapshot_holder == Some(holder)) {
             return Ok(None);
         }
-        let is_first = progress.first_answered.is_none()
-            && own.is_none_or(|own| own.attempt < progress.attempt);
-        let held = self.open.get(&holder).filter(|of| is_first && of.is_pinned_on_leader(shard));
+        let is_new = own.is_none_or(|own| own.attempt < progress.attempt && own.write_bytes == 0);
+        let held = self.open.get(&holder).filter(|of| is_new && of.is_pinned_on_leader(shard));
         let &OpenTransaction { snapshot_ts, table_changes, bucket_changes, ref patch, .. } =
             held.ok_or_else(transaction_lost)?;
         let patch = patch.clone();
-        self.open.remove(&progress.id);
+        if progress.first_answered.is_none() {
+            self.open.remove(&progress.id);
+        }
         Ok(Some(HeldSnapshot { holder, snapshot_ts, table_changes, bucket_changes, patch }))
     }
 }
 
 impl OpenTransaction {
-    /// Gives this new transaction the snapshot `held`.
+    /// Gives this transaction, which has not written, the snapshot `held` in place of its reads.
     pub(super) fn copy_shared_snapshot(&mut self, shard: &mut ShardReplica, held: HeldSnapshot) {
+        (self.reads, self.latest, self.table_versions) = Default::default();
+        (self.is_invalidated, self.writes) = (false, WriteBuffer::new(shard.store.work()));
         (self.snapshot_holder, self.is_pinned) = (Some(held.holder), true);
         (self.table_changes, self.bucket_changes) = (held.table_changes, held.bucket_changes);
         self.snapshot_ts = held.snapshot_ts;
@@ -68,18 +71,19 @@ impl OpenTransaction {
     }
 
     /// Moves the transaction from its shared snapshot to the newest commit, unless it `keeps_copy`.
-    /// If one of its reads is no longer current, or the copy has a patch, its next statement fails.
+    /// If one of its reads is no longer current, its next statement fails.
     pub(super) fn leave_shared_snapshot(&mut self, shard: &mut ShardReplica, keeps_copy: bool) {
         basalt_runtime::sometimes!("transaction: leaves a shared snapshot");
-        self.snapshot_holder = None;
-        if keeps_copy && self.patch.is_none() {
+        // The buffer has the rows of the patch, which must not be committed again.
+        (self.snapshot_holder, self.writes) = (None, WriteBuffer::new(shard.store.work()));
+        let patch = self.patch.take().unwrap_or_default();
+        if keeps_copy {
+            self.patch = Some(Rc::new(patch.without_rows()));
             return;
         }
-        (self.is_pinned, self.writes) = (false, WriteBuffer::new(shard.store.work()));
-        let patch = self.patch.take().unwrap_or_default();
-        if !keeps_copy
-            && self.validity_despite(shard, |row| patch.has_newest(&shard.store, row))
-                == ReadValidity::Valid
+        self.is_pinned = false;
+        if self.validity_despite(shard, |row| patch.has_newest(&shard.store, row))
+            == ReadValidity::Valid
         {
             return self.advance_snapshot(shard);
         }

@@ -10,8 +10,8 @@
 //!   snapshot at 85:    the rows at 85, which have Write 70, and the writes of A
 //! ```
 //!
-//! No other commit up to the stamp can follow one of the patch on the same row, so a reader overlays
-//! the patch like writes of its own.
+//! No other commit up to the stamp can follow one of the patch on the same row, so a reader
+//! overlays the patch like writes of its own.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ use basalt_exec::Memory;
 use basalt_runtime::Mono;
 use basalt_storage::{AsOf, Store};
 
-use super::{Transactions, transaction_lost, write_position};
+use super::{Transactions, conflict, transaction_lost, write_position};
 use crate::replica::{ShardReplica, TURN_ROWS};
 use crate::txn::ledger::PreparedTransaction;
 use crate::write_buffer::WriteBuffer;
@@ -56,11 +56,24 @@ pub(super) struct SnapshotPatch {
     commits: Vec<Commit>,
     /// The tables with writes that may belong to the snapshot, but whose primary was not asked.
     unreadable: BTreeSet<TableId>,
+    /// The tables whose rows have been removed from the patch.
+    incomplete: BTreeSet<TableId>,
 }
 
 impl SnapshotPatch {
-    /// Fails with SQLSTATE `57P03` if the snapshot does not determine the rows of `table`.
+    /// Returns a patch for a transaction that writes, and so cannot overlay other rows.
+    pub(super) fn without_rows(&self) -> SnapshotPatch {
+        let writes = self.commits.iter().flat_map(|commit| &commit.prepared.writes);
+        let incomplete = writes.map(|write| write.table).collect();
+        SnapshotPatch { commits: Vec::new(), unreadable: self.unreadable.clone(), incomplete }
+    }
+
+    /// Fails with SQLSTATE `57P03` or `40001` if the snapshot does not determine the rows of
+    /// `table`.
     pub(super) fn check_readable(&self, table: TableId) -> SqlResult<()> {
+        if self.incomplete.contains(&table) {
+            return Err(conflict("a table was written while its snapshot was being taken"));
+        }
         if !self.unreadable.contains(&table) {
             return Ok(());
         }
@@ -86,8 +99,8 @@ impl SnapshotPatch {
 }
 
 impl Transactions {
-    /// Opens the transaction of `progress` with the reservation that `memory` creates, so that it can
-    /// later be [pinned](Transactions::pin_at_stamp) at any stamp from the current one.
+    /// Opens the transaction of `progress` with the reservation that `memory` creates, so that it
+    /// can later be [pinned](Transactions::pin_at_stamp) at any stamp from the current one.
     ///
     /// # Errors
     /// SQLSTATE `40001` if this replica is not the leader.
@@ -106,8 +119,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// Records for the snapshots that are being taken that `prepared` has committed with `stamp`, and
-    /// that its rows have the timestamp `applied_at`.
+    /// Records for the snapshots that are being taken that `prepared` has committed with `stamp`,
+    /// and that its rows have the timestamp `applied_at`.
     pub fn note_commit(
         &mut self,
         prepared: &Rc<PreparedTransaction>,
@@ -121,13 +134,13 @@ impl Transactions {
         });
     }
 
-    /// Fixes the snapshot of the transaction `id` at `stamp`. The clock of `shard` must have reached
-    /// it, and no transaction that is still prepared may get a stamp up to it, unless its primary is
-    /// among the `omitted` replica sets.
+    /// Fixes the snapshot of the transaction `id` at `stamp`. The clock of `shard` must have
+    /// reached it, and no transaction that is still prepared may get a stamp up to it, unless its
+    /// primary is among the `omitted` replica sets.
     ///
     /// # Errors
-    /// SQLSTATE `40001` if the snapshot must be taken again, because the leader, a table or the owner
-    /// of a bucket has changed since it was opened, or because its patch would be too large.
+    /// SQLSTATE `40001` if the snapshot must be taken again, because the leader, a table or the
+    /// owner of a bucket has changed since it was opened, or because its patch would be too large.
     pub fn pin_at_stamp(
         &mut self,
         shard: &mut ShardReplica,
@@ -162,7 +175,8 @@ impl Transactions {
         }
         if !commits.is_empty() || !unreadable.is_empty() {
             basalt_runtime::sometimes!("transaction: a snapshot by stamp has a patch");
-            open.patch = Some(Rc::new(SnapshotPatch { commits, unreadable }));
+            open.patch =
+                Some(Rc::new(SnapshotPatch { commits, unreadable, incomplete: BTreeSet::new() }));
         }
         open.gc_pin = Some(shard.store.pin(AsOf::ts(stamp)));
         (open.snapshot_ts, open.is_pinned) = (stamp, true);

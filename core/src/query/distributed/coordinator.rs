@@ -187,20 +187,6 @@ pub fn may_take_snapshot(statement: &Statement<'_>) -> bool {
         })
 }
 
-/// Returns the kind of shared snapshot that the transaction of `statement` takes at its first
-/// query, if any. Followers copy only a snapshot that belongs to one transaction.
-fn kind_to_share(statement: &Statement<'_>) -> Option<SnapshotKind> {
-    let (settings, transaction) =
-        (statement.context.settings.borrow(), statement.context.transaction.as_ref()?);
-    if transaction.followers.borrow().policy().is_some() || transaction.has_draft() {
-        None
-    } else if settings.is_repeatable_read() {
-        Some(SnapshotKind::ByStamp)
-    } else {
-        settings.read_only().then_some(SnapshotKind::Strict)
-    }
-}
-
 /// Runs a statement of a transaction block, and validates that its result is consistent with all
 /// earlier results of the transaction.
 ///
@@ -214,10 +200,9 @@ async fn run_in_transaction(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    let parts = transaction.participants();
     let may_take_snapshot = may_take_snapshot(&statement);
     // Until the client has seen a row, the transaction can start over after any conflict.
-    let may_start_over = may_take_snapshot && parts.is_empty();
+    let may_start_over = may_take_snapshot && !transaction.has_read();
     // A query on a global snapshot cannot conflict, but it loses the rows that a failed follower
     // had yet to send. The leaders still have the snapshot.
     let is_repeatable = transaction.has_global_snapshot() && is_read_only(statement.prepared);
@@ -230,7 +215,7 @@ async fn run_in_transaction(
     // Once a page has been sent, a conflict with it would fail the whole `COPY`.
     let is_report =
         statement.context.settings.borrow().read_only() || statement.prepared.access.is_page;
-    let shared_kind = kind_to_share(&statement).filter(|_| may_start_over);
+    let shared_kind = shared_snapshot::kind_for(statement.context).filter(|_| may_start_over);
     loop {
         let result = if let Some(kind) = shared_kind {
             match shared_snapshot::join(instance, transaction, kind, interrupt).await {

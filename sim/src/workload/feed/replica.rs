@@ -83,13 +83,17 @@ pub fn check_order(relations: &BTreeMap<u32, Relation>, changes: &[Message]) -> 
             .then(|| (digit, numbers(values)))
     };
     let rows: Vec<(i64, [i64; 3])> = changes.iter().filter_map(describe).collect();
-    // Transactions on different replica sets can share a position, but only one can change
-    // `ticket`.
-    for (_, [first, expected, _]) in
-        rows.iter().filter(|(digit, [id, ..])| *digit == 1 && id % 4 == 0)
-    {
-        let is_own = |id: i64| id / 4 == first / 4 || id < 4 && *expected == 122;
-        let own = || rows.iter().filter(|(_, [id, ..])| is_own(*id));
+    // Several transactions can share a position. Those that change `ticket` conflict, so their
+    // changes are not interleaved.
+    let starts =
+        rows.iter().enumerate().filter(|(_, (digit, [id, ..]))| *digit == 1 && id % 4 == 0);
+    for (start, (_, [first, expected, _])) in starts.clone() {
+        let next = starts.clone().find(|(at, (_, [_, kinds, _]))| *at > start && *kinds == 122);
+        let tickets = start..next.map_or(rows.len(), |(at, _)| at);
+        let is_own = |at: usize, id: i64| {
+            id / 4 == first / 4 || id < 4 && *expected == 122 && tickets.contains(&at)
+        };
+        let own = || (0..).zip(&rows).filter(|(at, (_, [id, ..]))| is_own(*at, *id)).map(|of| of.1);
         let kinds =
             own().fold(0i64, |kinds, (digit, _)| kinds.saturating_mul(10).saturating_add(*digit));
         if kinds != *expected
