@@ -21,8 +21,8 @@ use crate::workload::{Problem, Retries, SECOND_NS, Session, StreamEvent};
 /// The longest time for which one connection streams while there are faults.
 const STREAM_NS_MAX: u64 = SECOND_NS * 3 / 4;
 /// The SQLSTATEs with which a fault, or the slot's previous connection, can fail a command.
-const RETRYABLE: [&str; 9] =
-    ["08006", "08007", "40001", "40003", "55006", "57014", "57P01", "57P03", "58030"];
+const RETRYABLE: [&str; 10] =
+    ["08006", "08007", "40001", "40003", "55006", "57014", "57P01", "57P03", "58030", "XX001"];
 
 /// The way in which a client confirms positions. Each is that of a real client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,8 +240,9 @@ impl Subscriber {
         match error.code() {
             SLOT_LOST if self.may_lose_slot => Ok(End::SlotLost),
             state if RETRYABLE.contains(&state) => {
-                // The check of errors demands a disk that has failed.
-                let cause = (state == "58030").then(|| format!("{state} {}", error.message()));
+                // The check of errors demands a disk that has failed, or a damaged file.
+                let is_from_disk = matches!(state, "58030" | "XX001");
+                let cause = is_from_disk.then(|| format!("{state} {}", error.message()));
                 self.session.record_request(self.session.request_record(
                     "START_REPLICATION",
                     since_ns,
