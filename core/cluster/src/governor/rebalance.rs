@@ -6,9 +6,10 @@
 //!   weights 1, 1, 0   1000 │ 1000 │ 1000   ──► 1500 │ 1500 │ 0      the third is being drained
 //! ```
 //!
-//! Every replica set with a surplus moves buckets at the same time, one step each. A replica set
-//! whose leader is nearly out of memory, or of which any replica lacks the disk space for another
-//! bucket, keeps its buckets but receives no more. The others share the rest.
+//! The replica sets with a surplus move buckets at the same time, one step each, as far as the
+//! disks of the destinations have room. A replica set whose leader is nearly out of memory, or of
+//! which any replica lacks the disk space for another bucket, keeps its buckets but receives no
+//! more. The others share the rest.
 //!
 //! The buckets of a [home](crate::homes) count toward their owner's share, but move only as
 //! [`home_placement`] decides.
@@ -79,9 +80,8 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
     }
     let bucket_files =
         |(set, share): (&GroupId, &Share)| bucket_file_bytes(view, *set, share.owned);
-    let senders = shares.values().filter(|share| share.owned > 0).count() as u64;
-    // Each source may send one bucket, however small the steps are meant to be.
-    let needed = shares.iter().map(bucket_files).max().unwrap_or(0) * senders * STEP_DISK_DIVISOR;
+    // A source sends at least one bucket, however small the steps are meant to be.
+    let needed = shares.iter().map(bucket_files).max().unwrap_or(0) * STEP_DISK_DIVISOR;
     let is_full = |set| is_nearly_full(view, set) || available_disk(view, set) < needed;
     let homes = if tier.is_default { homes_in_use(ring) } else { Homes::new() };
     let mut moves = plan_homes(view, &homes, &shares, is_full);
@@ -101,6 +101,12 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
             moves.entry(transfer.from).or_insert(Move { transfer, range, spread_over });
         }
     }
+    let mut sources = BTreeMap::<GroupId, u64>::new();
+    moves.retain(|_, Move { transfer: Transfer { to, .. }, .. }| {
+        let count = sources.entry(*to).or_default();
+        *count += 1;
+        *count == 1 || *count * needed <= available_disk(view, *to)
+    });
     for Move { transfer: Transfer { from, to, buckets }, range, spread_over } in
         moves.values().copied()
     {

@@ -516,6 +516,24 @@ fn buckets_move_only_as_far_as_the_disks_allow() {
     assert_eq!(rebalance(&mut world), [(1, 1000), (2, 1000), (3, 1000)]);
 }
 
+#[test]
+fn a_disk_with_room_for_one_bucket_receives_from_one_source_at_a_time() {
+    let mut world = three_sets();
+    let disk = |sharded, available| crate::governor::DiskUse { sharded, available, reserve: 0 };
+    world.ring.global_copies.extend([GroupId(2), GroupId(3)]);
+    world.full.insert(InstanceId(3));
+    world.move_buckets(true);
+    assert_eq!(rebalance(&mut world), [(1, 1500), (2, 1500)]);
+    world.full.clear();
+    world.disks.insert(InstanceId(1), disk(1_500 << 20, 1 << 40));
+    world.disks.insert(InstanceId(2), disk(1_500 << 20, 1 << 40));
+    for (available, sources) in [(3 << 20, 0), (5 << 20, 1), (8 << 20, 2)] {
+        world.disks.insert(InstanceId(3), disk(0, available));
+        let is_move = |step: &Step| matches!(step, Step::MoveBuckets { .. });
+        assert_eq!(world.plan().into_iter().filter(is_move).count(), sources);
+    }
+}
+
 /// Checks that rebalancing sends no buckets to a replica set that is low on memory, even when
 /// excluding another full replica set raises its target share.
 #[test]
