@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_consensus::group::Group;
 use basalt_exec::Memory;
 use basalt_runtime::AllocatorMemory;
@@ -46,6 +46,14 @@ const PRESSURE_LOG_DIVISOR: u64 = 32;
 const GARBAGE_ROWS: usize = 1_000;
 /// The share of the memory limit, in percent, above which no deferred key directory grows.
 const DIRECTORY_MEMORY_PERCENT: u64 = 80;
+/// The share of the memory limit, in percent, above which the sessions that hold much memory fail,
+/// so that the others can still write.
+const SHORTAGE_PERCENT: u64 = 75;
+/// The number of prepared statements that a session may have regardless of a shortage of memory.
+const PREPARED_STATEMENTS_MIN: usize = 100;
+/// Sessions and their plans are taken for the cause of a shortage of memory if the uncounted memory
+/// exceeds the limit divided by this number.
+const UNCOUNTED_DIVISOR: u64 = 4;
 
 impl State {
     /// Returns the accounted memory of rows, logs and statements, in bytes. Uncommitted writes
@@ -122,6 +130,25 @@ impl State {
         }
         self.memory_use()
             .admit(MemoryRequest { bytes: SESSION_BYTES, demand: MemoryDemand::Delete })
+    }
+
+    /// Checks that a session that has `held` prepared statements may have another.
+    ///
+    /// # Errors
+    /// `53200`.
+    pub fn admit_prepared(&self, held: usize) -> SqlResult<()> {
+        let is_cause = self.memory_sample.uncounted > self.config.limits.memory / UNCOUNTED_DIVISOR;
+        if held >= PREPARED_STATEMENTS_MIN && is_cause && self.is_short_of_memory() {
+            return Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
+                .with_detail(format!("This session has {held} prepared statements."))
+                .with_hint("Deallocate the statements that are no longer needed."));
+        }
+        self.admit_session()
+    }
+
+    /// Returns whether memory use is close to the level at which writes fail.
+    pub fn is_short_of_memory(&self) -> bool {
+        self.memory_use().held > self.config.limits.memory / 100 * SHORTAGE_PERCENT
     }
 
     /// Continues the key directories that scans have asked for, while memory is not short.

@@ -30,7 +30,7 @@ use crate::analyze::state::AnalyzeState;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::config::Config;
-use crate::disk_space::DiskSpace;
+use crate::disk_space::state::DiskSpace;
 use crate::feed::state::FeedState;
 use crate::follower::state::FollowerState;
 use crate::governor::state::GovernorState;

@@ -203,11 +203,12 @@ pub trait Engine: Authenticator + 'static {
         async {}
     }
 
-    /// Checks that there is memory for another prepared statement.
+    /// Checks that there is memory for another prepared statement in a session that has `held`.
     ///
     /// # Errors
     /// Fails with SQLSTATE 53200 if there is not.
-    fn admit_prepared(&self) -> SqlResult<()> {
+    fn admit_prepared(&self, held: usize) -> SqlResult<()> {
+        let _ = held;
         Ok(())
     }
 

@@ -48,7 +48,8 @@ impl<E: Engine> Session<E> {
         };
         if !name.is_empty() {
             self.wait_for_barriers().await?;
-            self.engine.admit_prepared()?;
+            let held = self.statements().named_count();
+            self.engine.admit_prepared(held)?;
         }
         let limit = self.client.sessions.limits.statements;
         let described =

@@ -58,6 +58,10 @@ impl Statements {
         Ok(())
     }
 
+    pub fn named_count(&self) -> usize {
+        self.named.len()
+    }
+
     pub fn get(&self, name: &str) -> SqlResult<&Statement> {
         let found = if name.is_empty() {
             self.unnamed.as_ref()

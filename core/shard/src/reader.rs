@@ -45,7 +45,7 @@ use itertools::Either;
 use super::row_locks::{LockRequest, RowLocks};
 use crate::replica::ShardReplica;
 use crate::txn::{ReadSet, ReadSource};
-use crate::write_buffer::WriteBuffer;
+use crate::write_buffer::{WriteBuffer, writes_ts_after};
 
 /// One statement's view of the local store and the virtual tables.
 pub struct StoreReader<'a> {
@@ -121,17 +121,6 @@ impl<'a> TxnOverlay<'a> {
     fn row(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<Option<&'a [u8]>> {
         Some(self.writes.get(table, bucket, key, self.writes_ts).filter(is_written)?.row)
     }
-}
-
-/// The number of low bits of a buffered write's timestamp that hold its batch number within the
-/// statement. The high bits hold the statement number.
-pub(crate) const BATCH_BITS: u32 = 20;
-
-/// Returns the timestamp at which a transaction's buffered writes are those of its statements up to
-/// the one numbered `command_id`.
-pub(crate) fn writes_ts_after(command_id: u64) -> Timestamp {
-    let next = command_id.saturating_add(1).checked_mul(1 << BATCH_BITS);
-    next.map_or(Timestamp::MAX, |next| Timestamp(next - 1))
 }
 
 /// Returns whether `own`, which was read from a transaction's buffered writes, is a write. A key

@@ -58,6 +58,7 @@ mod recording;
 mod retained_snapshots;
 mod rollback;
 mod shared_snapshot;
+mod snapshot_patch;
 mod snapshot_switch;
 mod spill;
 mod spill_state;
@@ -81,22 +82,17 @@ use basalt_runtime::{Mono, WorkMeter};
 use basalt_storage::{AsOf, GcPin, Store};
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
-use bytes::Bytes;
 use itertools::Itertools;
 
-use crate::reader::{BATCH_BITS, Dependency, writes_ts_after};
+use crate::reader::Dependency;
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::row_locks::{LockKey, RowLocks};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
-use crate::write_buffer::WriteBuffer;
+use crate::write_buffer::{WriteBuffer, size_of_write, write_position, writes_ts_after};
 use errors::conflict;
 pub use errors::{read_conflict, transaction_lost, with_conflict_of};
 pub use spill_state::{SpillLimits, SpillTask};
-
-/// The number of row writes after a transaction's snapshot beyond which the transaction is aborted
-/// when memory is low. Replaces `SNAPSHOT_LAG_MAX`.
-const SNAPSHOT_LAG_LOW_MEMORY_MAX: usize = 10_000;
 
 /// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
 const REDEFINED_ROWS_MAX: u64 = 5_000;
@@ -124,7 +120,7 @@ pub struct Transactions {
     bucket_pins: BTreeMap<TransactionId, Mono>,
     /// The transactions that are taking a snapshot by stamp, each with the commits that it may
     /// need.
-    opening: BTreeMap<TransactionId, stamp_snapshot::RecentCommits>,
+    opening: BTreeMap<TransactionId, snapshot_patch::RecentCommits>,
     /// The [`BucketHold`]s, some of which may have been dropped.
     holds: Vec<Weak<(TransactionId, Mono)>>,
     /// The maximum number of rows in one log entry, or `None` for [`TURN_ROWS`].
@@ -197,7 +193,7 @@ struct OpenTransaction {
     snapshot_holder: Option<TransactionId>,
     /// The difference between a snapshot by stamp and the rows at `snapshot_ts`, if there is any.
     /// While a transaction reads the snapshot of a holder, `writes` has the rows of this patch.
-    patch: Option<Rc<stamp_snapshot::SnapshotPatch>>,
+    patch: Option<Rc<snapshot_patch::SnapshotPatch>>,
     /// The read set, excluding the latest attempt's reads while that attempt may still be retried.
     reads: ReadSet,
     latest: LatestReads,
@@ -474,21 +470,9 @@ impl OpenTransaction {
     }
 }
 
-/// Returns the pseudo log index for write batch number `part` of statement number `statement`. It
-/// orders a transaction's buffered writes, so that they can be rolled back by statement.
-fn write_position(statement: u64, part: u64) -> LogIndex {
-    assert!(part >> BATCH_BITS == 0, "statement batch number {part} is out of range");
-    LogIndex(statement << BATCH_BITS | part)
-}
-
 /// Returns the timestamp at which the statement of `progress` reads its transaction's buffered writes.
 pub fn own_writes_ts(progress: &TransactionProgress) -> Timestamp {
     writes_ts_after(progress.snapshot.command_id)
-}
-
-/// Returns the size of a write's key and row in bytes.
-pub fn size_of_write(write: &RowWrite) -> usize {
-    write.key.len() + write.row.as_ref().map_or(0, Bytes::len)
 }
 
 /// The part of an open transaction's state that concerns its own schema changes.

@@ -15,7 +15,28 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use itertools::{Either, Itertools};
 
-use crate::transactions::size_of_write;
+/// The number of low bits of a buffered write's timestamp that hold its batch number within the
+/// statement. The high bits hold the statement number.
+pub(crate) const BATCH_BITS: u32 = 20;
+
+/// Returns the timestamp at which a transaction's buffered writes are those of its statements up to
+/// the one numbered `command_id`.
+pub(crate) fn writes_ts_after(command_id: u64) -> Timestamp {
+    let next = command_id.saturating_add(1).checked_mul(1 << BATCH_BITS);
+    next.map_or(Timestamp::MAX, |next| Timestamp(next - 1))
+}
+
+/// Returns the pseudo log index for write batch number `part` of statement number `statement`. It
+/// orders a transaction's buffered writes, so that they can be rolled back by statement.
+pub(crate) fn write_position(statement: u64, part: u64) -> LogIndex {
+    assert!(part >> BATCH_BITS == 0, "statement batch number {part} is out of range");
+    LogIndex(statement << BATCH_BITS | part)
+}
+
+/// Returns the size of a write's key and row in bytes.
+pub fn size_of_write(write: &RowWrite) -> usize {
+    write.key.len() + write.row.as_ref().map_or(0, Bytes::len)
+}
 
 /// The number of writes up to which a linear search is cheaper than building a store.
 const LISTED_WRITES_MAX: usize = 64;

@@ -23,7 +23,7 @@ use basalt_plan::layout_of;
 use basalt_runtime::memory::MemoryDemand;
 use basalt_session::{Call, SessionContext};
 use basalt_shard::reader::StoreReader;
-use basalt_shard::transactions::size_of_write;
+use basalt_shard::write_buffer::size_of_write;
 use basalt_types::bucket::BucketUsage;
 use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
 use basalt_types::{Datum, RowRef, RowWrite};

@@ -330,8 +330,8 @@ impl Engine for InstanceEngine {
         commit::wait_for_rollback(&self.instance, transaction.id()).await;
     }
 
-    fn admit_prepared(&self) -> SqlResult<()> {
-        self.instance.borrow().admit_session()
+    fn admit_prepared(&self, held: usize) -> SqlResult<()> {
+        self.instance.borrow().admit_prepared(held)
     }
 
     fn turn_is_full(&self) -> bool {

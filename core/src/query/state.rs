@@ -17,7 +17,7 @@ use super::delegation::Delegation;
 use super::distributed::held_writes::HeldWrites;
 use super::scheduler::SliceScheduler;
 use super::shared_resources::StatementResources;
-use crate::txn::shared_snapshot::WaitingReaders;
+use crate::txn::waiting_readers::WaitingReaders;
 
 /// The identity of a parsed routine body, which keeps the plans of its statements.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,16 +3,26 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use basalt_base::{CatalogVersion, TransactionId};
 use basalt_exec::hosted::PendingWrites;
 use basalt_plan::Prepared;
-use basalt_plpgsql::Trace;
+use basalt_plpgsql::{Program, Trace};
 use basalt_session::SessionContext;
 use basalt_session::runner::Caller;
 use basalt_session::settings::SettingOverrides;
 use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
+use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 
-use super::function::Routine;
+use crate::query::state::ProgramKey;
+
+/// A function that a host has looked up.
+pub struct Routine {
+    pub def: Arc<FunctionDef>,
+    pub program: Rc<Program>,
+    /// The key, the transaction that has recorded the lookup, and the catalog version.
+    pub lookup: (ProgramKey, Option<TransactionId>, CatalogVersion),
+}
 
 /// The call stack of a host, and the work that its routines have not finished.
 #[derive(Default)]

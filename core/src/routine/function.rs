@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TransactionId};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::built_in_routines::{VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::Host;
@@ -17,7 +17,7 @@ use basalt_session::{Engine, Role};
 use basalt_types::function_def::{FunctionDef, FunctionVolatility};
 use basalt_types::{Datum, SqlType};
 
-use super::frames::Frame;
+use super::frames::{Frame, Routine};
 use super::host::SqlHost;
 use crate::query::state::ProgramKey;
 
@@ -27,14 +27,6 @@ const CALLS_MAX: u32 = 1_000;
 const PROGRAMS_MAX: usize = 1_024;
 /// The number of functions that a host finds again without the catalog.
 const RECENT_ROUTINES_MAX: usize = 8;
-
-/// A function that a host has looked up.
-pub struct Routine {
-    def: Arc<FunctionDef>,
-    program: Rc<Program>,
-    /// The key, the transaction that has recorded the lookup, and the catalog version.
-    lookup: (ProgramKey, Option<TransactionId>, CatalogVersion),
-}
 
 /// The role and settings to restore when a routine with clauses returns.
 pub(super) struct Caller {

@@ -91,3 +91,47 @@ fn leader_with_full_memory_and_disk_fails_fast_and_transfers_leadership() {
     assert!(world.received(leader, CONN, "INSERT 0 1"), "{:?}", world.response(leader, CONN));
     assert_ne!(world.leaders(GroupId(1)), [leader]);
 }
+
+#[test]
+fn an_idle_transaction_that_retains_large_rows_fails_instead_of_the_writer() {
+    // The second update exceeds one log entry.
+    [2, 8].into_iter().for_each(update_beside_an_idle_transaction);
+}
+
+fn update_beside_an_idle_transaction(rows: usize) {
+    const IDLE: ConnId = ConnId(8);
+    let mut world = one_replica_set_of(1);
+    world.connect(0, CONN);
+    world.connect(0, IDLE);
+    let create = "create table t (id int primary key, k int, v text)";
+    let insert =
+        format!("insert into t select g, 0, repeat('x', 100000) from generate_series(1, {rows}) g");
+    world.expect(0, CONN, &[(create, "CREATE"), (&insert, "INSERT")]);
+    set_memory(&world, 0, world.state(0, State::counted_bytes) + (64 << 20));
+    let (begin, read) = ("begin isolation level serializable", "select sum(k) from t");
+    world.expect(0, IDLE, &[(begin, "BEGIN"), (read, "SELECT 1")]);
+    for _ in 0..800 / rows {
+        world.expect(0, CONN, &[("update t set k = k + 1", "UPDATE")]);
+        world.run(Duration::from_millis(50));
+    }
+    world.expect(0, IDLE, &[(read, "C40001")]);
+}
+
+#[test]
+fn a_session_that_leaks_prepared_statements_fails_before_others_cannot_write() {
+    const LEAKING: ConnId = ConnId(8);
+    let mut world = one_replica_set_of(1);
+    world.connect(0, CONN);
+    world.connect(0, LEAKING);
+    world.expect(0, CONN, &[("create table t (id int primary key)", "CREATE")]);
+    for number in 0..100 {
+        world.expect(0, LEAKING, &[(&format!("prepare p{number} as select 1"), "PREPARE")]);
+    }
+    set_memory(&world, 0, 100 << 20);
+    let measured = basalt_runtime::AllocatorMemory { allocated: 78 << 20, resident: 78 << 20 };
+    world.nodes[0].instance.as_ref().unwrap().state.borrow_mut().record_memory_sample(measured);
+    let prepare = "prepare another as select 1";
+    world.expect(0, LEAKING, &[(prepare, "C53200")]);
+    world.expect(0, CONN, &[(prepare, "PREPARE"), ("insert into t values (1)", "INSERT 0 1")]);
+    world.expect(0, LEAKING, &[("deallocate all", "DEALLOCATE"), (prepare, "PREPARE")]);
+}

@@ -34,4 +34,5 @@ pub mod remote_read;
 pub mod shared_snapshot;
 pub mod table_admission;
 pub mod unsent_writes;
+pub mod waiting_readers;
 pub mod write_admission;

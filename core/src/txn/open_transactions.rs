@@ -23,9 +23,9 @@ use basalt_types::schema::{Deferral, TableRef};
 
 use crate::state::State;
 
-/// The memory use, as a percentage of the limit, above which transactions that pin old row versions
-/// are aborted sooner.
-const MEMORY_PRESSURE_PERCENT: u64 = 75;
+/// When memory is short, a snapshot may retain old row versions up to the memory limit divided by
+/// this number.
+const GARBAGE_DIVISOR: u64 = 16;
 
 impl State {
     /// Returns the open transactions together with the local shard.
@@ -126,10 +126,10 @@ impl State {
             return;
         }
         self.transactions.retain_term(self.shard.as_ref().and_then(ShardReplica::leader_term));
-        let is_under_pressure =
-            self.memory_use().held > self.config.limits.memory / 100 * MEMORY_PRESSURE_PERCENT;
+        let garbage_bytes_max =
+            self.is_short_of_memory().then_some(self.config.limits.memory / GARBAGE_DIVISOR);
         if let Some(shard) = &self.shard {
-            self.transactions.abort_oldest_if_lagging(shard, is_under_pressure);
+            self.transactions.abort_oldest_if_lagging(shard, garbage_bytes_max);
         }
         let own_id = self.instance_id();
         let Some(ring) = &self.ring else { return };

@@ -13,11 +13,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::SqlResult;
-use basalt_runtime::{Mono, Resolver};
 use basalt_session::{Interrupt, SessionContext, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
+use super::waiting_readers::{Readers, WaitingReaders};
 use super::{commit, coordinator, freeze};
 use crate::state::InstanceHandle;
 use crate::wait::unless_interrupted;
@@ -25,22 +25,10 @@ use crate::wait::unless_interrupted;
 /// The shortest time between two snapshots by stamp, which bounds their messages.
 const BY_STAMP_INTERVAL: Duration = Duration::from_millis(2);
 
-type Readers = Vec<Resolver<SqlResult<SharedSnapshot>>>;
-
-/// The transactions that wait for the next snapshot of each kind. A task serves each nonempty list.
-#[derive(Default)]
-pub struct WaitingReaders {
-    strict: Readers,
-    by_stamp: Readers,
-    next_by_stamp: Mono,
-}
-
-impl WaitingReaders {
-    fn of(&mut self, kind: SnapshotKind) -> &mut Readers {
-        match kind {
-            SnapshotKind::Strict => &mut self.strict,
-            SnapshotKind::ByStamp => &mut self.by_stamp,
-        }
+fn readers_of(waiting: &mut WaitingReaders, kind: SnapshotKind) -> &mut Readers {
+    match kind {
+        SnapshotKind::Strict => &mut waiting.strict,
+        SnapshotKind::ByStamp => &mut waiting.by_stamp,
     }
 }
 
@@ -71,7 +59,7 @@ pub async fn join(
     let taken = {
         let state = &mut *instance.borrow_mut();
         let (taken, resolver) = state.spawner.completion();
-        let readers = state.query.snapshot_readers.of(kind);
+        let readers = readers_of(&mut state.query.snapshot_readers, kind);
         if readers.is_empty() {
             state.spawner.spawn(hold(instance.clone(), kind));
         } else {
@@ -89,7 +77,7 @@ pub async fn join(
 /// Takes a snapshot for the readers that wait for one of `kind`, and holds it until they have
 /// ended.
 async fn hold(instance: InstanceHandle, kind: SnapshotKind) {
-    let take_readers = || take(instance.borrow_mut().query.snapshot_readers.of(kind));
+    let take_readers = || take(readers_of(&mut instance.borrow_mut().query.snapshot_readers, kind));
     let mut readers = None;
     if kind == SnapshotKind::ByStamp {
         let not_before = instance.borrow().query.snapshot_readers.next_by_stamp;

@@ -75,7 +75,8 @@ pub(super) async fn prepare(
         Arc::make_mut(&mut planned).catalog_version = CatalogVersion(0);
     }
     frontend.settle().await?;
-    frontend.engine().admit_prepared()?;
+    let held = frontend.context().routines.statements.borrow().named_count();
+    frontend.engine().admit_prepared(held)?;
     let (limit, now) = (frontend.statements_max(), frontend.engine().wall());
     frontend.context().routines.statements.borrow_mut().insert(name, Some(planned), limit, now)
 }

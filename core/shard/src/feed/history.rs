@@ -8,14 +8,11 @@ use basalt_base::wire_struct;
 use basalt_types::RowWrite;
 use itertools::Itertools;
 
-use crate::reader::BATCH_BITS;
-use crate::replica::{TURN_BYTES, TURN_ROWS};
-use crate::transactions::size_of_write;
-use crate::write_buffer::WriteBuffer;
+use crate::write_buffer::{BATCH_BITS, WriteBuffer, size_of_write};
 
 /// The maximum number of row versions in a history, and their maximum size in bytes.
-const VERSIONS_MAX: usize = 8 * TURN_ROWS;
-const BYTES_MAX: usize = 4 * TURN_BYTES;
+const VERSIONS_MAX: usize = 8_000;
+const BYTES_MAX: usize = 1 << 20;
 
 /// The row versions of a transaction on one replica set, by statement. It is empty if they are not
 /// known. Statements have the same numbers on all replica sets, starting at 1.

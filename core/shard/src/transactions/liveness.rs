@@ -5,11 +5,13 @@ use std::time::Duration;
 use basalt_base::{InstanceId, TransactionId};
 use basalt_runtime::Mono;
 
-use super::{IDLE_PROBE_INTERVAL, SNAPSHOT_LAG_LOW_MEMORY_MAX, Transactions};
+use super::{IDLE_PROBE_INTERVAL, Transactions};
 use crate::replica::ShardReplica;
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
 const SNAPSHOT_LAG_MAX: usize = 1_000_000;
+/// Replaces [`SNAPSHOT_LAG_MAX`] when memory is short, unless the rows are large.
+const SNAPSHOT_LAG_LOW_MEMORY_MAX: u64 = 10_000;
 
 /// The idle time after which the leader asks whether a transaction that blocks others is still
 /// open. Replaces the longer [`IDLE_PROBE_INTERVAL`].
@@ -51,21 +53,30 @@ impl Transactions {
         open.unanswered >= UNANSWERED_MAX
     }
 
-    /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot. A
-    /// lower limit applies if `is_short_of_memory` is set. A transaction that is still in its first
-    /// statement is exempt, like an autocommit statement, because a retry would be no faster.
+    /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot.
+    /// When memory is short, a lower limit applies, and `garbage_bytes_max` is the size of the old
+    /// versions that a snapshot may retain. A transaction that is still in its first statement is
+    /// exempt, like an autocommit statement, because a retry would be no faster.
     ///
     /// A transaction at READ COMMITTED only loses the snapshot of its current statement, and only
     /// if memory is short.
-    pub fn abort_oldest_if_lagging(&mut self, shard: &ShardReplica, is_short_of_memory: bool) {
-        if is_short_of_memory {
+    pub fn abort_oldest_if_lagging(
+        &mut self,
+        shard: &ShardReplica,
+        garbage_bytes_max: Option<u64>,
+    ) {
+        let low_memory_lag_max = garbage_bytes_max.map(|bytes| {
+            let writes = bytes / shard.store.garbage_bytes_per_write().max(1);
+            writes.min(SNAPSHOT_LAG_LOW_MEMORY_MAX) as usize
+        });
+        if let Some(lag_max) = low_memory_lag_max {
             let open = self.open.values_mut().filter(|open| open.is_read_committed);
-            open.for_each(|open| open.revoke_snapshot_if_lagging(shard));
+            open.for_each(|open| open.revoke_snapshot_if_lagging(shard, lag_max));
         }
         let open = self.open.iter().filter(|(_, open)| !open.is_new() && !open.is_read_committed);
         let last = open.min_by_key(|(_, open)| open.snapshot_ts);
         let Some((id, open)) = last else { return };
-        let lag_max = match is_short_of_memory {
+        let lag_max = match low_memory_lag_max {
             // Only affect some transactions, because a statement queued on a hot row would
             // otherwise be aborted on every attempt.
             _ if basalt_runtime::buggify!("transactions: tiny snapshot lag limit")
@@ -73,8 +84,8 @@ impl Transactions {
             {
                 16
             }
-            true => SNAPSHOT_LAG_LOW_MEMORY_MAX,
-            false => SNAPSHOT_LAG_MAX,
+            Some(lag_max) => lag_max,
+            None => SNAPSHOT_LAG_MAX,
         };
         if shard.store.writes_after(open.snapshot_ts) > lag_max {
             basalt_runtime::sometimes!("transaction: aborted because its snapshot is too old");

@@ -28,10 +28,7 @@ use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
 use basalt_types::schema::{ColumnIndex, TableDef};
 
-use super::{
-    LatestReads, OpenTransaction, ReadValidity, SNAPSHOT_LAG_LOW_MEMORY_MAX, Transactions,
-    check_not_moved, conflict,
-};
+use super::{LatestReads, OpenTransaction, ReadValidity, Transactions, check_not_moved, conflict};
 use crate::replica::ShardReplica;
 use crate::row_locks::{LockKey, RowLocks};
 
@@ -149,11 +146,11 @@ impl OpenTransaction {
         }
     }
 
-    /// Releases the current statement's snapshot if it retains many old row versions. A distributed
+    /// Releases the current statement's snapshot if over `lag_max` writes follow it. A distributed
     /// statement that is still running then fails.
-    pub(super) fn revoke_snapshot_if_lagging(&mut self, shard: &ShardReplica) {
-        self.retained.revoke_if_lagging(&shard.store, SNAPSHOT_LAG_LOW_MEMORY_MAX);
-        if shard.store.writes_after(self.snapshot_ts) > SNAPSHOT_LAG_LOW_MEMORY_MAX {
+    pub(super) fn revoke_snapshot_if_lagging(&mut self, shard: &ShardReplica, lag_max: usize) {
+        self.retained.revoke_if_lagging(&shard.store, lag_max);
+        if shard.store.writes_after(self.snapshot_ts) > lag_max {
             self.gc_pin = None;
         }
     }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use basalt_base::{SqlResult, Timestamp, TransactionId, TransactionProgress};
 use basalt_storage::AsOf;
 
-use super::stamp_snapshot::SnapshotPatch;
+use super::snapshot_patch::SnapshotPatch;
 use super::{OpenTransaction, ReadValidity, Transactions, transaction_lost};
 use crate::ShardReplica;
 use crate::write_buffer::WriteBuffer;

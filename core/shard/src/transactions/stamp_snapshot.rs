@@ -16,87 +16,20 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use basalt_base::{
-    BucketId, GroupId, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
-    TransactionProgress,
-};
+use basalt_base::{GroupId, SqlResult, Timestamp, TransactionId, TransactionProgress};
 use basalt_exec::Memory;
 use basalt_runtime::Mono;
-use basalt_storage::{AsOf, Store};
+use basalt_storage::AsOf;
 
-use super::{Transactions, conflict, transaction_lost, write_position};
+use super::snapshot_patch::{Commit, RecentCommits, SnapshotPatch};
+use super::{Transactions, transaction_lost};
 use crate::replica::{ShardReplica, TURN_ROWS};
 use crate::txn::ledger::PreparedTransaction;
-use crate::write_buffer::WriteBuffer;
 
 /// The number of written rows that are kept for a snapshot whose stamp is not known yet.
 const RECENT_ROWS_MAX: usize = 64 * TURN_ROWS;
 /// The maximum number of rows in a patch, which each reader copies in one turn.
 const PATCH_ROWS_MAX: usize = 4 * TURN_ROWS;
-
-/// This replica set's share of a distributed transaction that has committed.
-#[derive(Clone, Debug)]
-struct Commit {
-    stamp: Timestamp,
-    /// The timestamp of its row versions.
-    applied_at: Timestamp,
-    prepared: Rc<PreparedTransaction>,
-}
-
-/// The distributed transactions that have committed since a snapshot was opened, oldest first.
-#[derive(Debug, Default)]
-pub(super) struct RecentCommits {
-    commits: Vec<Commit>,
-    rows: usize,
-}
-
-/// The difference between a snapshot by stamp and the rows at that timestamp.
-#[derive(Debug, Default)]
-pub(super) struct SnapshotPatch {
-    commits: Vec<Commit>,
-    /// The tables with writes that may belong to the snapshot, but whose primary was not asked.
-    unreadable: BTreeSet<TableId>,
-    /// The tables whose rows have been removed from the patch.
-    incomplete: BTreeSet<TableId>,
-}
-
-impl SnapshotPatch {
-    /// Returns a patch for a transaction that writes, and so cannot overlay other rows.
-    pub(super) fn without_rows(&self) -> SnapshotPatch {
-        let writes = self.commits.iter().flat_map(|commit| &commit.prepared.writes);
-        let incomplete = writes.map(|write| write.table).collect();
-        SnapshotPatch { commits: Vec::new(), unreadable: self.unreadable.clone(), incomplete }
-    }
-
-    /// Fails with SQLSTATE `57P03` or `40001` if the snapshot does not determine the rows of
-    /// `table`.
-    pub(super) fn check_readable(&self, table: TableId) -> SqlResult<()> {
-        if self.incomplete.contains(&table) {
-            return Err(conflict("a table was written while its snapshot was being taken"));
-        }
-        if !self.unreadable.contains(&table) {
-            return Ok(());
-        }
-        let message = "a replica set that is down has yet to report the outcome of a transaction";
-        Err(SqlError::new(SqlState::CannotConnectNow, message).with_hint("Retry the transaction."))
-    }
-
-    /// Adds the rows to the empty buffer `writes`, where they precede the first statement.
-    pub(super) fn copy_to(&self, writes: &mut WriteBuffer, store: &Store) {
-        for (part, Commit { prepared, .. }) in (1..).zip(&self.commits) {
-            let tables = prepared.writes.iter().filter_map(|write| store.table(write.table));
-            tables.for_each(|table| writes.add_table(table));
-            writes.apply(write_position(0, part), &prepared.writes);
-        }
-    }
-
-    /// Returns whether the newest version of `row` in `store` belongs to the patch.
-    pub(super) fn has_newest(&self, store: &Store, row: &(TableId, BucketId, &[u8])) -> bool {
-        let newest = || store.versions(row.0, row.1, row.2).next_back();
-        let is_patched = |ts| self.commits.binary_search_by_key(&ts, |of| of.applied_at).is_ok();
-        !self.commits.is_empty() && newest().is_some_and(|newest| is_patched(newest.ts))
-    }
-}
 
 impl Transactions {
     /// Opens the transaction of `progress` with the reservation that `memory` creates, so that it

@@ -7,7 +7,7 @@
 use basalt_base::{SqlResult, TransactionProgress};
 use basalt_exec::{ConstraintLocks, ExecOutcome, Memory};
 use basalt_plan::explain::Traffic;
-use basalt_shard::transactions::size_of_write;
+use basalt_shard::write_buffer::size_of_write;
 use basalt_types::RowWrite;
 
 /// The outcome of a DML fragment on one replica set.

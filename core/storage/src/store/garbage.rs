@@ -12,6 +12,9 @@ use crate::dropped_buckets::DroppedBuckets;
 use crate::table::Table;
 use crate::version::AsOf;
 
+/// The number of writes from which the size of old versions is estimated.
+const SAMPLED_WRITES: usize = 32;
+
 impl Store {
     /// Protects the versions visible at `at` from garbage collection while the returned pin lives.
     pub fn pin(&mut self, at: AsOf) -> GcPin {
@@ -60,6 +63,30 @@ impl Store {
     /// exists.
     pub(crate) fn tracks_write_history(&self) -> bool {
         self.pins.len() > self.scans.len()
+    }
+
+    /// Estimates the bytes of old versions that one write leaves behind, from the latest writes.
+    pub fn garbage_bytes_per_write(&self) -> u64 {
+        let small = self.superseded.iter().rev();
+        let large = self.large_writes.iter().rev().flat_map(|write| write.keys.iter());
+        let large_count: usize = self.large_writes.iter().map(|write| write.keys.len()).sum();
+        let bytes = self.estimate_garbage(small, self.superseded.len())
+            + self.estimate_garbage(large, large_count);
+        bytes / (self.superseded.len() + large_count).max(1) as u64
+    }
+
+    /// Estimates the bytes of the old versions of `count` written `keys` from the first of them.
+    fn estimate_garbage<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a WrittenKey>,
+        count: usize,
+    ) -> u64 {
+        let row_bytes = |written: &WrittenKey| {
+            let chain = self.chain(written.table, written.bucket, written.key.as_slice())?;
+            chain.newest.row.filter(|_| written.needs_gc).map(|row| row.len() as u64)
+        };
+        let sampled: u64 = keys.take(SAMPLED_WRITES).filter_map(row_bytes).sum();
+        sampled * count as u64 / count.clamp(1, SAMPLED_WRITES) as u64
     }
 
     /// Returns the number of keys queued for garbage collection.

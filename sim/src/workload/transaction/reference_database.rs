@@ -66,7 +66,7 @@ impl Engine {
 
     fn reply(&mut self, session: &mut Option<Session>, statement: &Statement) -> Reply {
         match (statement.sql, &mut *session) {
-            ("BEGIN", _) => {
+            ("BEGIN" | "BEGIN ISOLATION LEVEL REPEATABLE READ", _) => {
                 *session = Some(self.begin());
                 done("BEGIN", b'T')
             }

@@ -8,11 +8,13 @@
 //! Cold tables need a [larger reserve](State::disk_reserve) for flushes and compactions. If another
 //! process fills the disk anyway, the WAL waits for space, and so do the writes in progress.
 
+pub mod state;
+
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_cluster::governor::DiskUse;
-use basalt_runtime::{DiskOk, DiskOp, Mono};
+use basalt_runtime::{DiskOk, DiskOp};
 use basalt_types::RowWrite;
 
 use crate::membership::phase::Phase;
@@ -27,23 +29,6 @@ const SEGMENT_DIVISOR: u64 = 4;
 const COMPACTION_FILES: u64 = 16;
 /// The shortest time between two snapshots that are taken to free the space of deleted rows.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The last measurement of the free disk space.
-#[derive(Debug, Default)]
-pub struct DiskSpace {
-    /// The free bytes, or `None` if they could not be measured. They include those that a snapshot
-    /// in progress has taken from the reserve.
-    pub free: Option<u64>,
-    /// The sum of the free bytes and the size of all WAL writes before the current snapshot.
-    before_snapshot: u64,
-    /// The time and the size of all WAL writes at its start.
-    started: Option<(Mono, u64)>,
-    is_measuring: bool,
-    /// Whether no table could grow at the time.
-    was_full: bool,
-    /// When a snapshot was last in progress.
-    snapshot_at: Mono,
-}
 
 /// Starts a measurement if one is due. Runs as part of housekeeping.
 pub fn advance(instance: &InstanceHandle) {

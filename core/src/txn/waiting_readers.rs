@@ -1,0 +1,16 @@
+//! The transactions that wait to [share](super::shared_snapshot) a global snapshot.
+
+use basalt_base::SqlResult;
+use basalt_runtime::{Mono, Resolver};
+use basalt_session::SharedSnapshot;
+
+pub(super) type Readers = Vec<Resolver<SqlResult<SharedSnapshot>>>;
+
+/// The transactions that wait for the next snapshot of each kind. A task serves each nonempty list.
+#[derive(Default)]
+pub struct WaitingReaders {
+    pub(super) strict: Readers,
+    pub(super) by_stamp: Readers,
+    /// The earliest time for the next snapshot by stamp.
+    pub(super) next_by_stamp: Mono,
+}
