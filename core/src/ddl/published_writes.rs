@@ -1,7 +1,7 @@
 //! Refuses the schema changes that would hide a transaction's earlier writes from subscribers.
 //!
-//! The [change feed](crate::feed::reader) has the net effect of a transaction, and publications
-//! apply to it as of the commit. PostgreSQL applies them as of each statement. The results differ
+//! The [change feed](crate::feed::reader) applies publications and definitions to a transaction
+//! as of its commit. PostgreSQL applies them as of each statement. The results differ
 //! if a transaction changes the rows of a table and then the way in which it is published:
 //!
 //! ```sql
@@ -20,6 +20,7 @@ use basalt_catalog::replication::{PublishedActions, PublishedTable};
 use basalt_cluster::RingState;
 use basalt_cluster::draft::Draft;
 use basalt_session::Transaction;
+use basalt_types::replica_identity::ReplicaIdentity;
 
 use super::owners::Owners;
 
@@ -116,12 +117,23 @@ fn affected_tables(
             let sends_truncation = || old.actions.truncate && is_truncated(old.published_as);
             if Route::of(&ring.catalog, name, table.id).is_none_or(|new| !new.is_same_as(&old))
                 || is_truncated(table.id) && !sends_truncation()
+                || (old.actions.update || old.actions.delete)
+                    && drops_identity_column(before, &ring.catalog, table.id)
             {
                 affected.insert(table.id, name.clone());
             }
         }
     }
     affected
+}
+
+/// Returns whether a column of the index that identifies the rows of `table` in the catalog
+/// `before` is dropped in `after`.
+fn drops_identity_column(before: &Catalog, after: &Catalog, table: TableId) -> bool {
+    let Some((old, new)) = before.by_id(table).zip(after.by_id(table)) else { return false };
+    let is_dropped = |at| new.columns.get(usize::from(at)).is_some_and(|column| column.is_dropped);
+    old.replica_identity != ReplicaIdentity::Full
+        && old.identity_columns().is_some_and(|columns| columns.into_iter().any(is_dropped))
 }
 
 /// Checks that the tables which `transaction` has rewritten can be [sent](crate::feed::reader) as a

@@ -7,7 +7,8 @@
 //!
 //! A large transaction has no [history](basalt_shard::feed::WriteHistory), and counts as one
 //! statement. If that is so only on some replica sets, their deletes precede the statements of the
-//! others, and their updates and inserts follow them.
+//! others, and their updates and inserts follow them. An update becomes a delete and an insert if
+//! those statements give one of its unique keys to another row in between.
 //!
 //! A table rewrite is omitted, as in PostgreSQL. The exception is a transaction that has written to
 //! a table before rewriting it: those writes are only in the new contents, which are then sent after
@@ -17,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{BucketId, GroupId, LogIndex, SqlResult, TableId, Timestamp};
+use basalt_base::{BucketId, GroupId, IndexId, LogIndex, SqlResult, TableId, Timestamp};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::SchemaOp;
 use basalt_catalog::ddl::import::is_local_schema;
@@ -119,7 +120,12 @@ struct StampContext {
     omitted_fills: BTreeSet<TableId>,
     /// The replica set whose changes of global tables are returned. All have the same ones.
     global_source: Option<GroupId>,
+    /// The unique keys that rows with a history hold only temporarily. It is empty if all rows have
+    /// a history.
+    borrowed_keys: BTreeSet<UniqueKey>,
 }
+
+type UniqueKey = (TableId, IndexId, Vec<u8>);
 
 /// A reader of a replication slot. The slot is in use until the reader is dropped.
 #[derive(Debug)]
@@ -279,6 +285,14 @@ impl FeedReader {
         }
         inline.sort_by(|a, b| order(a).cmp(&order(b)));
         let (net, history) = inline.split_at(inline.partition_point(|(_, of)| of.statement == 0));
+        if !net.is_empty() || !staged.is_empty() {
+            let borrowing = history.iter().filter(|(_, of)| {
+                of.is_superseded && (of.changes_unique_key || of.previous == Previous::Absent)
+            });
+            let keys = borrowing
+                .filter_map(|(_, of)| self.unique_keys(of.write.table, of.write.row.as_ref()?));
+            self.context.borrowed_keys = keys.flatten().collect();
+        }
         let staged_keys: u64 = staged.iter().map(|(_, of)| of.unique_key_changes).sum();
         let net_keys = net.iter().filter(|(_, of)| of.changes_unique_key).count() as u64;
         // The keys of staged changes are not known yet.
@@ -287,7 +301,8 @@ impl FeedReader {
             || self.exchanges_keys(net);
         let net = StepRows::Inline(net.into());
         for pass in Pass::IN_ORDER {
-            let matching = staged.iter().filter(|(_, staged)| pass.may_match(staged));
+            let may_lend = !self.context.borrowed_keys.is_empty();
+            let matching = staged.iter().filter(|(_, staged)| may_lend || pass.may_match(staged));
             let rows = matching.map(StepRows::of_staged).chain([net.clone()]);
             self.steps.extend(rows.map(|rows| Step { pass, rows, splits_key_changes }));
             if pass != Pass::Deletes {
@@ -306,26 +321,42 @@ impl FeedReader {
     fn exchanges_keys(&self, changes: &[(GroupId, RowChange)]) -> bool {
         let (mut released, mut taken) = (BTreeSet::new(), Vec::new());
         let mut add = |change: &RowChange| {
-            let Some(table) = self.table_stored_in(change.write.table) else { return Some(()) };
             let (Previous::Row(old), Some(new)) = (&change.previous, &change.write.row) else {
                 return None;
             };
-            let layout = layout_of(table);
-            let decode = |row| RowRef::new(&layout, row).and_then(|row| row.datums()).ok();
-            let (old, new) = (decode(old)?, decode(new)?);
-            for index in table.indexes.iter().filter(|index| index.unique) {
-                let key = |row| unique_prefix(table, index, row).ok();
-                let (old, new) = (key(&old)?, key(&new)?);
-                if old != new {
-                    released.extend(old.map(|key| (table.id, index.id, key)));
-                    taken.extend(new.map(|key| (table.id, index.id, key)));
-                }
-            }
+            let keys = |row| self.unique_keys(change.write.table, row);
+            let (old, new) = (keys(old)?, keys(new)?);
+            released.extend(old.iter().filter(|key| !new.contains(key)).cloned());
+            taken.extend(new.into_iter().filter(|key| !old.contains(key)));
             Some(())
         };
         let mut updates = changes.iter().filter(|(_, change)| change.changes_unique_key);
         !updates.all(|(_, change)| add(change).is_some())
             || taken.iter().any(|key| released.contains(key))
+    }
+
+    /// Returns the keys in the unique secondary indexes of a `row` that was written to `storage`,
+    /// or `None` if they cannot be computed.
+    fn unique_keys(&self, storage: TableId, row: &[u8]) -> Option<Vec<UniqueKey>> {
+        let Some(table) = self.table_stored_in(storage) else { return Some(Vec::new()) };
+        let row = RowRef::new(&layout_of(table), row).and_then(|row| row.datums()).ok()?;
+        let mut keys = Vec::new();
+        for index in table.indexes.iter().filter(|index| index.unique) {
+            let key = unique_prefix(table, index, &row).ok()?;
+            keys.extend(key.map(|key| (table.id, index.id, key)));
+        }
+        Some(keys)
+    }
+
+    /// Returns whether `change` is a net update of a row whose unique key another row has borrowed.
+    fn lends_key(&self, change: &RowChange) -> bool {
+        let borrowed = &self.context.borrowed_keys;
+        if borrowed.is_empty() || change.statement != 0 || change.previous == Previous::Absent {
+            return false;
+        }
+        let row = change.write.row.as_ref();
+        let keys = row.and_then(|row| self.unique_keys(change.write.table, row));
+        keys.is_some_and(|keys| keys.iter().any(|key| borrowed.contains(key)))
     }
 
     fn has_wanted_fills(&self) -> bool {
@@ -423,7 +454,7 @@ impl FeedReader {
     /// Returns the change that `row` makes in `pass`, if any. `splits` is
     /// [`Step::splits_key_changes`].
     fn select(&self, row: &RowChange, pass: Pass, splits: bool, is_fill: bool) -> Option<Change> {
-        let is_split = row.changes_unique_key && splits;
+        let is_split = row.changes_unique_key && splits || self.lends_key(row);
         let (is_delete, is_insert) = (row.write.row.is_none(), row.previous == Previous::Absent);
         let (previous, new) = match pass {
             Pass::Deletes if is_delete || is_split => (&row.previous, None),
@@ -439,7 +470,12 @@ impl FeedReader {
             self.scope == FeedScope::Tables && self.context.omitted_fills.contains(&table.id);
         let RowWrite { bucket, ref key, .. } = row.write;
         let write = RowWrite { table: table.id, bucket, key: key.clone(), row: new.cloned() };
-        let change = Change { table: table.clone(), write, previous: previous.clone(), is_fill };
+        let previous = match (previous, &row.write.row) {
+            // The old row is not recorded if the new one has the same replica identity.
+            (Previous::Present, Some(kept)) if new.is_none() => Previous::Row(kept.clone()),
+            _ => previous.clone(),
+        };
+        let change = Change { table: table.clone(), write, previous, is_fill };
         (!(is_fill && is_omitted)).then_some(change)
     }
 }

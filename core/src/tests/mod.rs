@@ -12,6 +12,7 @@ mod backpressure;
 mod backup;
 mod bulk_copy;
 mod catalog_changes;
+mod change_order;
 mod closed_drafts;
 mod cold_edge_cases;
 mod cold_faults;

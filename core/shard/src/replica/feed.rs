@@ -223,7 +223,7 @@ impl ShardReplica {
                 Ok(Some(old)) => {
                     let changes_key = self.changes_unique_key(table, write, &old);
                     // An uncommitted schema change may have set another replica identity.
-                    let may_be_identity = !self.drafts.is_empty() && !table.has_primary_key();
+                    let may_be_identity = !self.drafts.is_empty();
                     let is_needed = write.row.is_none()
                         || changes_key
                         || table.logs_old_rows()
