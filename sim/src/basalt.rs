@@ -29,7 +29,8 @@ use bytes::Bytes;
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
     CORRUPT_BLOCKS, GOVERNOR_STEPS, GroupView, Inspectable, MIGRATIONS, NodeConfig, Ownership,
-    PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
+    PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
+    VoterConfig,
 };
 use crate::plan::{Limit, NodeTier};
 use crate::plugin::SimLoader;
@@ -371,7 +372,7 @@ impl Inspectable for Basalt {
             (SURPLUS_BYTES, self.instance.surplus_bytes(), 0),
             (SCHEMA_LAG, usage.schema_lag, allowed_requests),
             ("index builds in progress", usage.indexes_under_way, 0),
-            ("snapshots in progress", usage.snapshots_under_way, 0),
+            (SNAPSHOTS, usage.snapshots_under_way, 0),
             ("fetched snapshots not installed", usage.snapshots_staged, 0),
             (SNAPSHOTS_READ, usage.snapshot_readers, 0),
             ("flushes, compactions and repairs in progress", usage.cold_jobs, 0),

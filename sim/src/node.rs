@@ -55,6 +55,8 @@ pub const SNAPSHOTS_READ: &str = "snapshots open for followers";
 pub const GOVERNOR_STEPS: &str = "governor steps in progress";
 /// The name of the resource that counts the tasks that wait for the ring to apply an entry.
 pub const RING_WAITERS: &str = "tasks waiting for the ring";
+/// The name of the resource that counts the snapshots that are being written, sent or received.
+pub const SNAPSHOTS: &str = "snapshots in progress";
 /// The name of the resource that is nonzero while a replica's schema lags the ring's catalog.
 pub const SCHEMA_LAG: &str = "unapplied schema changes";
 /// The name of the resource that counts prepared transactions. A partitioned member never learns

@@ -28,7 +28,7 @@ use crate::feature::Feature;
 use crate::node::Inspectable;
 use crate::node::{
     CORRUPT_BLOCKS, FILES, GOVERNOR_STEPS, GroupView, MIGRATIONS, ORPHANS, PREPARED, RING_WAITERS,
-    SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
+    SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::operations::Role;
@@ -542,6 +542,9 @@ impl World<'_> {
                 let is_catching_up = is_full || host.started_ns > since_ns;
                 let waiters = resources.iter_mut().filter(|(name, ..)| *name == RING_WAITERS);
                 waiters.for_each(|(.., bound)| *bound += u64::from(is_catching_up));
+                // The snapshot of each group waits until the WAL has space for its mark.
+                let snapshots = resources.iter_mut().filter(|(name, ..)| *name == SNAPSHOTS);
+                snapshots.for_each(|(.., bound)| *bound += u64::from(is_full) * GROUPS_SHARED);
                 // A lost instance may have seen an operation start in one log without seeing it
                 // finish.
                 resources.retain(|(name, ..)| {
