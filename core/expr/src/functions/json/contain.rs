@@ -1,10 +1,10 @@
 //! The `jsonb` containment and existence operators: `@>`, `<@`, `?`, `?|` and `?&`.
 
-use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use basalt_base::SqlResult;
+use basalt_types::Datum;
 use basalt_types::json::{Json, parse_canonical, unescape};
-use basalt_types::{Datum, Numeric};
 
 use super::super::{elements, text};
 use super::{BOOL, JSONB, TEXT, TEXTS, extract};
@@ -19,17 +19,17 @@ pub(super) static ROWS: &[Function] = &[
         Ok(Datum::Bool(top_level_strings(text(a, 0)?)?.iter().any(|name| Some(name.as_str()) == text(a, 1).ok())))
     }),
     row(4048, "jsonb_exists_any", &[JSONB, TEXTS], BOOL, |a, _| {
-        let names = top_level_strings(text(a, 0)?)?;
+        let names = top_level_strings(text(a, 0)?)?.into_iter().collect();
         Ok(Datum::Bool(elements(a, 1)?.iter().any(|wanted| is_among(wanted, &names))))
     }),
     row(4049, "jsonb_exists_all", &[JSONB, TEXTS], BOOL, |a, _| {
-        let names = top_level_strings(text(a, 0)?)?;
+        let names = top_level_strings(text(a, 0)?)?.into_iter().collect();
         Ok(Datum::Bool(elements(a, 1)?.iter().all(|wanted| wanted.is_null() || is_among(wanted, &names))))
     }),
 ];
 
-fn is_among(wanted: &Datum, names: &[String]) -> bool {
-    matches!(wanted, Datum::Text(wanted) if names.iter().any(|name| **name == **wanted))
+fn is_among(wanted: &Datum, names: &BTreeSet<String>) -> bool {
+    matches!(wanted, Datum::Text(wanted) if names.contains(&**wanted))
 }
 
 /// Returns the strings that `?` tests: an object's keys, an array's string elements, or the value
@@ -55,24 +55,46 @@ fn contains(container: &str, contained: &str, context: &EvalContext) -> SqlResul
     Ok(Datum::Bool(found))
 }
 
-/// Returns whether two scalars are equal. Numbers are compared by value, so `1.0` equals `1`.
-pub fn scalars_equal(a: &Json, b: &Json) -> bool {
-    match (a, b) {
-        (Json::Number(a), Json::Number(b)) if a != b => {
-            let (a, b) = (Numeric::parse(a), Numeric::parse(b));
-            a.is_ok_and(|a| b.is_ok_and(|b| a.cmp(&b) == Ordering::Equal))
-        }
-        _ => a == b,
+/// A scalar of canonical `jsonb`, in a form in which equal values are identical.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ScalarKey<'a> {
+    Null,
+    Bool(bool),
+    /// A number without trailing zeros in its fraction. Canonical numbers have no exponent.
+    Number(&'a str),
+    String(&'a str),
+}
+
+impl ScalarKey<'_> {
+    fn of(json: &Json) -> Option<ScalarKey<'_>> {
+        Some(match json {
+            Json::Null => ScalarKey::Null,
+            Json::Bool(value) => ScalarKey::Bool(*value),
+            Json::Number(digits) if digits.contains('.') => {
+                ScalarKey::Number(digits.trim_end_matches('0').trim_end_matches('.'))
+            }
+            Json::Number(digits) => ScalarKey::Number(digits),
+            Json::String(text) => ScalarKey::String(text),
+            Json::Array(_) | Json::Object(_) => return None,
+        })
     }
 }
 
-/// Returns whether `container` contains `contained`, recursively. Comparing arrays takes quadratic
-/// time, so each comparison charges the step budget.
+/// Returns whether `container` contains `contained`, recursively. Comparing arrays of arrays or
+/// objects takes quadratic time, so each comparison charges the step budget.
 fn deep_contains(container: &Json, contained: &Json, context: &EvalContext) -> SqlResult<bool> {
     context.budget.charge(1)?;
     match (container, contained) {
         (Json::Array(all), Json::Array(wanted)) => {
-            for wanted in wanted {
+            let mut missing: BTreeSet<_> = wanted.iter().filter_map(ScalarKey::of).collect();
+            context.budget.charge((all.len() + wanted.len()) as u64)?;
+            for scalar in all.iter().filter_map(ScalarKey::of) {
+                missing.remove(&scalar);
+            }
+            if !missing.is_empty() {
+                return Ok(false);
+            }
+            for wanted in wanted.iter().filter(|wanted| !wanted.is_scalar()) {
                 let mut is_found = false;
                 for element in all {
                     if deep_contains(element, wanted, context)? {
@@ -97,8 +119,8 @@ fn deep_contains(container: &Json, contained: &Json, context: &EvalContext) -> S
             }
             Ok(true)
         }
-        (container, contained) => Ok(container.is_scalar()
-            && contained.is_scalar()
-            && scalars_equal(container, contained)),
+        (container, contained) => {
+            Ok(ScalarKey::of(container).is_some_and(|key| Some(key) == ScalarKey::of(contained)))
+        }
     }
 }

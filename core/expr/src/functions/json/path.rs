@@ -16,7 +16,6 @@ use basalt_types::json::{Json, parse_canonical};
 use basalt_types::{Datum, Numeric, SqlType};
 
 use super::super::{invalid_parameter, text};
-use super::contain::scalars_equal;
 use super::{BOOL, JSONB, JSONBS};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
@@ -680,7 +679,7 @@ fn compare(op: Comparison, left: &Json, right: &Json) -> SqlResult<Option<bool>>
         (Json::Null, _) | (_, Json::Null) => return Ok(Some(op == Comparison::Ne)),
         (Json::Bool(left), Json::Bool(right)) => left.cmp(right),
         (Json::String(left), Json::String(right)) => left.as_bytes().cmp(right.as_bytes()),
-        (Json::Number(_), Json::Number(_)) if scalars_equal(left, right) => Ordering::Equal,
+        (Json::Number(_), Json::Number(_)) if left == right => Ordering::Equal,
         (Json::Number(left), Json::Number(right)) => {
             Numeric::parse(left)?.cmp(&Numeric::parse(right)?)
         }
