@@ -18,7 +18,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `lexer`, `parser`, `ast` | from the text of a body to a [`Program`] |
-//! | `interpreter`, `value` | running a program |
+//! | `interpreter`, `value`, `large_values` | running a program, and the memory of its variables |
 //! | `host`, `trace` | the database as a program sees it, and the call stack for error reports |
 //! | `conditions` | the names of SQLSTATEs |
 //!
@@ -37,6 +37,7 @@ mod ast;
 mod conditions;
 mod host;
 mod interpreter;
+mod large_values;
 mod lexer;
 mod parser;
 mod trace;

@@ -7,6 +7,8 @@ use std::rc::Rc;
 use basalt_base::SqlError;
 use basalt_types::text_format::truncate_utf8;
 
+use crate::large_values::LargeValues;
+
 /// The maximum length of a statement that a line of context quotes, in bytes.
 const QUOTED_BYTES_MAX: usize = 8 << 10;
 
@@ -18,6 +20,8 @@ pub struct Trace {
     /// The SQL that the routine is running, after the words that introduce it.
     pub(crate) sql: RefCell<Option<(&'static str, Rc<str>)>>,
     pub(crate) caller: Option<Rc<Trace>>,
+    /// The account of the whole stack. Only the outermost routine has one, once it is needed.
+    pub(crate) large_values: RefCell<Option<Box<LargeValues>>>,
 }
 
 /// The point that a routine has reached.
@@ -32,10 +36,15 @@ pub(crate) enum Location {
 }
 
 impl Trace {
+    pub(crate) fn outermost(&self) -> &Trace {
+        let stack = std::iter::successors(Some(self), |trace| trace.caller.as_deref());
+        stack.last().unwrap_or(self)
+    }
+
     /// Returns one line per routine and SQL statement, innermost first.
     pub fn context(&self) -> String {
         let (mut text, mut next) = (String::new(), Some(self));
-        while let Some(Trace { routine, location, sql, caller }) = next {
+        while let Some(Trace { routine, location, sql, caller, .. }) = next {
             let location = location.get();
             if let Some((kind, sql)) = &*sql.borrow()
                 && !matches!(location, Location::SqlStatement(_))

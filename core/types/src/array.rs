@@ -15,6 +15,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 
 use super::Datum;
+use crate::datum::Allocation;
 
 /// The maximum number of array dimensions (PostgreSQL's `MAXDIM`).
 pub const DIMENSIONS_MAX: usize = 6;
@@ -236,6 +237,13 @@ impl FromIterator<Datum> for Array {
 }
 
 impl Array {
+    pub(crate) fn allocation(&self) -> Allocation {
+        match &self.0 {
+            ArrayRepr::List(elements) => Allocation::of(elements),
+            ArrayRepr::Shaped(array) => Allocation::of(array),
+        }
+    }
+
     /// Creates an array from elements in row-major order. Panics if their number does not match
     /// `lengths`.
     pub fn new(lengths: ArrayDims, elements: Vec<Datum>) -> Array {

@@ -28,6 +28,18 @@ pub enum Numeric {
     NaN,
 }
 
+/// The reference-counted memory of a value.
+pub(crate) struct Allocation {
+    address: *const (),
+    owners: usize,
+}
+
+impl Allocation {
+    pub(crate) fn of<T: ?Sized>(shared: &Arc<T>) -> Allocation {
+        Allocation { address: Arc::as_ptr(shared).cast(), owners: Arc::strong_count(shared) }
+    }
+}
+
 /// An SQL value. The variants are representations rather than types: `text`, `varchar` and `json`
 /// all use [`Datum::Text`], and `timestamp` and `timestamptz` both use [`Datum::Timestamp`]. The
 /// type is known from the expression or column.
@@ -86,6 +98,27 @@ impl Datum {
                 Datum::Numeric(Numeric::Large(_)) => 64,
                 _ => 0,
             }
+    }
+
+    /// Returns whether the two values are clones of one string, array or row, and so share memory.
+    pub fn shares_memory_with(&self, other: &Datum) -> bool {
+        self.allocation().zip(other.allocation()).is_some_and(|(a, b)| a.address == b.address)
+    }
+
+    /// Returns whether another value [shares](Datum::shares_memory_with) this one's memory.
+    pub fn is_shared(&self) -> bool {
+        self.allocation().is_some_and(|allocation| allocation.owners > 1)
+    }
+
+    fn allocation(&self) -> Option<Allocation> {
+        match self {
+            Datum::Text(text) => Some(Allocation::of(text)),
+            Datum::Bytea(bytes) => Some(Allocation::of(bytes)),
+            Datum::Array(array) => Some(array.allocation()),
+            Datum::Record(record) => Some(record.allocation()),
+            Datum::Ranges(ranges) => Some(Allocation::of(ranges)),
+            _ => None,
+        }
     }
 
     /// Returns the bytes of string data in the value, plus one per element or field. Formatting or

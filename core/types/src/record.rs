@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use crate::byte_codec::{take, take_word, too_short, wrong_length};
 use crate::composite::{CompositeField, CompositeType, DEPTH_MAX, decode_nested, write_field};
+use crate::datum::Allocation;
 use crate::{Datum, FormatSettings, SqlType, TextContext, binary_format, text_format, typmod};
 
 /// A row value.
@@ -40,6 +41,10 @@ struct RecordData {
 }
 
 impl Record {
+    pub(crate) fn allocation(&self) -> Allocation {
+        Allocation::of(&self.0)
+    }
+
     /// Creates a value of type `ty`. Missing `fields` are NULL, and extra ones are dropped.
     pub fn new(ty: CompositeType, mut fields: Vec<Datum>) -> Record {
         fields.resize(ty.def().fields.len(), Datum::Null);

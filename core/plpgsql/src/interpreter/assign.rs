@@ -8,6 +8,7 @@ use basalt_types::{Array, Datum, SqlType, text_format, typmod};
 
 use super::Interpreter;
 use crate::ast::{Selector, Slot, Sql, Subscript, Target, TypeSpec};
+use crate::large_values::{LARGE_BYTES, LargeValues};
 use crate::value::{Type, Value};
 
 impl Interpreter<'_> {
@@ -168,8 +169,27 @@ impl Interpreter<'_> {
                 format!("null value cannot be assigned to variable \"{name}\" declared NOT NULL");
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
         }
+        self.set_value(slot, value)
+    }
+
+    /// Stores `value` in a variable as it is, and charges its memory.
+    pub(super) fn set_value(&mut self, slot: Slot, value: Value) -> SqlResult<()> {
         self.values[slot] = value;
-        Ok(())
+        match &self.values[slot] {
+            Value::Plain(_, datum) => self.charge_memory(datum),
+            Value::Row(_, fields) => fields.iter().try_for_each(|field| self.charge_memory(field)),
+        }
+    }
+
+    #[inline]
+    fn charge_memory(&self, datum: &Datum) -> SqlResult<()> {
+        let bytes = datum.memory_bytes();
+        if bytes < LARGE_BYTES {
+            return Ok(());
+        }
+        let mut account = self.trace.outermost().large_values.borrow_mut();
+        let new_account = || Box::new(LargeValues::new(self.host.memory()));
+        account.get_or_insert_with(new_account).add(datum, bytes)
     }
 
     pub(super) fn assign(&mut self, target: &Target, value: Value) -> SqlResult<()> {
@@ -183,9 +203,9 @@ impl Interpreter<'_> {
                 let ty = self.field_type(row, at)?;
                 let datum = self.cast(value, &ty)?.to_datum();
                 if let Value::Row(_, fields) = &mut self.values[*slot] {
-                    fields[at] = datum;
+                    fields[at] = datum.clone();
                 }
-                return Ok(());
+                return self.charge_memory(&datum);
             }
         }
         let value =

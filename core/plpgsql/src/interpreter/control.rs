@@ -109,7 +109,8 @@ impl Interpreter<'_> {
             StatementKind::Block(block) => return self.block(block),
             StatementKind::Branch { operand, arms, otherwise } => {
                 if let Some((slot, operand)) = operand {
-                    self.values[*slot] = self.evaluate(operand)?.expanded()?;
+                    let value = self.evaluate(operand)?.expanded()?;
+                    self.set_value(*slot, value)?;
                 }
                 return self.branch(arms, otherwise.as_deref());
             }
@@ -291,7 +292,7 @@ impl Interpreter<'_> {
         loop {
             let fetched = self.host.fetch_cursor(name, Fetch::Forward(1))?;
             let Some(row) = fetched.row else { return Ok(()) };
-            self.values[record] = Value::Row(fetched.query.row_type()?, row);
+            self.set_value(record, Value::Row(fetched.query.row_type()?, row))?;
             if !self.iterate(iteration)? {
                 return Ok(());
             }

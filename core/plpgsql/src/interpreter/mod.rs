@@ -153,6 +153,7 @@ impl<'a> Interpreter<'a> {
             )),
             sql: Default::default(),
             caller: host.trace().take(),
+            large_values: Default::default(),
         });
         *host.trace() = Some(trace.clone());
         let known = program.variables.iter().map(|variable| match variable.ty {
@@ -198,7 +199,7 @@ impl<'a> Interpreter<'a> {
             if self.types[*slot].ty != SqlType::Record {
                 self.types[*slot] = (*ty).into();
             }
-            self.values[*slot] = Value::Plain(*ty, argument.clone()).expanded()?;
+            self.set_value(*slot, Value::Plain(*ty, argument.clone()).expanded()?)?;
         }
         Ok(())
     }
