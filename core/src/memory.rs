@@ -33,6 +33,11 @@ use crate::query::shared_resources::MemorySample;
 /// The memory, in bytes, that running statements may always use together, even when the instance is
 /// full. It is enough to read and delete rows.
 const STATEMENT_POOL_MIN_BYTES: usize = 16 << 20;
+/// The memory, in bytes, that parsing and planning take at their peak for each token of a
+/// statement.
+const TOKEN_BYTES: usize = 400;
+/// The same for a white space character, which only the tokenizer keeps.
+const BLANK_TOKEN_BYTES: usize = 100;
 /// The estimated memory of one session, in bytes.
 const SESSION_BYTES: u64 = 32 << 10;
 /// How long memory pressure lasts after a write is refused. Logs are compacted early during that
@@ -130,6 +135,32 @@ impl State {
         }
         self.memory_use()
             .admit(MemoryRequest { bytes: SESSION_BYTES, demand: MemoryDemand::Delete })
+    }
+
+    /// Checks that there is memory to parse and plan `sql`. The syntax tree is not accounted,
+    /// because it is freed within the same turn.
+    ///
+    /// # Errors
+    /// `53200`.
+    #[inline]
+    pub fn admit_text(&self, sql: &str) -> SqlResult<()> {
+        let is_short = sql.len() <= STATEMENT_POOL_MIN_BYTES / TOKEN_BYTES;
+        if is_short { Ok(()) } else { self.admit_long_text(sql) }
+    }
+
+    fn admit_long_text(&self, sql: &str) -> SqlResult<()> {
+        let is_blank = |token: &str| token.trim_ascii().is_empty();
+        let token_bytes = |token| if is_blank(token) { BLANK_TOKEN_BYTES } else { TOKEN_BYTES };
+        let needed: usize = basalt_parser::split::lexemes(sql).map(token_bytes).sum();
+        let available = self.memory_use().available(MemoryDemand::Delete);
+        if needed <= STATEMENT_POOL_MIN_BYTES || needed as u64 <= available {
+            return Ok(());
+        }
+        let detail =
+            format!("Planning the statement needs about {needed} bytes, and {available} are free.");
+        Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
+            .with_detail(detail)
+            .with_hint("Split the statement, pass its values as arrays, or load them with COPY."))
     }
 
     /// Checks that a session that has `held` prepared statements may have another.

@@ -203,6 +203,15 @@ pub trait Engine: Authenticator + 'static {
         async {}
     }
 
+    /// Checks that there is memory to parse and plan the statement `sql`.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 53200 if there is not.
+    fn admit_text(&self, sql: &str) -> SqlResult<()> {
+        let _ = sql;
+        Ok(())
+    }
+
     /// Checks that there is memory for another prepared statement in a session that has `held`.
     ///
     /// # Errors

@@ -35,6 +35,7 @@ impl<E: Engine> Session<E> {
         if name.is_empty() {
             self.statements().remove("");
         }
+        self.engine.admit_text(sql)?;
         let prepared = match query_text::only_statement(sql)? {
             None => None,
             Some(range) => {

@@ -50,6 +50,7 @@ impl<E: Engine> Session<E> {
         };
         for piece in pieces {
             self.yield_if_needed(piece.range.len()).await?;
+            self.engine.admit_text(&sql[piece.range.clone()])?;
             query_text::check(sql, piece)?;
         }
         let mut pieces = pieces.peekable();
@@ -75,6 +76,7 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<()> {
         let start = range.start;
         let text = &sql[range];
+        self.engine.admit_text(text)?;
         self.check_not_aborted(text)?;
         let (prepared, constants) = match self.plan_parameterized(text) {
             Some(planned) => planned,

@@ -160,6 +160,8 @@ impl State {
         params: &[Datum],
     ) -> SqlResult<Prepared> {
         let (ring, sql) = (self.ring_for(context)?, &*key.text);
+        // The text may have been built by a routine, or forwarded by another instance.
+        self.admit_text(sql)?;
         let catalog = self.catalog_view(&ring, context, params);
         let Some(parsed) = basalt_parser::parse_cached(sql)? else {
             return Err(SqlError::internal("cannot plan an empty statement"));

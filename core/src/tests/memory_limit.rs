@@ -135,3 +135,47 @@ fn a_session_that_leaks_prepared_statements_fails_before_others_cannot_write() {
     world.expect(0, CONN, &[(prepare, "PREPARE"), ("insert into t values (1)", "INSERT 0 1")]);
     world.expect(0, LEAKING, &[("deallocate all", "DEALLOCATE"), (prepare, "PREPARE")]);
 }
+
+/// Returns one instance with `bytes` of memory, a quarter of which a statement may use.
+fn instance_with(bytes: usize) -> World {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, CONN);
+    set_memory(&world, 0, bytes as u64);
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    instance.borrow_mut().config.limits.statement_memory = bytes / 4;
+    world
+}
+
+#[test]
+fn a_statement_whose_syntax_tree_would_not_fit_is_refused() {
+    let mut world = instance_with(32 << 20);
+    let rows = |count| (0..count).map(|id| format!("({id},1,2)")).collect::<Vec<_>>().join(",");
+    let insert = |count| format!("insert into t values {}", rows(count));
+    let built = "do $$ begin execute 'insert into t values (0,1,2)' || repeat(',(0,1,2)', 20000); \
+                 end $$";
+    world.expect(0, CONN, &[("create table t (a int, b int, c int)", "CREATE TABLE")]);
+    for sql in [&insert(20_000), &format!("select 1; {}", insert(20_000)), built] {
+        assert!(world.returns(0, CONN, sql, "Planning the statement needs"), "{}", &sql[..30]);
+    }
+    assert!(world.returns(0, CONN, &insert(6_000), "INSERT 0 6000"));
+    let text = format!("select length('{}')", "a b ".repeat(100_000));
+    assert!(world.returns(0, CONN, &text, "400000"));
+}
+
+#[test]
+fn the_variables_of_a_call_stack_count_toward_the_memory_of_a_statement() {
+    let mut world = instance_with(32 << 20);
+    let nest = |next: &str| {
+        format!(
+            "create or replace function f(n int, s text) returns text language plpgsql as $$ begin
+                if n = 0 then return 'length ' || length(s); end if;
+                return f(n - 1, {next});
+            end $$; select f(40, repeat('x', 500000))"
+        )
+    };
+    let replace = "do $$ declare s text := repeat('x', 500000); begin
+        for i in 1..40 loop s := s || 'x'; end loop; end $$";
+    world.expect(0, CONN, &[(&nest("s || 'x'"), "C53200"), (&nest("s"), "length 500000")]);
+    world.expect(0, CONN, &[(replace, "DO")]);
+    assert_eq!(world.state(0, |state| state.query.resources.memory.used()), 0);
+}
