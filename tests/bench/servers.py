@@ -106,6 +106,8 @@ class Server:
 
 class Postgres(Server):
     shared_buffers = "512MB"
+    # The command under which the server runs, if any.
+    prefix = ()
 
     def start(self):
         data = self.directory / "pg"
@@ -126,7 +128,7 @@ class Postgres(Server):
     def resume(self):
         """Starts the server on its existing data without waiting for it to accept connections."""
         self.process = subprocess.Popen(
-            ["postgres", "-D", str(self.directory / "pg"), "-p", str(self.port),
+            [*self.prefix, "postgres", "-D", str(self.directory / "pg"), "-p", str(self.port),
              "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=",
              "-c", "synchronous_commit=on", "-c", "max_connections=200",
              "-c", f"shared_buffers={self.shared_buffers}"],

@@ -5,15 +5,14 @@ load of the machine. After an intended change, record the new counts with `--upd
 """
 
 import json
-import os
 import pathlib
 import platform
 import re
-import shlex
 
 import psycopg
 import pytest
 
+from tests.harness.callgrind import all_instructions, under_callgrind
 from tests.harness.cluster import Cluster
 from tests.harness.paths import server_binary
 from tests.harness.process import run
@@ -71,25 +70,6 @@ WORKLOADS = {
     "UPDATE": bulk("UPDATE t SET n = n + 1"),
     "DELETE": bulk("DELETE FROM t"),
 }
-
-
-def under_callgrind(binary, directory):
-    """Returns a script that runs the server under Callgrind, on one core so that it never spins."""
-    core, script = min(os.sched_getaffinity(0)), directory / "counted"
-    options = f"-q --tool=callgrind --instr-atstart=no --callgrind-out-file={directory}/counts"
-    # The server reads the allocator's statistics on a timer, so they are left out.
-    options += " --toggle-collect=_rjem_mallctl --collect-atstart=yes"
-    script.write_text(
-        "#!/bin/sh\n"
-        f'[ "$1" = run ] && counter="taskset -c {core} valgrind {options}"\n'
-        f'exec $counter {shlex.quote(str(binary))} "$@"\n'
-    )
-    script.chmod(0o755)
-    return script
-
-
-def all_instructions(dump):
-    return int(re.search(r"^totals: (\d+)", dump.read_text(), re.M)[1])
 
 
 def statement_instructions(dump):

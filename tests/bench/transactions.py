@@ -1,0 +1,289 @@
+"""The cost of short transactions: instructions, allocations, CPU time, messages and log entries.
+
+    cargo build --profile dist -p basalt-server
+    tests/python -m tests.bench.transactions [--only counts,cpu] [--binary PATH]
+
+| part     | measurement per transaction                                                       |
+|----------|-----------------------------------------------------------------------------------|
+| counts   | instructions and allocations of one instance, and the instructions of PostgreSQL  |
+| cpu      | CPU time with 32 clients and latency with one, compared with PostgreSQL           |
+| clusters | CPU time on three replica sets and on 16 instances, relative to one instance      |
+| messages | messages, sequential round trips and log entries on three simulated replica sets  |
+
+Callgrind counts the instructions of Basalt's whole process with 32 clients, and those of one
+PostgreSQL backend. Times are medians over alternating rounds, and exclude the CPU time that idle
+servers use. A figure that exceeds its target is marked. `tests.bench.procedures` measures TPC-C.
+Needs cargo, valgrind, pgbench, postgres, initdb and psql on PATH.
+"""
+
+import argparse
+import contextlib
+import os
+import pathlib
+import re
+import statistics
+import tempfile
+import time
+from dataclasses import dataclass
+
+import psycopg
+
+from tests.bench import servers
+from tests.harness.callgrind import all_instructions, calls_of, under_callgrind
+from tests.harness.cluster import Cluster
+from tests.harness.paths import ROOT
+from tests.harness.process import run
+
+CLIENTS = 32
+SCHEMA = """
+    CREATE TABLE branch (id int PRIMARY KEY, balance int, filler char(88));
+    CREATE TABLE teller (id int PRIMARY KEY, balance int, filler char(84));
+    CREATE TABLE account (id int PRIMARY KEY, balance int, filler char(84));
+    CREATE TABLE history (teller int, branch int, account int, delta int, at timestamp);
+    INSERT INTO branch SELECT g, 0 FROM generate_series(1, 1000) g;
+    INSERT INTO teller SELECT g, 0 FROM generate_series(1, 3000) g;
+    INSERT INTO account SELECT g, 0, '' FROM generate_series(1, 10000) g;
+    CREATE TABLE note (id int PRIMARY KEY, author int, edits int, edited timestamptz);
+    CREATE INDEX ON note (author);
+    INSERT INTO note SELECT g, (g + 2) / 3, 0 FROM generate_series(1, 3000) g;
+    CREATE TABLE member (id serial PRIMARY KEY, branch int REFERENCES branch, email text UNIQUE);
+    CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS
+        'BEGIN NEW.edited := now(); RETURN NEW; END';
+    CREATE TRIGGER touch BEFORE UPDATE ON note FOR EACH ROW EXECUTE FUNCTION touch();
+    CREATE FUNCTION pay(a int, t int, b int, delta int) RETURNS int LANGUAGE plpgsql AS $$
+        DECLARE result int;
+        BEGIN
+            UPDATE account SET balance = balance + delta WHERE id = a;
+            SELECT balance INTO result FROM account WHERE id = a;
+            UPDATE teller SET balance = balance + delta WHERE id = t;
+            UPDATE branch SET balance = balance + delta WHERE id = b;
+            INSERT INTO history VALUES (t, b, a, delta, current_timestamp);
+            RETURN result;
+        END $$
+"""
+VARIABLES = r"""
+\set account random(1, 10000)
+\set teller random(1, 3000)
+\set branch random(1, 1000)
+\set delta random(-5000, 5000)
+\set unique random(1, 1000000000000000)
+"""
+READ = "SELECT balance FROM account WHERE id = :account;\n"
+UPDATE = "UPDATE account SET balance = balance + :delta WHERE id = :account;\n"
+TPCB = f"""BEGIN;\n{UPDATE}{READ}
+UPDATE teller SET balance = balance + :delta WHERE id = :teller;
+UPDATE branch SET balance = balance + :delta WHERE id = :branch;
+INSERT INTO history VALUES (:teller, :branch, :account, :delta, current_timestamp);
+END;
+"""
+
+
+@dataclass
+class Workload:
+    name: str
+    script: str
+    # The targets: thousands of instructions, and the ratios of CPU time and latency to PostgreSQL's.
+    instructions: float | None = None
+    cpu: float | None = None
+    latency: float | None = None
+
+
+SIGN_UP = Workload("sign-up", "INSERT INTO member (branch, email) VALUES (:branch, :unique);\n")
+STATEMENTS = Workload("TPC-B", TPCB, instructions=170, cpu=0.35, latency=0.7)
+WORKLOADS = [
+    Workload("read by key", READ),
+    Workload("update by key", UPDATE, instructions=30),
+    Workload("update with a trigger", "UPDATE note SET edits = edits + 1 WHERE id = :teller;\n", 70),
+    STATEMENTS,
+    Workload("TPC-B as a function", "SELECT pay(:account, :teller, :branch, :delta);\n", 100, 0.17),
+    SIGN_UP,
+    Workload("read by secondary index", "SELECT * FROM note WHERE author = :branch;\n"),
+]
+
+
+def load(url):
+    with psycopg.connect(url, autocommit=True) as db:
+        db.execute(SCHEMA)
+        db.execute("ANALYZE")
+
+
+def pgbench(url, workload, clients, transactions):
+    """Runs `transactions` in total, and returns their mean latency in milliseconds."""
+    with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
+        script.write(VARIABLES + workload.script)
+        script.flush()
+        flags = ["-n", "-M", "prepared", "--max-tries", "100", "-f", script.name]
+        flags += ["-c", str(clients), "-t", str(transactions // clients)]
+        report = run("pgbench", *flags, url, timeout=600)
+    return float(re.search(r"latency average = ([\d.]+)", report)[1])
+
+
+def marginal(cost_of, transactions):
+    """Returns each figure of `cost_of(count)` per transaction, without that of the connections."""
+    few = 4 * CLIENTS
+    short, long = cost_of(few), cost_of(few + transactions)
+    return [(more - less) / transactions for less, more in zip(short, long)]
+
+
+def cell(value, target, digits=2):
+    is_over = target is not None and value > target
+    return f"{value:.{digits}f}" + (f" (over {target})" if is_over else "")
+
+
+def count_basalt(args, directory):
+    """Returns the instructions and allocations of each workload."""
+    cluster = Cluster(1, binary=args.binary)
+    (node,) = cluster.nodes
+    node.binary = under_callgrind(args.binary, directory)
+
+    def counts(workload, transactions):
+        run("vgdb", f"--pid={node.process.pid}", "dump")
+        pgbench(node.url(), workload, CLIENTS, transactions)
+        run("vgdb", f"--pid={node.process.pid}", "dump")
+        dump = max(directory.glob("counts.*"), key=lambda path: int(path.suffix[1:]))
+        return all_instructions(dump), calls_of(dump, "_rjem_malloc")
+
+    with cluster:
+        load(node.url())
+        for workload in WORKLOADS:
+            pgbench(node.url(), workload, CLIENTS, CLIENTS)
+        run("vgdb", f"--pid={node.process.pid}", "instrumentation", "on")
+        costs = [marginal(lambda n, of=of: counts(of, n), 40 * CLIENTS) for of in WORKLOADS]
+        node.kill()
+    return costs
+
+
+def count_postgres(directory):
+    """Returns the instructions of each workload."""
+    os.chmod(directory, 0o777)
+
+    class Counted(servers.Postgres):
+        prefix = ("valgrind", "--tool=callgrind", f"--callgrind-out-file={directory}/backend.%p")
+
+    def counts(server, workload, transactions):
+        known = set(directory.glob("backend.*"))
+        pgbench(server.url(), workload, 1, transactions)
+        # A backend writes its counts as it exits, which is after its client has.
+        time.sleep(1)
+        return [max(map(all_instructions, set(directory.glob("backend.*")) - known))]
+
+    with servers.running(Counted) as (server,):
+        server.psql("ALTER SYSTEM SET autovacuum = off; SELECT pg_reload_conf();")
+        load(server.url())
+        time.sleep(2)
+        return [marginal(lambda n, of=of: counts(server, of, n), 400)[0] for of in WORKLOADS]
+
+
+def show_counts(args):
+    with tempfile.TemporaryDirectory() as name:
+        basalt, postgres = count_basalt(args, pathlib.Path(name)), count_postgres(pathlib.Path(name))
+    print("| Workload | Thousand instructions | PostgreSQL | Allocations |")
+    for workload, (instructions, allocations), theirs in zip(WORKLOADS, basalt, postgres):
+        own = cell(instructions / 1000, workload.instructions, 0)
+        print(f"| {workload.name} | {own} | {theirs / 1000:.0f} | {allocations:.0f} |")
+
+
+def cpu_microseconds(url, cpu_seconds, workload, transactions):
+    """Returns the CPU time per transaction beyond that of connecting and of staying idle."""
+    before = cpu_seconds()
+    time.sleep(0.5)
+    idle_share = (cpu_seconds() - before) / 0.5
+
+    def cost(count):
+        before, began = cpu_seconds(), time.monotonic()
+        pgbench(url, workload, CLIENTS, count)
+        return [cpu_seconds() - before - idle_share * (time.monotonic() - began)]
+
+    return marginal(cost, transactions)[0] * 1e6
+
+
+def medians(rounds, sides, measure):
+    """Returns the median of `measure(side)` for each of `sides`, which take turns."""
+    results = [[measure(side) for side in sides] for _ in range(rounds)]
+    return [statistics.median(figures) for figures in zip(*results)]
+
+
+def show_cpu(args):
+    class Basalt(servers.Basalt):
+        def __init__(self, name, directory):
+            super().__init__(name, directory, args.binary)
+
+    print("| Workload | CPU µs | PostgreSQL | Ratio | Latency ms | PostgreSQL | Ratio |")
+    with servers.running(Basalt, servers.Postgres) as both:
+        for server in both:
+            load(server.url())
+        for of in WORKLOADS:
+
+            def cpu(server, of=of):
+                return cpu_microseconds(server.url(), server.cpu_seconds, of, args.transactions)
+
+            def latency(server, of=of):
+                return pgbench(server.url(), of, 1, args.transactions // 20)
+
+            (own, theirs), (wait, their_wait) = (
+                medians(args.rounds, both, measure) for measure in (cpu, latency)
+            )
+            cells = f"{own:.0f} | {theirs:.0f} | {cell(own / theirs, of.cpu)} | "
+            cells += f"{wait:.3f} | {their_wait:.3f} | {cell(wait / their_wait, of.latency)}"
+            print(f"| {of.name} | {cells} |", flush=True)
+
+
+def show_clusters(args):
+    # Each layout has its instances, its placement, and the target for TPC-B relative to one instance.
+    layouts = [(3, "home", 1.1), (3, "sharded", 2.5), (16, "home", 1.2)]
+    print("| Workload | Instances | Placement | CPU µs | One instance | Ratio |")
+    for count, placement, target in layouts:
+        with contextlib.ExitStack() as stack:
+            many = Cluster(count, factor=1, binary=args.binary, placement=placement)
+            both = [stack.enter_context(each) for each in (many, Cluster(1, binary=args.binary))]
+            for cluster in both:
+                load(cluster.nodes[0].url())
+            for of in (STATEMENTS, SIGN_UP):
+
+                def cpu(cluster, of=of):
+                    def seconds():
+                        return sum(servers.cpu_seconds(node.process.pid) for node in cluster.nodes)
+
+                    return cpu_microseconds(cluster.nodes[0].url(), seconds, of, args.transactions)
+
+                spread, single = medians(args.rounds, both, cpu)
+                ratio = cell(spread / single, target if of is STATEMENTS or count > 3 else None)
+                cells = f"{count} | {placement} | {spread:.0f} | {single:.0f} | {ratio}"
+                print(f"| {of.name} | {cells} |", flush=True)
+
+
+def show_messages(_):
+    command = ["cargo", "test", "-p", "basalt-core", "--lib", "transaction_budgets"]
+    report = run(*command, "--", "--nocapture", cwd=ROOT, timeout=3600)
+    line = r"((?:sharded|home:|away:) .*?) +([\d.]+) messages +([\d.]+) round trips +([\d.]+)"
+    print("| Workload | Messages | Round trips | Log entries |")
+    for figures in sorted(re.findall(line, report)):
+        print(f"| {' | '.join(figures)} |")
+
+
+PARTS = {
+    "counts": show_counts,
+    "cpu": show_cpu,
+    "clusters": show_clusters,
+    "messages": show_messages,
+}
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
+    parser.add_argument("--only", type=lambda text: text.split(","), default=list(PARTS))
+    parser.add_argument("--transactions", type=int, default=16_000, help="per timed run")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--binary", type=pathlib.Path, default=servers.BINARY)
+    args = parser.parse_args()
+    if unknown := set(args.only) - set(PARTS):
+        parser.error(f"unknown parts: {', '.join(sorted(unknown))}")
+    for name in args.only:
+        PARTS[name](args)
+        print(flush=True)
+
+
+if __name__ == "__main__":
+    main()

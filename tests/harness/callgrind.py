@@ -1,0 +1,34 @@
+"""Runs the server under Callgrind, which counts its instructions and calls."""
+
+import os
+import re
+import shlex
+
+
+def under_callgrind(binary, directory):
+    """Returns a script that runs the server under Callgrind, on one core so that it never spins."""
+    core, script = min(os.sched_getaffinity(0)), directory / "counted"
+    options = f"-q --tool=callgrind --instr-atstart=no --callgrind-out-file={directory}/counts"
+    # Timers make the server read the allocator's statistics and sample its tables, so these would
+    # count as often as the run is slow.
+    options += " --toggle-collect=_rjem_mallctl '--toggle-collect=*refresh::analyze_locally*'"
+    options += " --collect-atstart=yes"
+    script.write_text(
+        "#!/bin/sh\n"
+        f'[ "$1" = run ] && counter="taskset -c {core} valgrind {options}"\n'
+        f'exec $counter {shlex.quote(str(binary))} "$@"\n'
+    )
+    script.chmod(0o755)
+    return script
+
+
+def all_instructions(dump):
+    return int(re.search(r"^totals: (\d+)", dump.read_text(), re.M)[1])
+
+
+def calls_of(dump, function):
+    """Returns the number of calls of `function` in a dump."""
+    text = dump.read_text()
+    # A dump names each function once, and then refers to it by number.
+    number = re.search(rf"^c?fn=\((\d+)\) {function}$", text, re.M)[1]
+    return sum(map(int, re.findall(rf"^cfn=\({number}\).*\ncalls=(\d+)", text, re.M)))
