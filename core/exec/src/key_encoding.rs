@@ -47,7 +47,8 @@ pub fn coerce_key(value: Datum, ty: SqlType) -> KeyCoercion {
 
 /// Encodes the primary key of a row. Fails with 54000 if it is too long.
 pub fn primary_key(table: &TableDef, row: &[Datum]) -> SqlResult<Vec<u8>> {
-    let mut key = Vec::with_capacity(16 * table.primary_key.len());
+    // The capacity suffices for a UUID, which is the type of a hidden key, and its marker byte.
+    let mut key = Vec::with_capacity(24 * table.primary_key.len());
     for column in &table.primary_key {
         let at = usize::from(*column);
         memcomparable::encode(table.columns[at].ty, &row[at], KeyOrder::ASCENDING, &mut key)?;

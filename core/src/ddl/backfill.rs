@@ -143,6 +143,11 @@ async fn fill_sorted(owners: Owners<'_>, mut sorter: WriteSorter, table: TableId
         if writes.len() < page_rows {
             sorter.drain(table, 2 * page_rows, &mut |_, write| writes.push(write));
         }
+        // A step that only sorts yields few rows. A short first entry would not count as a bulk
+        // load, so the replica set would list every later key in the table's directory.
+        if writes.len() < page_rows && !sorter.is_drained() {
+            continue;
+        }
         let count = entry_batch_len(&writes, page_rows).min(writes.len());
         owners.transaction.next_attempt();
         fill(owners, writes.drain(..count).collect()).await?;

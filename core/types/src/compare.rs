@@ -87,7 +87,8 @@ pub fn compare_ordered(ty: SqlType, a: &Datum, b: &Datum, order: KeyOrder) -> Or
 /// Strips trailing spaces, which are insignificant in `char(n)` values.
 #[inline]
 pub fn trim_padding(text: &str) -> &str {
-    text.trim_end_matches(' ')
+    // Searching bytes is several times faster than decoding characters.
+    &text[..text.bytes().rposition(|byte| byte != b' ').map_or(0, |last| last + 1)]
 }
 
 /// Compares two doubles as PostgreSQL does: NaN equals itself and is greater than all other values,
