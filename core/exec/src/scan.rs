@@ -25,7 +25,8 @@ use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, candidate_values};
 use crate::storage_reader::{
-    FirstRows, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    BATCH_BYTES, FirstRows, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink,
+    ScanSource,
 };
 use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
@@ -204,6 +205,7 @@ impl<'p> TableScanExec<'p> {
         }
         let rows = found.rows();
         self.batch_rows = rows.len();
+        context.slice.charge_bytes(rows.iter().map(|row| row.len()).sum());
         let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
         if rows.len() >= BATCH_ROWS_MIN && !is_volatile {
             let output = vectorized::try_vectorized(context, |eval| {
@@ -295,17 +297,20 @@ impl<'p> TableScanExec<'p> {
                     return Ok(false);
                 }
                 let end = keys.len().min(*at + context.slice.batch_rows());
-                context.slice.charge_rows(end - *at);
-                for (bucket, key) in &keys[*at..end] {
+                let mut bytes = 0;
+                while *at < end && bytes < BATCH_BYTES {
+                    let (bucket, key) = &keys[*at];
                     let row = match self.plan.claim_mode.is_some() {
                         true => context.reader.get_unvalidated(table, *bucket, key)?,
                         false => context.reader.get(table, *bucket, key)?,
                     };
                     if let Some(row) = row {
                         found.add_shared(&row);
+                        bytes += row.len();
                     }
+                    *at += 1;
+                    context.slice.charge_rows(1);
                 }
-                *at = end;
                 Ok(true)
             }
             ScanState::Range { request, prefix, position, others } => {

@@ -18,6 +18,9 @@ use bytes::Bytes;
 
 use crate::motion::{BlockSource, Coordinator};
 
+/// The size of its rows in bytes at which a batch of a scan ends, whatever their number.
+pub const BATCH_BYTES: usize = 1 << 20;
+
 /// A consumer of the encoded rows that a scan finds. `'s` is the lifetime of rows borrowed from
 /// storage.
 pub trait ScanSink<'s> {
@@ -107,7 +110,8 @@ pub trait Reader {
         probe.filter(|bucket, key| Ok(self.get(table, bucket, key)?.is_some()))
     }
 
-    /// Examines up to `limit` more keys, adds their rows to `rows`, and advances `position`. Within
+    /// Examines up to `limit` more keys, adds their rows to `rows`, and advances `position`. Stops
+    /// sooner once the rows have about [`BATCH_BYTES`]. Within
     /// each bucket or index, keys are in ascending order, or descending with
     /// [`ScanPosition::backwards`]. Sets [`ScanPosition::done`] at the end. Returns the number of
     /// keys examined.

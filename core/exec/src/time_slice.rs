@@ -25,6 +25,8 @@ use super::operator::BATCH_ROWS;
 pub const SLICE_ROWS: usize = 2 * BATCH_ROWS;
 /// The extra cost of modifying a row, in units of rows read.
 const ROWS_PER_WRITE: usize = 4;
+/// The number of bytes that can be processed for the cost of one row.
+const BYTES_PER_ROW: usize = 1_024;
 /// The number of expression evaluation steps per slice. This is also a few milliseconds of work.
 pub const SLICE_STEPS: u64 = 4_000_000;
 
@@ -71,6 +73,11 @@ impl Slice {
     /// Charges `rows` processed rows to the budget.
     pub fn charge_rows(&self, rows: usize) {
         self.remaining.set(self.remaining.get().saturating_sub(rows));
+    }
+
+    /// Charges the extra cost of rows that have `bytes` in total.
+    pub fn charge_bytes(&self, bytes: usize) {
+        self.charge_rows(bytes / BYTES_PER_ROW);
     }
 
     /// Charges the extra cost of modifying a row that was already counted as read. Does nothing if

@@ -330,6 +330,18 @@ fn distributed_rollback_releases_all_locks_in_time_slices() {
 }
 
 #[test]
+fn scan_of_a_few_wide_rows_takes_several_turns() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let rows = "create table wide (id int primary key, body text);
+        insert into wide select g, repeat('x', 16000) from generate_series(1, 1000) g";
+    world.expect(leader, LONG, &[(rows, "INSERT 0 1000")]);
+    let search = "select count(*) from wide where body like '%y%'";
+    let (total, most) = leader_work(&mut world, leader, search, &[WorkKind::Scan]);
+    assert!(most < total / 2, "{most} of {total} units of work were done at once");
+}
+
+#[test]
 fn small_rollback_does_not_read_the_retained_writes() {
     let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];

@@ -10,6 +10,7 @@
 use std::ops::RangeBounds;
 
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{IndexUse, ScanPosition, ScanRequest, ScanSink, ScanSource};
 use basalt_plan::ColumnSet;
 use basalt_storage::cold::{
@@ -30,8 +31,6 @@ const READ_AHEAD_BLOCKS: usize = 16;
 const SEEK_COST_ROWS: usize = 8;
 /// The number of further buckets whose ranges are requested together with a missing one.
 const BUCKET_LOOKAHEAD: usize = 24;
-/// The bytes of rows at which a batch ends, because it holds copies of them.
-const BATCH_BYTES: usize = 1 << 20;
 
 impl StoreReader<'_> {
     /// Takes the disk reads that a failed read needs, if that is why it failed.

@@ -9,6 +9,7 @@
 
 use basalt_base::codec::Reader as WireReader;
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult, Wire};
+use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{ScanPosition, ScanRequest, ScanSink};
 use basalt_storage::Store;
 use basalt_storage::cold::{ColdError, ColdWait};
@@ -70,9 +71,17 @@ impl<'s> InvertedScan<'s, '_> {
             only.is_none_or(|only| only == *bucket) && self.shard.ledger.owns(*bucket)
         });
         if !is_cold {
-            keys.iter()
-                .filter_map(|(bucket, key)| self.row(*bucket, key))
-                .for_each(|r| rows.add(r));
+            let mut bytes = 0;
+            for (bucket, key) in &keys {
+                if bytes >= BATCH_BYTES {
+                    rest = Some(key.as_slice().to_vec());
+                    break;
+                }
+                if let Some(row) = self.row(*bucket, key) {
+                    rows.add(row);
+                    bytes += row.len();
+                }
+            }
         } else if let Some(missing) = self.add_cold_rows(&keys, rows)? {
             rest = Some(missing.as_slice().to_vec());
         }
