@@ -418,6 +418,12 @@ impl<'p> Execution<'p> {
             .map_or(Vec::new(), |writes| std::mem::take(&mut writes.deferred_checks))
     }
 
+    /// Returns the partitions that have had their first rows since the last call, and their index
+    /// tables.
+    pub fn take_routed_tables(&mut self) -> Vec<TableId> {
+        self.writes.as_mut().map_or(Vec::new(), |writes| std::mem::take(&mut writes.routed_tables))
+    }
+
     /// Returns whether the statement is blocked on temporary file I/O or on the rows of a motion, and
     /// clears that flag. The completion wakes the task that last called [`Execution::advance`].
     pub fn waits_for_disk(&self) -> bool {

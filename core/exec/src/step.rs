@@ -179,9 +179,11 @@ fn is_unchanged(
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
     let location = rules.locate(old)?;
-    if let Some(command_id) = read_after
-        && context.reader.is_written_after(rules.table, location.0, &location.1, command_id)?
-    {
+    let Some(command_id) = read_after else {
+        // No user code has written to the table. The read only tells the reader the row's bucket.
+        return Ok(context.reader.get(rules.table, location.0, &location.1)?.is_some());
+    };
+    if context.reader.is_written_after(rules.table, location.0, &location.1, command_id)? {
         return Ok(false);
     }
     // The values reveal a write that was spilled. A row that was read through a partitioned table

@@ -46,6 +46,11 @@ impl Prepared {
             Physical::Filter { input, .. }
             | Physical::Project { input, .. }
             | Physical::LockRows { input, .. } => self.yields_rows_once(input),
+            // In the source of a write, an `Append` with no join above it combines the target's
+            // partitions, whose rows are disjoint.
+            Physical::Append { left, right } => {
+                self.yields_rows_once(left) && self.yields_rows_once(right)
+            }
             Physical::CteScan(scan) => {
                 let part = self.hosted.as_ref().zip(scan.param.checked_sub(PART_PARAM));
                 let source = part.and_then(|(hosted, at)| hosted.parts[at].statement.plan.source());
@@ -64,7 +69,7 @@ impl Prepared {
         let has_declared_types = self.params == self.declared_params;
         let is_plain = matches!(insert.on_conflict, OnConflict::Error)
             && insert.returning.is_none()
-            && !insert.table.is_cold();
+            && !self.writes_cold_rows_to(&insert.table);
         if !is_plain || self.hosted.is_some() || !self.subqueries.is_empty() || !has_declared_types
         {
             return None;

@@ -14,6 +14,9 @@
 //!   check the foreign keys               ────►  fire AFTER triggers
 //! ```
 //!
+//! A statement is also hosted if one of its stages needs a statement of its own, as the check of an
+//! exclusion constraint does, or if it is [oversized](Prepared::as_oversized).
+//!
 //! Each internal statement goes through the engine like a client's, so it works wherever its rows
 //! are. Those that read for the statement share its [snapshot](basalt_base::SnapshotRef).
 
@@ -29,7 +32,6 @@ use basalt_types::{Datum, RowLayout};
 use crate::exclusion::{ExclusionAction, ExclusionPlan};
 use crate::foreign_key::{ChildUse, KeyTask};
 use crate::logical::CteScan;
-use crate::partition::Routing;
 use crate::{
     Arbiter, ColumnsRead, Insert, OnConflict, Physical, Plan, Prepared, RowLock, TableAccess,
 };
@@ -81,18 +83,10 @@ pub struct ChangedTable {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
     pub row_type: CompositeType,
-    /// The triggers that the statement can fire, in firing order.
+    /// The triggers that the statement can fire, in firing order. The row triggers of a partitioned
+    /// table are listed with its leaves.
     pub triggers: Vec<BoundTrigger>,
     pub exclusions: Vec<Arc<ExclusionPlan>>,
-    /// The leaves of a partitioned table, which has only statement triggers of its own.
-    pub partitions: Option<ChangedPartitions>,
-}
-
-#[derive(Debug)]
-pub struct ChangedPartitions {
-    pub routing: Arc<Routing>,
-    /// One entry for each leaf of `routing`.
-    pub leaves: Vec<Arc<ChangedTable>>,
 }
 
 #[derive(Debug)]
@@ -259,6 +253,7 @@ impl Prepared {
             analyze: None,
             hosted: None,
             oversized: None,
+            routings: Vec::new(),
         };
         internal.access.relations.columns_read = ColumnsRead::for_statement(&internal);
         internal

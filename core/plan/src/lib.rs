@@ -81,7 +81,7 @@ pub use physical::Physical;
 pub use point_query::PointPlan;
 pub use routing_key::{KeyParam, RoutingKey};
 pub use row_lock::{RowLock, RowLocking, WaitPolicy};
-pub use table_access::{Locking, Relations, SideEffects, TableAccess};
+pub use table_access::{Locking, Relations, SideEffects, TableAccess, UnconditionalTables};
 
 use std::sync::Arc;
 
@@ -124,6 +124,8 @@ pub struct Prepared {
     pub subqueries: Vec<Subquery>,
     /// The foreign keys affected by the statement's writes, or `None` if there are none.
     pub foreign_keys: Option<Arc<ForeignKeyPlan>>,
+    /// The partition trees of the partitioned tables that the statement changes.
+    pub routings: Vec<Arc<partition::Routing>>,
     /// The number of correlated parameters, which are numbered after the subquery results.
     pub outer_params: usize,
     pub access: TableAccess,

@@ -19,12 +19,14 @@ use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, RowLayout, SqlType};
 
 use crate::catalog::Catalog;
-use crate::{Arbiter, RowCheckStep, layout_of};
+use crate::{Arbiter, OnConflict, Plan, Prepared, RowCheckStep, layout_of};
 
 /// The partition tree below one table.
 #[derive(Debug)]
 pub struct Routing {
     top: Level,
+    /// The layout of the partitioned table's own columns.
+    pub layout: Arc<RowLayout>,
     /// The leaves, in the order of their bounds.
     pub leaves: Vec<Leaf>,
 }
@@ -106,6 +108,30 @@ pub fn arbiter_with_oid(table: &TableDef, oid: u32) -> Option<Arbiter> {
     index.or((table.primary_key_id.0 == oid).then_some(Arbiter::PrimaryKey))
 }
 
+impl Prepared {
+    /// Returns the routing of `table`, or `None` unless it is a partitioned table that the
+    /// statement changes.
+    pub fn routing(&self, table: TableId) -> Option<&Arc<Routing>> {
+        self.routings.iter().find(|routing| routing.table().id == table)
+    }
+
+    /// Returns the partitioned table that the statement only adds rows to. Unlike a search, that is
+    /// valid whichever partitions the table gains later.
+    pub fn insert_only_partitioned_table(&self) -> Option<TableId> {
+        let Plan::Insert(insert) = &self.plan else { return None };
+        let updates = matches!(insert.on_conflict, OnConflict::Update(_));
+        (insert.table.is_partitioned() && !updates).then_some(insert.table.id)
+    }
+
+    /// Returns whether `table` is cold, or is a changed table that has a cold partition.
+    pub fn writes_cold_rows_to(&self, table: &TableDef) -> bool {
+        match self.routing(table.id) {
+            Some(routing) => routing.leaves.iter().any(|leaf| leaf.table.is_cold()),
+            None => table.is_cold(),
+        }
+    }
+}
+
 impl Routing {
     /// Returns the routing for `table`, or `None` if it is not partitioned.
     ///
@@ -120,7 +146,7 @@ impl Routing {
         let keys: Vec<_> = indexes.chain([(Arbiter::PrimaryKey, table.primary_key_id.0)]).collect();
         let mut builder = RoutingBuilder { routed: table, catalog, leaves: Vec::new() };
         let top = builder.level(table.clone(), &keys)?;
-        Ok(Some(Arc::new(Routing { top, leaves: builder.leaves })))
+        Ok(Some(Arc::new(Routing { top, layout: layout_of(table), leaves: builder.leaves })))
     }
 
     /// Returns the partitioned table whose rows are routed.

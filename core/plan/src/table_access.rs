@@ -1,9 +1,12 @@
 //! The summary of a statement that privilege checks, routing and locking use instead of its plan.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{CatalogVersion, TableId};
 use basalt_catalog::access::Required;
 use basalt_expr::SessionUse;
 use basalt_parser::ForwardMode;
+use basalt_types::schema::TableDef;
 
 use crate::definition_reads::DefinitionReads;
 use crate::row_security::SecuredTable;
@@ -48,6 +51,9 @@ pub struct Relations {
     pub writes: Vec<TableId>,
     /// The relations that the statement itself names and writes.
     pub direct_writes: Vec<TableId>,
+    /// The subsets of `reads` and `writes` without the partitions that the statement may never
+    /// reach, or `None` if there are no such partitions.
+    pub unconditional: Option<Box<UnconditionalTables>>,
     /// Whether the statement writes or locks rows, but only of temporary tables, and changes no
     /// definition.
     pub changes_only_temporary_tables: bool,
@@ -72,6 +78,26 @@ pub struct Relations {
     pub secured_table: Option<SecuredTable>,
     /// The columns whose concurrent changes invalidate the statement's reads.
     pub columns_read: ColumnsRead,
+}
+
+/// The tables that a statement uses whatever its parameters and rows are. It waits for their locks
+/// before it starts, but for those of a partition only when it reaches that partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnconditionalTables {
+    pub reads: Vec<TableId>,
+    pub writes: Vec<TableId>,
+}
+
+impl Relations {
+    /// Returns the [unconditional](UnconditionalTables) part of [`Relations::reads`].
+    pub fn unconditional_reads(&self) -> &[TableId] {
+        self.unconditional.as_ref().map_or(&self.reads, |tables| &tables.reads)
+    }
+
+    /// Returns the [unconditional](UnconditionalTables) part of [`Relations::writes`].
+    pub fn unconditional_writes(&self) -> &[TableId] {
+        self.unconditional.as_ref().map_or(&self.writes, |tables| &tables.writes)
+    }
 }
 
 /// The effects of a statement's built-in functions, and their dependence on its session.
@@ -117,17 +143,18 @@ pub struct Locking {
 
 impl TableAccess {
     pub fn read(&mut self, id: TableId) {
-        insert(&mut self.relations.reads, id);
+        self.read_indirectly(id);
         insert(&mut self.relations.direct_reads, id);
     }
 
     /// Records a read through a view or for a foreign key check.
     pub fn read_indirectly(&mut self, id: TableId) {
+        self.relations.unconditional.iter_mut().for_each(|tables| insert(&mut tables.reads, id));
         insert(&mut self.relations.reads, id);
     }
 
     pub fn write(&mut self, id: TableId) {
-        insert(&mut self.relations.writes, id);
+        self.write_indirectly(id);
         insert(&mut self.relations.direct_writes, id);
     }
 
@@ -138,7 +165,28 @@ impl TableAccess {
 
     /// Records a write caused by a referential action or made through a view.
     pub fn write_indirectly(&mut self, id: TableId) {
+        self.relations.unconditional.iter_mut().for_each(|tables| insert(&mut tables.writes, id));
         insert(&mut self.relations.writes, id);
+    }
+
+    /// Completes the record with the statement's partitions. It writes those of `routed` that its
+    /// rows go to, and may skip any of `skippable` that it reads.
+    pub fn add_partitions(&mut self, routed: &[&TableDef], skippable: &[&TableDef]) {
+        if routed.is_empty() && skippable.is_empty() {
+            return;
+        }
+        let with_indexes = |tables: &[&TableDef]| -> BTreeSet<TableId> {
+            let indexes =
+                tables.iter().flat_map(|table| table.index_tables()).map(|index| index.id);
+            tables.iter().map(|table| table.id).chain(indexes).collect()
+        };
+        let (mut routed, skippable) = (with_indexes(routed), with_indexes(skippable));
+        let Relations { reads, writes, unconditional, .. } = &mut self.relations;
+        let certain_reads = reads.iter().copied().filter(|table| !skippable.contains(table));
+        let tables = UnconditionalTables { reads: certain_reads.collect(), writes: writes.clone() };
+        *unconditional = Some(Box::new(tables));
+        routed.retain(|table| !writes.contains(table));
+        writes.extend(routed);
     }
 
     /// Records that the statement locks rows in `mode`.

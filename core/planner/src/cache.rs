@@ -171,6 +171,7 @@ mod tests {
             analyze: None,
             hosted: None,
             oversized: None,
+            routings: Vec::new(),
         })
     }
 

@@ -15,6 +15,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
+use basalt_base::TableId;
 use basalt_expr::Expr;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{PART_PARAM, Part};
@@ -22,6 +23,7 @@ use basalt_plan::logical::{CteScan, Scan, SetKind, WORKING_TABLE};
 use basalt_plan::physical::LockPhase;
 use basalt_plan::{Logical, Physical, Plan, PointPlan, Prepared, TableAccess, lower};
 use basalt_types::SqlType;
+use basalt_types::schema::TableDef;
 
 /// A subtree that has been taken out of the plan.
 struct Subtree {
@@ -135,12 +137,31 @@ impl Parts {
                 && !access.effects.is_volatile
                 && has_fixed_rows(&mut subtree.plan);
             let plan = subtree.lower(&access, params.len());
-            let statement =
+            let mut statement =
                 Prepared { params, outer_params: bound.len(), ..hosted.internal(plan, access) };
+            add_partitions(&mut statement, &[], &hosted.access.relations.direct_reads, catalog);
             Part { statement: Arc::new(statement), arguments, inputs, is_repeated, is_paged }
         };
         self.subtrees.take().into_iter().map(plan).collect()
     }
+}
+
+/// Records that `statement` writes the partitions `routed` only if rows go to them, and that it may
+/// skip the partitions that it reads, except for the `named` ones.
+pub fn add_partitions(
+    statement: &mut Prepared,
+    routed: &[&TableDef],
+    named: &[TableId],
+    catalog: &dyn Catalog,
+) {
+    // A point lookup reads its only table in any case.
+    if matches!(statement.plan, Plan::Point(_)) {
+        return;
+    }
+    let unnamed = statement.access.relations.reads.iter().filter(|table| !named.contains(table));
+    let tables: Vec<_> = unnamed.filter_map(|table| catalog.table(*table)).collect();
+    let skippable = tables.iter().map(|table| &**table).filter(|table| table.is_partition());
+    statement.access.add_partitions(routed, &skippable.collect::<Vec<_>>());
 }
 
 impl Subtree {

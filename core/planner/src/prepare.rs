@@ -11,6 +11,7 @@ use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{ChangedTable, HostedPlan};
 use basalt_plan::logical::{LockedTable, Scan, WORKING_TABLE};
+use basalt_plan::partition::Routing;
 use basalt_plan::physical::Access;
 use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
@@ -27,7 +28,7 @@ use super::bind::{
     Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
 use crate::optimizer::{Estimator, rewrite};
-use crate::parts::Parts;
+use crate::parts::{Parts, add_partitions};
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
 /// that the client declared, with `Unknown` for unspecified ones.
@@ -85,7 +86,7 @@ fn may_be_oversized(prepared: &Prepared) -> bool {
         Physical::Scan(scan) => matches!(scan.access, Access::Get { .. }),
         source => matches!(source, Physical::Values { .. }),
     };
-    table.is_cold()
+    prepared.writes_cold_rows_to(table)
         && prepared.hosted.is_none()
         && prepared.analyze.is_none()
         && !(is_listed || may_wait || has_lasting_effects || notifies)
@@ -144,6 +145,7 @@ fn plan_statement(
         columns: None,
         subqueries: Vec::new(),
         foreign_keys: None,
+        routings: Vec::new(),
         outer_params: 0,
         converts_params: false,
         access: std::mem::take(access),
@@ -219,6 +221,7 @@ fn plan_statement(
     let subqueries = std::mem::take(&mut binder.subqueries);
     let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
     planner.is_oversized = hosting.is_oversized;
+    planner.routings = binder.routings()?;
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
         binder.check_replica_identities()?;
         planner.changed_tables = binder.changed_tables(foreign_keys.as_deref())?;
@@ -238,6 +241,7 @@ fn plan_statement(
         columns: None,
         subqueries,
         foreign_keys,
+        routings: planner.routings.clone(),
         outer_params: 0,
         converts_params: false,
         access: std::mem::take(&mut binder.access),
@@ -318,6 +322,8 @@ struct Planner<'a> {
     is_volatile: Cell<bool>,
     /// The tables that the statement changes if it is hosted, and otherwise `None`.
     changed_tables: Option<Vec<Arc<ChangedTable>>>,
+    /// Becomes [`Prepared::routings`].
+    routings: Vec<Arc<Routing>>,
     is_oversized: bool,
     parts: Parts,
     /// The partitions that the plans scan in place of partitioned tables.
@@ -351,6 +357,7 @@ impl<'a> Planner<'a> {
             converts_params,
             is_volatile: Cell::new(false),
             changed_tables: None,
+            routings: Vec::new(),
             is_oversized: false,
             parts: Parts::default(),
             partitions: RefCell::default(),
@@ -394,13 +401,17 @@ impl<'a> Planner<'a> {
         prepared.plan = plan;
         prepared.columns = columns;
         self.partitions.borrow().iter().for_each(|id| prepared.access.read_indirectly(*id));
-        prepared.access.relations.columns_read = basalt_plan::ColumnsRead::for_statement(&prepared);
         prepared.access.effects.is_volatile = self.is_volatile.get();
         prepared.converts_params = self.converts_params.get()
             || self.statement_params > 0
                 && prepared.access.relations.reads.iter().any(|id| self.has_constant_index(*id));
         prepared.outer_params = self.next_param.get() - self.first_outer_param;
         self.add_index_tables(&mut prepared);
+        let leaves = self.routings.iter().flat_map(|routing| &routing.leaves);
+        let routed: Vec<_> = leaves.map(|leaf| &*leaf.table).collect();
+        let named = prepared.access.relations.direct_reads.clone();
+        add_partitions(&mut prepared, &routed, &named, self.catalog);
+        prepared.access.relations.columns_read = basalt_plan::ColumnsRead::for_statement(&prepared);
         prepared.access.locking.locks_conflicts = self.locks_conflicts(&prepared);
         if let Some(tables) =
             self.changed_tables.clone().filter(|_| !matches!(prepared.plan, Plan::Call(_)))
@@ -589,14 +600,12 @@ impl<'a> Planner<'a> {
     /// Plans the source of a statement that changes the rows of `table` at column `offset`. If the
     /// statement is hosted, it locks them in `mode`, so that they stay current until they are written.
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
-        let changed = self.changed_tables.iter().flatten().find(|of| of.table.id == table.id);
-        let routing = changed.and_then(|of| Some(of.partitions.as_ref()?.routing.clone()));
+        let routing = self.routings.iter().find(|routing| routing.table().id == table.id);
         let is_locked =
             self.changed_tables.is_some() && table.view().is_none() && !self.is_oversized;
-        self.plan_with(
-            plan,
-            is_locked.then(|| LockedTable::at(offset, table, routing, mode.into())),
-        )
+        let locked =
+            is_locked.then(|| LockedTable::at(offset, table, routing.cloned(), mode.into()));
+        self.plan_with(plan, locked)
     }
 
     fn plan_with(&self, mut plan: Logical, targets: Option<LockedTable>) -> Physical {

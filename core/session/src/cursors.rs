@@ -452,6 +452,7 @@ mod tests {
             analyze: None,
             hosted: None,
             oversized: None,
+            routings: Vec::new(),
         };
         let options = CursorOptions { scroll, is_binary: false, with_hold: false };
         let definition = CursorDefinition {

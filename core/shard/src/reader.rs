@@ -12,6 +12,7 @@ mod cold;
 mod inverted;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::iter::{Peekable, Rev};
 use std::ops::Bound;
 
@@ -22,6 +23,7 @@ use basalt_catalog::statistics::StatisticsByTable;
 use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
 use basalt_exec::motion::BlockSource;
+use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{
     KeyProbe, KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource,
     point_query,
@@ -71,6 +73,8 @@ pub struct StoreReader<'a> {
     /// The cluster activity, session objects and statistics that virtual tables expose.
     view_context: Option<(&'a Activity, &'a SessionObjects, &'a StatisticsByTable)>,
     inputs: Option<FragmentInputs<'a>>,
+    /// The set to which each table that is read is added, if the caller needs one.
+    tables_read: Option<&'a RefCell<BTreeSet<TableId>>>,
     /// The disk reads that the last failed read of a cold table needs.
     wait: RefCell<Option<Box<ColdWait>>>,
 }
@@ -167,6 +171,7 @@ impl<'a> StoreReader<'a> {
             error_locks,
             view_context,
             inputs: None,
+            tables_read: None,
             wait: RefCell::default(),
         }
     }
@@ -201,6 +206,14 @@ impl<'a> StoreReader<'a> {
     /// Sets the recorded columns from a statement's `access`.
     pub fn with_access(self, access: &'a TableAccess) -> StoreReader<'a> {
         self.with_columns(&access.relations.columns_read)
+    }
+
+    /// Adds each table that is read to `tables_read`, unless that is `None`.
+    pub fn with_tables_read(
+        self,
+        tables_read: Option<&'a RefCell<BTreeSet<TableId>>>,
+    ) -> StoreReader<'a> {
+        StoreReader { tables_read, ..self }
     }
 
     fn columns_of(&self, table: TableId) -> ColumnSet {
@@ -307,6 +320,9 @@ impl<'a> StoreReader<'a> {
             .shard
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
         self.observe(shard.last_presumed_abort);
+        if let Some(tables) = self.tables_read {
+            tables.borrow_mut().insert(table.id);
+        }
         for dependency in self.overlay.as_ref().map_or(&[][..], |own| own.dependencies) {
             if dependency.table == table.id {
                 self.observe(dependency.index);
@@ -454,7 +470,8 @@ impl Reader for StoreReader<'_> {
         // Sequences are not transactional: every reader sees the latest value, and none conflicts.
         let is_sequence = request.table.sequence().is_some();
         let snapshot = if is_sequence { Timestamp::MAX } else { self.snapshot_ts };
-        let mut batch = ScanBatch { reader: self, snapshot, limit, scanned: 0, rows, position };
+        let mut batch =
+            ScanBatch { reader: self, snapshot, limit, scanned: 0, bytes: 0, rows, position };
         let is_full = match request.source {
             ScanSource::Bucket(bucket) => batch.add_bucket(store, table, bucket, rest(resume)),
             ScanSource::AllBuckets => {
@@ -688,6 +705,8 @@ struct ScanBatch<'s, 'r> {
     snapshot: Timestamp,
     limit: usize,
     scanned: usize,
+    /// The approximate size of the rows that have been added.
+    bytes: usize,
     rows: &'r mut dyn ScanSink<'s>,
     position: &'r mut ScanPosition,
 }
@@ -777,6 +796,8 @@ impl<'s> ScanBatch<'s, '_> {
         }
         if let Some(rows) = self.rows.stored() {
             run.append_to(rows);
+            // The rows are in one leaf, so the estimate is off by at most the size of a leaf.
+            self.bytes += run.count() * rows.last().map_or(0, |row| row.len());
         }
         run.count()
     }
@@ -791,6 +812,7 @@ impl<'s> ScanBatch<'s, '_> {
     fn add(&mut self, bucket: BucketId, key: KeyRef<'_>, seen: &VisibleVersion<'s>) -> bool {
         if let Some(row) = self.reader.observe_row(seen) {
             self.rows.add(row);
+            self.bytes += row.len();
         }
         self.advance_past(bucket, key, 1)
     }
@@ -799,7 +821,7 @@ impl<'s> ScanBatch<'s, '_> {
     /// `bucket` and `key` as the position after which the scan resumes, and returns `true`.
     fn advance_past(&mut self, bucket: BucketId, key: KeyRef<'_>, cost: usize) -> bool {
         self.scanned += cost;
-        let full = self.scanned == self.limit;
+        let full = self.scanned == self.limit || self.bytes >= BATCH_BYTES;
         if full {
             self.position.after = Some((bucket, key.to_vec()));
         }

@@ -108,7 +108,8 @@ pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// clients.
 #[derive(Debug, Default)]
 pub struct Transactions {
-    open: BTreeMap<TransactionId, OpenTransaction>,
+    /// The records are boxed, because the map moves its values whenever one comes or goes.
+    open: BTreeMap<TransactionId, Box<OpenTransaction>>,
     pub locks: RowLocks,
     pub table_locks: TableLocks,
     /// The counter from which local transaction ids are allocated.
@@ -580,7 +581,7 @@ impl Transactions {
                 || open.writes.has_spilled_writes()
                 || open.writes.has_more_keys_than(entry_rows)
         };
-        self.open.get(&id).is_some_and(is_large)
+        self.open.get(&id).is_some_and(|open| is_large(open))
     }
 
     /// Returns the tables that a transaction has used.
@@ -610,7 +611,7 @@ impl Transactions {
     /// Closes the transactions that did not start in the given leader term. With `None`, only those
     /// that were opened on a follower remain.
     pub fn retain_term(&mut self, leader_term: Option<Term>) {
-        let is_old = |(_, open): &(&TransactionId, &OpenTransaction)| open.term != leader_term;
+        let is_old = |(_, open): &(&TransactionId, &Box<OpenTransaction>)| open.term != leader_term;
         let old: Vec<TransactionId> = self.open.iter().filter(is_old).map(|(id, _)| *id).collect();
         old.into_iter().for_each(|id| self.close(id));
     }
@@ -618,7 +619,7 @@ impl Transactions {
     /// Returns the transactions that hold row locks, with the tables they have written to.
     pub fn lock_holders(&self) -> Vec<LockHolder> {
         let holding = self.open.iter().filter(|(id, _)| self.locks.held_by(**id) > 0);
-        let holder = |(id, open): (&TransactionId, &OpenTransaction)| LockHolder {
+        let holder = |(id, open): (&TransactionId, &Box<OpenTransaction>)| LockHolder {
             transaction: *id,
             tables: open
                 .writes

@@ -2,16 +2,18 @@
 
 use crate::txn::table_admission;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::task::Poll;
 
 use basalt_base::{
-    LogIndex, SqlError, SqlResult, Term, Timestamp, TransactionId, TransactionProgress,
+    LogIndex, SqlError, SqlResult, TableId, Term, Timestamp, TransactionId, TransactionProgress,
 };
 use basalt_cluster::activity;
 use basalt_exec::{
     CommandTag, ConstraintModes, DeferredFkCheck, ExecOutcome, Execution, RowSink, Slice,
 };
 use basalt_expr::EvalContext;
+use basalt_plan::Prepared;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;
@@ -63,6 +65,9 @@ pub struct StatementAttempt<'a> {
     pub has_claims: Cell<bool>,
     /// The number of rows that were taken from `rows_to_lock`.
     pub selected_rows: Cell<usize>,
+    /// The tables that have been read since the last [admission](State::admit_reached_tables), if
+    /// the statement may skip partitions.
+    tables_read: RefCell<BTreeSet<TableId>>,
     /// The locks to wait for before the statement's error is final, the most recent last.
     pub error_locks: Vec<LockRequest>,
     /// The owner of the row locks that do not block this statement.
@@ -133,12 +138,9 @@ impl<'a> StatementAttempt<'a> {
         let transaction_progress =
             transaction_progress.map(|transaction| transaction.progress(state.own_group()));
         let snapshot = match transaction_progress {
-            Some(progress) => Some(state.begin_statement(progress, prepared.access.tables())?),
+            Some(progress) => Some(state.begin_local_statement(progress, prepared)?),
             None => None,
         };
-        if let Some(progress) = transaction_progress {
-            state.transactions.use_sequences(progress, &prepared.access.effects.advanced_sequences);
-        }
         state.check_local_global_writes(&prepared.access, transaction_progress)?;
         let constraint_modes = transaction_progress
             .map_or_else(ConstraintModes::default, |progress| {
@@ -210,6 +212,7 @@ impl<'a> StatementAttempt<'a> {
             rows_to_lock: RefCell::default(),
             has_claims: Cell::new(false),
             selected_rows: Cell::new(0),
+            tables_read: RefCell::default(),
             error_locks: Vec::new(),
             lock_owner: None,
         })
@@ -257,6 +260,8 @@ impl<'a> StatementAttempt<'a> {
             transaction: self.lock_owner,
         });
         let overlay = overlay.map(|overlay| TxnOverlay { locking, ..overlay });
+        // A follower begins the statement with all tables, because it has no table locks.
+        let may_skip_tables = touches.relations.unconditional.is_some() && self.follower.is_none();
         let ring = state.ring_for(context)?;
         let reader = StoreReader::new(shard, &ring, context.user, settings, at);
         let reader = reader
@@ -264,6 +269,7 @@ impl<'a> StatementAttempt<'a> {
             .with_bucket_changes(self.bucket_changes)
             .with_overlay(overlay)
             .with_access(touches)
+            .with_tables_read(may_skip_tables.then_some(&self.tables_read))
             .view_context(known, &context.objects, &state.analyze.tables);
         Ok(read(&reader))
     }
@@ -344,10 +350,55 @@ impl State {
             .is_some_and(|progress| self.transactions.has_pinned_snapshot(progress.id))
     }
 
+    /// Begins the statement `prepared` of a transaction with the tables that it is certain to use,
+    /// and returns its snapshot.
+    fn begin_local_statement(
+        &mut self,
+        progress: TransactionProgress,
+        prepared: &Prepared,
+    ) -> SqlResult<Timestamp> {
+        let (access, parent) = (&prepared.access, prepared.insert_only_partitioned_table());
+        let writes = access.relations.unconditional_writes().iter();
+        let writes = writes.filter(|table| Some(**table) != parent);
+        let tables = access.relations.unconditional_reads().iter().chain(writes).copied();
+        let snapshot = self.begin_statement(progress, tables)?;
+        self.transactions.hold_row_exclusive(progress, &access.effects.advanced_sequences);
+        self.transactions.hold_row_exclusive(progress, parent.as_slice());
+        Ok(snapshot)
+    }
+
     /// Returns whether a table lock that was taken during the attempt forbids its writes.
     pub fn is_locked_out(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let uses = table_admission::uses_of(&attempt.statement.prepared.access);
+        let reached = attempt.statement.side_effects.reached_tables.borrow();
+        let uses = table_admission::uses_of(&attempt.statement.prepared.access, &reached);
         self.blocked_table(attempt.transaction.map(|progress| progress.id), uses).is_some()
+    }
+
+    /// Admits `attempt` to the partitions that it has reached since the last call. Returns the
+    /// outcome that ends the attempt if it may not use them yet.
+    pub fn admit_reached_tables(
+        &mut self,
+        attempt: &mut StatementAttempt<'_>,
+    ) -> Option<AttemptOutcome> {
+        let statement = attempt.statement;
+        statement.prepared.access.relations.unconditional.as_ref()?;
+        let reads = attempt.tables_read.take();
+        let writes = attempt.execution.as_mut().map_or(Vec::new(), Execution::take_routed_tables);
+        let has_new_tables =
+            statement.side_effects.reached_tables.borrow_mut().add(&reads, &writes);
+        // After its first slice, a statement has too much to lose by restarting for backpressure.
+        // The delays that forbid its writes are checked again when it ends.
+        let is_delayed =
+            || attempt.snapshot_pin.is_none() && self.statement_delay(statement).is_some();
+        if has_new_tables && (self.is_locked_out(attempt) || is_delayed()) {
+            basalt_runtime::sometimes!("statement: waits for a partition that it has reached");
+            return Some(AttemptOutcome::Outdated);
+        }
+        let progress = attempt.transaction?;
+        let used = self.transactions_and_shard().and_then(|(transactions, shard)| {
+            transactions.use_tables(shard, progress, reads.into_iter().chain(writes))
+        });
+        used.err().map(|error| AttemptOutcome::Finished((Err(error), None)))
     }
 
     /// Returns whether the attempt must restart, because since it began its tables were written,
@@ -359,9 +410,9 @@ impl State {
     /// because a busy table is certain to be written during the wait.
     pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
         let Some(shard) = &self.shard else { return true };
-        let touches = &attempt.statement.prepared.access;
-        let mut tables = touches.relations.reads.iter().chain(&touches.relations.writes);
-        let is_written = tables.any(|table| shard.store.newest_write(*table) > attempt.read_ts);
+        let tables: Vec<_> = attempt.statement.known_tables();
+        let is_written =
+            tables.iter().any(|table| shard.store.newest_write(*table) > attempt.read_ts);
         let is_read_committed = attempt.transaction.is_some_and(|own| own.is_read_committed);
         let has_valid_reads = || {
             attempt.validates_reads

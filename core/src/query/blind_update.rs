@@ -46,6 +46,7 @@ fn is_blind(prepared: &Prepared) -> bool {
         && update.policies.is_empty()
         && prepared.subqueries.is_empty()
         && prepared.foreign_keys.is_none()
+        && prepared.routings.is_empty()
         && !access.effects.is_volatile
         && update.assignments.iter().all(|(column, value)| is_adjustment(value, *column))
         && !update.table.primary_key.iter().any(|column| is_assigned(*column))

@@ -89,7 +89,7 @@ pub struct Attempts {
     pub may_use_followers: bool,
     /// Whether the statement must not be forwarded, because it has no text or has effects that a
     /// lost response would hide.
-    pub stays_here: bool,
+    pub is_unforwardable: bool,
     /// Whether the statement is an autocommit write. Only such a write is unsafe to repeat, because
     /// those of a transaction are buffered until it commits.
     pub commits: bool,
@@ -124,7 +124,8 @@ impl Attempts {
 /// Returns the step that follows `outcome`, which has been [recorded](Attempts::record).
 #[inline]
 pub fn next_step(attempts: &Attempts, outcome: Outcome) -> Step {
-    let leave = |group| if attempts.stays_here { Step::Distribute } else { Step::Forward(group) };
+    let leave =
+        |group| if attempts.is_unforwardable { Step::Distribute } else { Step::Forward(group) };
     match outcome {
         Outcome::Routed(_) if attempts.may_use_followers => Step::Follower,
         Outcome::Routed(placement) | Outcome::FollowersDeclined(placement) => match placement {
@@ -162,7 +163,7 @@ mod tests {
         let read = Attempts { deadline: Mono(10), ..Attempts::default() };
         let point = Attempts { is_point: true, ..read };
         let replica = Attempts { may_use_followers: true, ..read };
-        let internal = Attempts { stays_here: true, ..read };
+        let internal = Attempts { is_unforwardable: true, ..read };
         let write = Attempts { commits: true, ..read };
         let late = Attempts { now: Mono(10), ..read };
         let (wait, unknown) = (Step::Wait(Delay::Leader(SET)), Step::Fail(Failure::OutcomeUnknown));

@@ -330,6 +330,10 @@ impl Engine for InstanceEngine {
         commit::wait_for_rollback(&self.instance, transaction.id()).await;
     }
 
+    fn admit_text(&self, sql: &str) -> SqlResult<()> {
+        self.instance.borrow().admit_text(sql)
+    }
+
     fn admit_prepared(&self, held: usize) -> SqlResult<()> {
         self.instance.borrow().admit_prepared(held)
     }
@@ -453,15 +457,16 @@ impl State {
 #[inline]
 fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
     let (prepared, transaction) = (call.prepared, call.context.transaction.as_ref());
+    let reached = statement.side_effects.reached_tables.borrow();
     state.can_run_locally(prepared)
-        && state.write_delay(prepared).is_none()
+        && state.write_delay(&prepared.access, &reached).is_none()
         && exported_snapshot::pending_export(call).is_none()
         && !needs_admission(call)
         && !may_overtake_releases(state, prepared)
         && state
             .blocked_table(
                 transaction.map(|own| own.id()),
-                table_admission::uses_of(&prepared.access),
+                table_admission::uses_of(&prepared.access, &reached),
             )
             .is_none()
         && !transaction.is_some_and(|own| {
@@ -618,6 +623,7 @@ fn only_appends(prepared: &Prepared) -> bool {
     access.relations.reads.is_empty()
         && prepared.subqueries.is_empty()
         && prepared.foreign_keys.is_none()
+        && prepared.routings.is_empty()
         && table.primary_key.iter().any(|column| table.columns[usize::from(*column)].hidden)
         && table.indexes.iter().all(|index| !index.unique)
 }

@@ -161,7 +161,8 @@ impl State {
             false => !attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts),
         };
         // A large commit that checked the row locks earlier may be about to change the rows.
-        let is_delayed = matches!(self.write_delay(prepared), Some(WriteDelay::LargeTransaction));
+        let is_delayed =
+            matches!(self.statement_delay(attempt.statement), Some(WriteDelay::LargeTransaction));
         if !has_changed && !is_delayed {
             return None;
         }
@@ -227,7 +228,7 @@ impl State {
             basalt_runtime::sometimes!("statement: restarted by a table lock");
             return AttemptOutcome::Outdated;
         }
-        match self.write_delay(attempt.statement.prepared) {
+        match self.statement_delay(attempt.statement) {
             Some(WriteDelay::LargeTransaction) => {
                 basalt_runtime::sometimes!("statement: restarted by a large commit");
                 return AttemptOutcome::Outdated;
@@ -427,8 +428,7 @@ pub async fn commit_large(
     outcome: ExecOutcome,
     interrupt: &Interrupt,
 ) -> AttemptOutcome {
-    let touches = &attempt.statement.prepared.access;
-    let tables = touches.relations.reads.iter().chain(&touches.relations.writes).copied().collect();
+    let tables = attempt.statement.known_tables();
     let ended = match LargeCommit::begin(instance, tables, interrupt).await {
         Ok(_) if instance.borrow().is_outdated(&attempt) => return AttemptOutcome::Outdated,
         // One check suffices, because no bucket migrates while the tables are locked.

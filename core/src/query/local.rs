@@ -29,7 +29,7 @@ use std::task::Poll;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{ExecOutcome, Execution, RowSink};
-use basalt_plan::{Prepared, WaitPolicy};
+use basalt_plan::WaitPolicy;
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::row_locks::Locker;
 use basalt_shard::sequences::LeadershipLost;
@@ -133,8 +133,9 @@ pub async fn run(
             // The statement was routed while this was the only replica set.
             return Some((Err(SqlError::bucket_not_owned()), None));
         }
+        let reached = statement.side_effects.reached_tables.borrow().clone();
         let (uses, context) =
-            (table_admission::uses_of(&statement.prepared.access), statement.context);
+            (table_admission::uses_of(&statement.prepared.access, &reached), statement.context);
         let transaction = context.transaction.as_ref().map(|own| own.id());
         if instance.borrow().blocked_table(transaction, uses.clone()).is_some() {
             // The holder of the table lock may need what this statement has locked so far.
@@ -153,7 +154,7 @@ pub async fn run(
         }
         // Wait for write admission.
         loop {
-            let reason = instance.borrow().write_delay(statement.prepared);
+            let reason = instance.borrow().statement_delay(statement);
             // A statement that holds table or row locks, or whose transaction does, bypasses other
             // statements' exclusive locks, because those statements may be waiting for it.
             let bypasses_exclusive = || {
@@ -193,7 +194,7 @@ pub async fn run(
         }
         let writes = !statement.prepared.access.relations.writes.is_empty();
         if writes && outdated >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
-            exclusive = Some(instance.borrow_mut().lock_exclusively(statement.prepared));
+            exclusive = Some(instance.borrow_mut().lock_exclusively(statement));
         }
         let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
         let outcome = run_once(instance, statement, locker, interrupt, sink).await;
@@ -226,7 +227,7 @@ pub async fn run(
             AttemptOutcome::InDoubt(transaction) => {
                 in_doubt_waits += 1;
                 if in_doubt_waits >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
-                    exclusive = Some(instance.borrow_mut().lock_exclusively(statement.prepared));
+                    exclusive = Some(instance.borrow_mut().lock_exclusively(statement));
                 }
                 let waited = write_admission::wait_for_resolution(
                     instance,
@@ -441,6 +442,9 @@ impl State {
         attempt: &mut StatementAttempt<'_>,
         advanced: Poll<SqlResult<ExecOutcome>>,
     ) -> Poll<AttemptOutcome> {
+        if let Some(outcome) = self.admit_reached_tables(attempt) {
+            return Poll::Ready(outcome);
+        }
         if let Some(transaction) = self.in_doubt_conflict(attempt, advanced.is_pending()) {
             basalt_runtime::sometimes!("statement: read conflicts with a prepared transaction");
             return Poll::Ready(AttemptOutcome::InDoubt(transaction));
@@ -517,8 +521,8 @@ impl State {
     }
 
     /// Locks the statement's tables against other writers until the returned guard is dropped.
-    fn lock_exclusively(&mut self, prepared: &Prepared) -> Rc<BTreeSet<TableId>> {
+    fn lock_exclusively(&mut self, statement: Statement<'_>) -> Rc<BTreeSet<TableId>> {
         basalt_runtime::sometimes!("statement: takes an exclusive table lock");
-        self.query.scheduler.lock_tables(prepared.access.tables().collect())
+        self.query.scheduler.lock_tables(statement.known_tables())
     }
 }

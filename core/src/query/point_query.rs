@@ -17,6 +17,7 @@ use basalt_types::Datum;
 use super::attempt::StatementResult;
 use crate::errors::starting;
 use crate::state::State;
+use crate::txn::reached_tables::ReachedTables;
 use crate::txn::table_admission;
 
 impl State {
@@ -51,10 +52,13 @@ impl State {
         sink: &mut dyn RowSink,
     ) -> bool {
         let Plan::Point(plan) = &prepared.plan else { return false };
+        let reached = ReachedTables::default();
         self.is_shard_leader()
             && !self.is_catalog_behind()
             && !self.is_row_in_doubt(plan, params)
-            && self.blocked_table(None, table_admission::uses_of(&prepared.access)).is_none()
+            && self
+                .blocked_table(None, table_admission::uses_of(&prepared.access, &reached))
+                .is_none()
             && matches!(self.point(plan, params, Timestamp::MAX, sink), Some((Ok(_), None)))
     }
 

@@ -176,7 +176,9 @@ impl CallContext<'_> {
         }
         if let Some(transaction) = transaction {
             self.with_state(|state| {
-                state.transactions.use_sequences(transaction.progress(state.own_group()), &[id]);
+                state
+                    .transactions
+                    .hold_row_exclusive(transaction.progress(state.own_group()), &[id]);
             });
         }
         Ok(must_wait)

@@ -32,6 +32,7 @@ use crate::advisory::service::{release_unheld, undo_acquire};
 use crate::errors::not_retried;
 use crate::monitor::activity::collect_activity;
 use crate::state::{InstanceHandle, State};
+use crate::txn::reached_tables::ReachedTables;
 
 /// The side effects of one statement, which persist across its attempts.
 #[derive(Debug, Default)]
@@ -47,6 +48,9 @@ pub struct SideEffects {
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub clock_time: Cell<Option<i64>>,
     pub random: RandomStream,
+    /// The tables that any local attempt has reached. Later attempts wait for them before they
+    /// start.
+    pub reached_tables: RefCell<ReachedTables>,
 }
 
 /// The side effects of one attempt, and the state needed to undo them.

@@ -14,6 +14,7 @@ use super::receipt_source::ReceiptSource;
 use super::side_effects::SideEffects;
 use crate::ddl::ring_view::RingView;
 use crate::state::{InstanceHandle, State};
+use crate::txn::write_admission::WriteDelay;
 use crate::wait::boxed;
 
 /// A planned statement with its parameters, its session, and the record of its side effects.
@@ -28,6 +29,12 @@ pub struct Statement<'a> {
 }
 
 impl Statement<'_> {
+    /// Returns the tables that the statement is known to use. A table may appear twice.
+    pub fn known_tables<C: FromIterator<TableId>>(&self) -> C {
+        let (access, reached) = (&self.prepared.access, self.side_effects.reached_tables.borrow());
+        reached.all_reads(access).chain(reached.all_writes(access)).collect()
+    }
+
     /// Returns whether the statement may leave foreign key checks to the end of a running `COPY`.
     pub fn defers_keys_to_copy(&self) -> bool {
         self.context.transaction.as_ref().is_some_and(|own| own.defers_keys_to_copy(self.prepared))
@@ -83,6 +90,14 @@ impl Statement<'_> {
 }
 
 impl State {
+    /// Returns the reason that the writes or row locks of `statement` must wait, if there is one.
+    pub fn statement_delay(&self, statement: Statement<'_>) -> Option<WriteDelay> {
+        self.write_delay(
+            &statement.prepared.access,
+            &statement.side_effects.reached_tables.borrow(),
+        )
+    }
+
     /// Returns the ring state, including the catalog, that a running statement of the session
     /// `context` sees.
     ///

@@ -113,7 +113,7 @@ pub(super) async fn run(
     let timeout = instance.borrow().config.times.leader_wait_timeout;
     let attempts = Attempts {
         may_use_followers: followers.is_some(),
-        stays_here: access.effects.has_lasting_effects || access.is_internal,
+        is_unforwardable: access.effects.has_lasting_effects || access.is_internal,
         commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
         deadline: instance.borrow().now.mono + timeout,
         ..Attempts::default()

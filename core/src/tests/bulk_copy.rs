@@ -157,3 +157,20 @@ fn all_pages_come_from_one_snapshot() {
         assert_eq!(lines.iter().filter(|line| line.contains("\t0\t")).count(), 2_000, "{level}");
     }
 }
+
+#[test]
+fn schema_change_of_another_partition_does_not_fail_a_load() {
+    let mut world = replica_sets(3);
+    let schema = "create table t (id int, n int, s text) partition by list (n);
+        create table t1 partition of t for values in (1);
+        create table t2 partition of t for values in (2)";
+    world.connect(2, B);
+    world.expect(0, A, &[(schema, "CREATE TABLE")]);
+    for delay in 0..40 {
+        world.expect(0, A, &[("copy t (id, n, s) from stdin", "G")]);
+        send_data(&mut world, &"1\t1\tx\n".repeat(20));
+        world.query(2, B, &format!("alter table t2 add check (id <> {delay})"));
+        world.run(Duration::from_micros(500) * delay);
+        finish(&mut world, &["COPY 20"]);
+    }
+}

@@ -48,6 +48,25 @@ fn a_batch_costs_a_few_messages_per_replica_set() {
 }
 
 #[test]
+fn a_batch_is_routed_to_partitions() {
+    for sets in [1, 3] {
+        let mut world = replica_sets(sets);
+        let schema = "create table t (a int primary key) partition by range (a);
+            create table low partition of t for values from (1) to (101);
+            create table high partition of t for values from (101) to (301)";
+        world.expect(0, A, &[(schema, "CREATE TABLE")]);
+        let cost = world.cost_of(0, vec![pipeline("insert into t values ($1)", 1..=250, false)]);
+        assert_eq!(completions(&world), 250);
+        assert!(cost.messages <= 30.0, "{cost:?}");
+        world.exchange(0, A, pipeline("insert into t values ($1)", 299..=302, false));
+        assert!(world.received(0, A, "23514"));
+        assert_eq!(completions(&world), 2);
+        let counts = [("select from low", "SELECT 100"), ("select from high", "SELECT 150")];
+        world.expect(0, A, &counts);
+    }
+}
+
+#[test]
 fn an_error_is_reported_by_the_execution_that_causes_it() {
     for sets in [1, 3] {
         let mut world = replica_sets(sets);

@@ -164,3 +164,82 @@ fn partition_moves_to_disk_in_another_tier() {
     session.expect("select count(*) || ' ' || sum(zone) from wallet", "600 700");
     session.world.check_stores();
 }
+
+/// Returns one replica set and three with [`WALLETS`], each with the instance of the connection
+/// `B`.
+fn wallets() -> [(World, usize); 2] {
+    [(1, 0), (3, 2)].map(|(count, node)| {
+        let mut world = replica_sets(count);
+        world.connect(node, B);
+        let key = "alter table wallet add unique (id, zone)";
+        world.expect(0, A, &[(WALLETS, "INSERT 0 1"), (key, "ALTER TABLE")]);
+        (world, node)
+    })
+}
+
+#[test]
+fn write_waits_only_for_the_partitions_that_it_uses() {
+    let unaffected = [
+        ("insert into wallet values (2, 2, 0)", "INSERT 0 1"),
+        ("insert into wallet values (2, 2, 0) on conflict do nothing", "INSERT 0 0"),
+        ("update wallet set balance = 1 where zone = 2", "UPDATE 1"),
+        ("select 'n' || count(*) from wallet where zone = 2", "n1"),
+        ("prepare p as delete from wallet where zone = $1 and id = 9; execute p(2)", "DELETE 0"),
+    ];
+    let waiting = [
+        ("insert into wallet values (3, 2, 0), (3, 1, 0)", "INSERT 0 2"),
+        ("insert into wallet values (1, 1, 0) on conflict do nothing", "INSERT 0 0"),
+        ("update wallet set zone = 1 where zone = 2 and id = 2", "UPDATE 1"),
+        ("select 'n' || count(*) from wallet where zone = 1", "n3"),
+    ];
+    for (mut world, node) in wallets() {
+        world.expect(0, A, &[("begin; lock wallet_1", "LOCK TABLE")]);
+        world.expect(node, B, &unaffected);
+        for (sql, expected) in waiting {
+            world.query(node, B, sql);
+            world.run(Duration::from_millis(300));
+            assert_eq!(world.response(node, B), None, "{sql}");
+            world.expect(0, A, &[("commit", "COMMIT")]);
+            world.run(Duration::from_millis(300));
+            assert!(world.response(node, B).expect(sql).0.contains(expected), "{sql}");
+            world.expect(0, A, &[("begin; lock wallet_1", "LOCK TABLE")]);
+        }
+    }
+}
+
+#[test]
+fn transaction_holds_only_the_partitions_that_it_has_used() {
+    for (mut world, node) in wallets() {
+        for (id, level) in (2..).zip(LEVELS) {
+            let insert = format!(
+                "{level}; select from wallet where zone = 2 and id = {id}; \
+                 insert into wallet values ({id}, 2, 0)"
+            );
+            world.expect(node, B, &[(&insert, "INSERT 0 1")]);
+            world.expect(0, A, &[("begin; lock wallet_1 nowait; end", "COMMIT")]);
+            world.expect(0, A, &[("truncate wallet_1", "TRUNCATE TABLE")]);
+            world.expect(0, A, &[("begin; lock wallet_2 nowait", "55P03"), ("end", "ROLLBACK")]);
+            world.expect(node, B, &[("select count(*) from wallet_2", "1"), ("end", "COMMIT")]);
+            world.expect(0, A, &[("delete from wallet", "DELETE 1")]);
+        }
+    }
+}
+
+#[test]
+fn new_partition_does_not_abort_a_transaction_that_only_inserts() {
+    for (mut world, node) in wallets() {
+        for (zone, level) in (10..).zip(LEVELS) {
+            let first = zone * 100;
+            let rows = format!("select g, 2, 0 from generate_series({first}, {first} + 19) g");
+            let table = format!("create table wallet_{zone} (like wallet including all)");
+            world.expect(0, A, &[(&table, "CREATE TABLE")]);
+            world.expect(node, B, &[(&format!("{level}; insert into wallet {rows}"), "0 20")]);
+            let attach = format!("attach partition wallet_{zone} for values in ({zone})");
+            world.query(0, A, &format!("alter table wallet {attach}"));
+            world.run(Duration::from_millis(300));
+            let insert = format!("insert into wallet values ({first} + 20, 2, 0)");
+            world.expect(node, B, &[(&insert, "INSERT 0 1"), ("commit", "COMMIT")]);
+            assert!(world.received(0, A, "ALTER TABLE"), "{:?}", world.response(0, A));
+        }
+    }
+}

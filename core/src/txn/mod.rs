@@ -29,6 +29,7 @@ pub mod lock_wait;
 pub mod message;
 pub mod open_transactions;
 pub mod participant;
+pub mod reached_tables;
 mod read_age;
 pub mod remote_read;
 pub mod shared_snapshot;

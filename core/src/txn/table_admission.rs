@@ -10,6 +10,7 @@ use basalt_session::Interrupt;
 use basalt_shard::table_locks::TableRequest;
 use basalt_types::lock_tag::TableLockMode;
 
+use super::reached_tables::ReachedTables;
 use crate::errors::no_leader;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
@@ -22,12 +23,17 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(32);
 /// A table and the lock mode that a statement's use of it corresponds to.
 pub type TableUse = (TableId, TableLockMode);
 
-/// Returns the tables that a statement uses, each with its implicit lock mode.
-pub fn uses_of(access: &TableAccess) -> impl Iterator<Item = TableUse> + Clone {
+/// Returns the tables that a statement with `access` is known to use, each with its implicit lock
+/// mode.
+pub fn uses_of<'a>(
+    access: &'a TableAccess,
+    reached: &'a ReachedTables,
+) -> impl Iterator<Item = TableUse> + Clone {
     let read = if access.locks_any_rows() { TableLockMode::RowShare } else { TableLockMode::Read };
-    let writes = access.relations.writes.iter().chain(&access.effects.advanced_sequences);
-    let writes = writes.map(|table| (*table, TableLockMode::RowExclusive));
-    writes.chain(access.relations.reads.iter().map(move |table| (*table, read)))
+    let writes =
+        reached.all_writes(access).chain(access.effects.advanced_sequences.iter().copied());
+    let writes = writes.map(|table| (table, TableLockMode::RowExclusive));
+    writes.chain(reached.all_reads(access).map(move |table| (table, read)))
 }
 
 impl State {

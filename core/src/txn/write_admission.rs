@@ -5,12 +5,13 @@ use std::rc::Weak;
 use std::time::Duration;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId};
-use basalt_plan::Prepared;
+use basalt_plan::TableAccess;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::schema_change::ShardDraft;
 use basalt_shard::write_buffer::WriteBuffer;
 
+use super::reached_tables::ReachedTables;
 use crate::errors::no_leader;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
@@ -74,15 +75,17 @@ impl WriteDelay {
 impl State {
     /// Returns the reason that a statement's writes or row locks must wait, or `None` if they may
     /// proceed.
-    pub fn write_delay(&self, prepared: &Prepared) -> Option<WriteDelay> {
-        let access = &prepared.access;
+    pub fn write_delay(&self, access: &TableAccess, reached: &ReachedTables) -> Option<WriteDelay> {
         // A large commit checks for row locks only once, so it would overwrite rows locked later.
         if access.locks_any_rows()
-            && access.relations.reads.iter().any(|table| self.is_table_locked(*table))
+            && reached.all_reads(access).any(|table| self.is_table_locked(table))
         {
             return Some(WriteDelay::LargeTransaction);
         }
-        self.write_delay_for_tables(&access.relations.writes)
+        if reached.writes.is_empty() {
+            return self.write_delay_for_tables(access.relations.unconditional_writes());
+        }
+        self.write_delay_for_tables(&reached.all_writes(access).collect::<Vec<_>>())
     }
 
     /// Returns the reason that writes to the tables `writes` must wait, or `None` if they may

@@ -40,7 +40,7 @@ pub mod write_set;
 
 use std::task::Poll;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlResult, TableId};
 use basalt_plan::Prepared;
 use basalt_types::RowWrite;
 
@@ -81,6 +81,8 @@ pub struct StatementWrites<'p> {
     modes: ConstraintModes,
     /// The foreign key checks that wait for the commit.
     pub deferred_checks: Vec<DeferredFkCheck>,
+    /// The partitions that rows have been routed to, and their index tables.
+    pub routed_tables: Vec<TableId>,
     /// The memory of the changes that a hosted statement has queued since it last wrote them.
     queued_bytes: usize,
     /// The last statement whose writes a hosted statement saw when it read the rows that it is
@@ -102,6 +104,7 @@ impl<'p> StatementWrites<'p> {
             events: StatementEvents::default(),
             modes,
             deferred_checks: Vec::new(),
+            routed_tables: Vec::new(),
             queued_bytes: 0,
             read_after: None,
             key_bytes: 0,
@@ -125,8 +128,8 @@ impl<'p> StatementWrites<'p> {
         Ok(())
     }
 
-    /// Returns the writes and locks of the finished statement with its
-    /// command `tag`, or `Pending` if the time slice runs out first.
+    /// Returns the writes and locks of the finished statement with its command `tag`, or `Pending`
+    /// if the time slice runs out first.
     pub fn take_outcome(
         &mut self,
         tag: CommandTag,

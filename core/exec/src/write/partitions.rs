@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_plan::hosted::{ChangedPartitions, ConflictTarget};
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
+use basalt_plan::hosted::ConflictTarget;
 use basalt_plan::logical::Scan;
-use basalt_plan::partition::{Leaf, Unrouted};
+use basalt_plan::partition::{Leaf, Routing, Unrouted};
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{CheckKind, Logical, Plan, TableAccess, lower};
 use basalt_types::Datum;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{TableDef, TableRef};
 
 use super::StatementWrites;
 use super::row_rules::{RowLocation, RowRules};
@@ -33,29 +33,41 @@ fn rules_of(leaf: &Leaf) -> RowRules<'_> {
 }
 
 /// Returns the existing `row` as its leaf stores it.
-fn stored(
-    partitions: &ChangedPartitions,
-    row: &[Datum],
-    context: &ExecContext<'_>,
-) -> SqlResult<LeafRow> {
-    let (leaf, mut row) = partitions.routing.stored_row(row, &context.eval)?;
-    rules_of(&partitions.routing.leaves[leaf]).generate_columns(&mut row, context)?;
+fn stored(routing: &Routing, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<LeafRow> {
+    let (leaf, mut row) = routing.stored_row(row, &context.eval)?;
+    rules_of(&routing.leaves[leaf]).generate_columns(&mut row, context)?;
     Ok(LeafRow { leaf, row })
 }
 
+/// Reads the empty partitioned `table` to detect a stale plan, because a partition for the row may
+/// have been added since planning.
+fn check_current(table: &TableRef, context: &ExecContext<'_>) -> SqlResult<()> {
+    let Some(hosted) = context.hosted else {
+        // The lookup of any key compares the table's versions.
+        let bucket = if table.is_global() { BucketId::GLOBAL } else { table.buckets().first() };
+        return context.reader.has_row(table, bucket, &[0]).map(drop);
+    };
+    let (host, mut access) = (hosted.host(), TableAccess::default());
+    access.read(table.id);
+    let plan = Plan::Query(lower(Logical::Scan(Scan::of_table(table))));
+    host.run(&Arc::new(host.statement().internal(plan, access)), &[], &mut NullSink)
+}
+
 impl<'p> TableWriter<'p> {
-    /// Returns the writer for the leaf at `position` of this table's `partitions`.
+    /// Returns the writer for the leaf at `position` in this table's `routing`.
     pub(super) fn leaf(
         &mut self,
-        partitions: &'p ChangedPartitions,
+        routing: &'p Routing,
         position: usize,
-        writes: &StatementWrites<'p>,
+        writes: &mut StatementWrites<'p>,
     ) -> &mut TableWriter<'p> {
         self.leaves.entry(position).or_insert_with(|| {
-            let leaf = &partitions.routing.leaves[position];
+            let leaf = &routing.leaves[position];
+            writes.routed_tables.push(leaf.table.id);
+            writes.routed_tables.extend(leaf.table.index_tables().map(|hidden| hidden.id));
             let mut writer = TableWriter::new(rules_of(leaf), self.policies, self.mode, writes);
             writer.assigned = leaf.own_columns(self.assigned.iter().copied());
-            writer.routed = Some(leaf);
+            writer.as_leaf = Some(leaf);
             writer
         })
     }
@@ -66,34 +78,24 @@ impl<'p> TableWriter<'p> {
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<(RowRules<'p>, RowLocation)> {
-        let Some(partitions) = self.partitions() else {
+        let Some(routing) = self.routing else {
             return Ok((self.rules, self.rules.locate(row)?));
         };
-        let (leaf, row) = partitions.routing.stored_row(row, &context.eval)?;
-        let rules = rules_of(&partitions.routing.leaves[leaf]);
+        let (leaf, row) = routing.stored_row(row, &context.eval)?;
+        let rules = rules_of(&routing.leaves[leaf]);
         Ok((rules, rules.locate(&row)?))
     }
 
     /// Returns the position of the leaf for the new `row`.
-    fn route(
-        &self,
-        partitions: &ChangedPartitions,
-        row: &Row,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<usize> {
+    fn route(&self, routing: &Routing, row: &Row, context: &ExecContext<'_>) -> SqlResult<usize> {
         if let Some(bound) =
             self.rules.checks.iter().find(|check| check.kind == CheckKind::Partition)
             && !bound.condition.eval_condition(row, &context.eval)?
         {
             return Err(constraint_errors::partition(self.rules.table, row));
         }
-        partitions.routing.route(row, &context.eval)?.or_else(|Unrouted { table, key }| {
-            // Reading the table fails if the plan is stale, so that it may have a partition by now.
-            let mut access = TableAccess::default();
-            access.read(table.id);
-            let plan = Plan::Query(lower(Logical::Scan(Scan::of_table(table))));
-            let host = context.host()?;
-            host.run(&Arc::new(host.statement().internal(plan, access)), &[], &mut NullSink)?;
+        routing.route(row, &context.eval)?.or_else(|Unrouted { table, key }| {
+            check_current(table, context)?;
             Err(constraint_errors::no_partition(table, key))
         })
     }
@@ -101,23 +103,34 @@ impl<'p> TableWriter<'p> {
     /// Returns the new `row` as its leaf will store it.
     pub(super) fn place(
         &self,
-        partitions: &ChangedPartitions,
+        routing: &Routing,
         row: &Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<LeafRow> {
-        let leaf = self.route(partitions, row, context)?;
-        Ok(LeafRow { leaf, row: partitions.routing.leaves[leaf].new_row(row, &context.eval)? })
+        let leaf = self.route(routing, row, context)?;
+        Ok(LeafRow { leaf, row: routing.leaves[leaf].new_row(row, &context.eval)? })
+    }
+
+    /// Returns the table or leaf that will store the new `row`, and the row in its columns.
+    pub(super) fn destination(
+        &self,
+        row: &Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<(RowRules<'p>, Row)> {
+        let Some(routing) = self.routing else { return Ok((self.rules, row.clone())) };
+        let LeafRow { leaf, row } = self.place(routing, row, context)?;
+        Ok((rules_of(&routing.leaves[leaf]), row))
     }
 
     /// Like [`TableWriter::place`], but may leave `row` empty instead of copying it.
     fn take_placed(
         &self,
-        partitions: &ChangedPartitions,
+        routing: &Routing,
         row: &mut Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<LeafRow> {
-        let position = self.route(partitions, row, context)?;
-        let leaf = &partitions.routing.leaves[position];
+        let position = self.route(routing, row, context)?;
+        let leaf = &routing.leaves[position];
         let row = if leaf.has_same_columns {
             std::mem::take(row)
         } else {
@@ -129,29 +142,29 @@ impl<'p> TableWriter<'p> {
     /// Implements [`TableWriter::change`].
     pub(super) fn change_routed(
         &mut self,
-        partitions: &'p ChangedPartitions,
+        routing: &'p Routing,
         old: Option<&[Datum]>,
         mut new: Option<&mut Row>,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        let before = old.map(|row| stored(partitions, row, context)).transpose()?;
+        let before = old.map(|row| stored(routing, row, context)).transpose()?;
         let changed = match (before, new.as_deref_mut()) {
-            (Some(old), Some(new)) => self.update_routed(partitions, &old, new, writes, context)?,
+            (Some(old), Some(new)) => self.update_routed(routing, &old, new, writes, context)?,
             (Some(old), None) => {
-                let leaf = self.leaf(partitions, old.leaf, writes);
+                let leaf = self.leaf(routing, old.leaf, writes);
                 leaf.change(Some(&old.row), None, writes, context)?.then_some(old)
             }
             (None, Some(new)) => {
-                let mut new = self.take_placed(partitions, new, context)?;
-                let leaf = self.leaf(partitions, new.leaf, writes);
+                let mut new = self.take_placed(routing, new, context)?;
+                let leaf = self.leaf(routing, new.leaf, writes);
                 leaf.change(None, Some(&mut new.row), writes, context)?.then_some(new)
             }
             (None, None) => unreachable!("a change has a row"),
         };
         let Some(LeafRow { leaf, row }) = changed else { return Ok(false) };
         if let Some(new) = new.as_deref_mut() {
-            let leaf = &partitions.routing.leaves[leaf];
+            let leaf = &routing.leaves[leaf];
             *new = if leaf.has_same_columns { row } else { leaf.routed_row(&row) };
         }
         // The partitioned table's own transition tables have the changes of all leaves.
@@ -162,24 +175,24 @@ impl<'p> TableWriter<'p> {
     /// Updates `old`, and returns the row that was written unless a trigger has suppressed it.
     fn update_routed(
         &mut self,
-        partitions: &'p ChangedPartitions,
+        routing: &'p Routing,
         old: &LeafRow,
         new: &Row,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<LeafRow>> {
-        let source = &partitions.routing.leaves[old.leaf];
+        let source = &routing.leaves[old.leaf];
         let mut row = source.own_row(new);
-        let leaf = self.leaf(partitions, old.leaf, writes);
+        let leaf = self.leaf(routing, old.leaf, writes);
         if !leaf.fire_before(Some(&old.row), Some(&mut row), writes, context)? {
             return Ok(None);
         }
         let converted = (!source.has_same_columns).then(|| source.routed_row(&row));
         let routed = converted.as_ref().unwrap_or(&row);
-        if self.route(partitions, routed, context)? != old.leaf {
-            return self.move_row(partitions, old, routed, writes, context);
+        if self.route(routing, routed, context)? != old.leaf {
+            return self.move_row(routing, old, routed, writes, context);
         }
-        let leaf = self.leaf(partitions, old.leaf, writes);
+        let leaf = self.leaf(routing, old.leaf, writes);
         leaf.complete(&mut row, CheckedRow::Updated, context)?;
         leaf.write(Change::new(Some(&old.row), Some(&row)), writes, context)?;
         Ok(Some(LeafRow { leaf: old.leaf, row }))
@@ -189,7 +202,7 @@ impl<'p> TableWriter<'p> {
     /// row unless a trigger has suppressed it.
     fn move_row(
         &mut self,
-        partitions: &'p ChangedPartitions,
+        routing: &'p Routing,
         old: &LeafRow,
         new: &Row,
         writes: &mut StatementWrites<'p>,
@@ -202,24 +215,24 @@ impl<'p> TableWriter<'p> {
             let message = "invalid ON UPDATE specification";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail));
         }
-        let source = self.leaf(partitions, old.leaf, writes);
+        let source = self.leaf(routing, old.leaf, writes);
         if !source.fire_before(Some(&old.row), None, writes, context)? {
             return Ok(None);
         }
-        let mut new = self.place(partitions, new, context)?;
-        let target = self.leaf(partitions, new.leaf, writes);
+        let mut new = self.place(routing, new, context)?;
+        let target = self.leaf(routing, new.leaf, writes);
         let is_inserted = target.fire_before(None, Some(&mut new.row), writes, context)?;
         if is_inserted {
             target.complete(&mut new.row, CheckedRow::Updated, context)?;
         }
         basalt_runtime::sometimes!("statement: an update moves a row to another partition");
-        let leaves = &partitions.routing.leaves;
+        let leaves = &routing.leaves;
         let moved =
             is_inserted.then(|| leaves[old.leaf].own_row(&leaves[new.leaf].routed_row(&new.row)));
         let delete = Change { moved: moved.as_deref(), ..Change::new(Some(&old.row), None) };
-        self.leaf(partitions, old.leaf, writes).write(delete, writes, context)?;
+        self.leaf(routing, old.leaf, writes).write(delete, writes, context)?;
         if is_inserted {
-            let target = self.leaf(partitions, new.leaf, writes);
+            let target = self.leaf(routing, new.leaf, writes);
             target.write(Change::new(None, Some(&new.row)), writes, context)?;
         }
         Ok(is_inserted.then_some(new))
@@ -228,16 +241,16 @@ impl<'p> TableWriter<'p> {
     /// Implements [`TableWriter::insert_unless_conflict`].
     pub(super) fn insert_routed(
         &mut self,
-        partitions: &'p ChangedPartitions,
+        routing: &'p Routing,
         row: &mut Row,
         target: ConflictTarget,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Insertion> {
-        let mut new = self.place(partitions, row, context)?;
-        let leaf = &partitions.routing.leaves[new.leaf];
+        let mut new = self.place(routing, row, context)?;
+        let leaf = &routing.leaves[new.leaf];
         let target = leaf_target(leaf, target)?;
-        let writer = self.leaf(partitions, new.leaf, writes);
+        let writer = self.leaf(routing, new.leaf, writes);
         let mut insertion = writer.insert_unless_conflict(&mut new.row, target, writes, context)?;
         *row = leaf.routed_row(&new.row);
         match &mut insertion {
@@ -258,8 +271,8 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        let routing = self.partitions().map(|partitions| &partitions.routing);
-        let leaf = routing.and_then(|routing| Some(&routing.leaves[routing.position(table.id)?]));
+        let leaf =
+            self.routing.and_then(|routing| Some(&routing.leaves[routing.position(table.id)?]));
         let Some(leaf) = leaf else { return self.change(Some(old), new, writes, context) };
         let mut routed = new.as_deref().map(|row| leaf.routed_row(row));
         let is_changed =

@@ -100,6 +100,7 @@ impl<'p> PointWrite<'p> {
             _ => return None,
         };
         let is_simple = prepared.hosted.is_none()
+            && prepared.routings.is_empty()
             && prepared.foreign_keys.is_none()
             && prepared.subqueries.is_empty()
             && prepared.plan.returning_query().is_none()

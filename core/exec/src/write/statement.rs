@@ -257,12 +257,11 @@ impl<'p> DmlExec<'p> {
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let DmlExec { command, source, lookahead, actions, writer, .. } = self;
-        let (rules, set) = (writer.rules, &*writes.sets.of(writer.rules));
-        let probe = |row: &Row, context: &ExecContext<'_>| {
-            let mut row = row.clone();
+        let mut probe = |row: &Row, context: &ExecContext<'_>| {
+            let (rules, mut row) = writer.destination(row, context)?;
             rules.generate_columns(&mut row, context)?;
             let has_key = rules.table.primary_key.iter().all(|at| !row[usize::from(*at)].is_null());
-            if has_key { set.conflict(None, &row, context) } else { Ok(None) }
+            if has_key { writes.sets.of(rules).conflict(None, &row, context) } else { Ok(None) }
         };
         let next =
             lookahead.get_or_insert_default().next(source, context, |batch| match *command {
@@ -286,7 +285,7 @@ impl<'p> DmlExec<'p> {
                 Command::Insert | Command::Delete => {}
             });
         if let (Poll::Ready(Ok(Some(batch))), Command::Upsert(..)) = (&next, command)
-            && rules.table.has_global_indexes()
+            && (writer.routing.is_some() || writer.rules.table.has_global_indexes())
         {
             prefetch::announce_indexed_rows(context, |context| {
                 batch.iter().for_each(|row| drop(probe(row, context)));

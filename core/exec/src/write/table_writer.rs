@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::RowCheckStep;
-use basalt_plan::hosted::{ChangedPartitions, ChangedTable, ConflictTarget, RowChange};
-use basalt_plan::partition::Leaf;
+use basalt_plan::hosted::{ChangedTable, ConflictTarget, RowChange};
+use basalt_plan::partition::{Leaf, Routing};
 use basalt_plan::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
@@ -58,8 +58,10 @@ pub struct TableWriter<'p> {
     /// The policy checks, over the columns of the table that the statement names.
     pub(super) policies: &'p [PolicyCheck],
     pub(super) mode: WriteMode,
-    /// The triggers, partitions and exclusion constraints, which only a hosted statement has.
+    /// The triggers and exclusion constraints, which only a hosted statement has.
     pub(super) hosted: Option<&'p Arc<ChangedTable>>,
+    /// The partitions, if the table is partitioned.
+    pub(super) routing: Option<&'p Routing>,
     /// The table's position in the statement's foreign key plan, if it is listed there.
     related: Option<usize>,
     /// The trigger groups that have begun, in the order of their `BEFORE` statement triggers.
@@ -67,7 +69,7 @@ pub struct TableWriter<'p> {
     /// The columns that updates assign, if the statement is hosted.
     pub(super) assigned: Vec<ColumnIndex>,
     /// This table as a leaf of the partitioned table that the statement names, if it names one.
-    pub(super) routed: Option<&'p Leaf>,
+    pub(super) as_leaf: Option<&'p Leaf>,
     /// The writers for the leaves that have had rows, by position.
     pub(super) leaves: BTreeMap<usize, TableWriter<'p>>,
     /// The outcomes of the next rows of an `ON CONFLICT` command, if they were [inserted
@@ -100,19 +102,16 @@ impl<'p> TableWriter<'p> {
             policies,
             mode,
             hosted: prepared.hosted.as_ref().and_then(|plan| plan.table(id)),
+            routing: prepared.routing(id).map(|routing| &**routing),
             related: keys
                 .and_then(|plan| plan.tables.iter().position(|listed| listed.table.id == id)),
             groups: Vec::new(),
             assigned: Vec::new(),
-            routed: None,
+            as_leaf: None,
             leaves: BTreeMap::new(),
             inserted_ahead: VecDeque::new(),
             count: 0,
         }
-    }
-
-    pub(super) fn partitions(&self) -> Option<&'p ChangedPartitions> {
-        self.hosted?.partitions.as_ref()
     }
 
     pub fn is_view(&self) -> bool {
@@ -123,6 +122,7 @@ impl<'p> TableWriter<'p> {
     /// from `NOT NULL` constraints.
     pub fn accepts_encoded_rows(&self) -> bool {
         self.hosted.is_none()
+            && self.routing.is_none()
             && self.rules.checks.is_empty()
             && self.policies.is_empty()
             && !self.mode.revisits_old_rows
@@ -213,7 +213,7 @@ impl<'p> TableWriter<'p> {
         own: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let row = &self.routed.map_or_else(|| own.to_vec(), |leaf| leaf.routed_row(own));
+        let row = &self.as_leaf.map_or_else(|| own.to_vec(), |leaf| leaf.routed_row(own));
         let holds = match &check.test {
             PolicyTest::Condition(condition) => condition.eval_condition(row, &context.eval)?,
             PolicyTest::Query(query) => {
@@ -239,8 +239,8 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        if let Some(partitions) = self.partitions() {
-            return self.change_routed(partitions, old, new, writes, context);
+        if let Some(routing) = self.routing {
+            return self.change_routed(routing, old, new, writes, context);
         }
         if !self.fire_before(old, new.as_deref_mut(), writes, context)? {
             return Ok(false);
@@ -261,8 +261,8 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Insertion> {
-        if let Some(partitions) = self.partitions() {
-            return self.insert_routed(partitions, row, target, writes, context);
+        if let Some(routing) = self.routing {
+            return self.insert_routed(routing, row, target, writes, context);
         }
         let existing = if let Some(outcome) = self.inserted_ahead.pop_front() {
             *row = outcome.row;
@@ -302,7 +302,7 @@ impl<'p> TableWriter<'p> {
         if let Some((_, group)) = self.groups.iter().find(|(known, _)| *known == event) {
             return Ok(*group);
         }
-        if self.routed.is_none() {
+        if self.as_leaf.is_none() {
             return Err(SqlError::internal("a row is changed before its command has begun"));
         }
         let group = writes.events.triggers.group(table, event, &self.assigned);

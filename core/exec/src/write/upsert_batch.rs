@@ -49,7 +49,7 @@ impl<'p> TableWriter<'p> {
                 Some(leaf) => self.leaves.get_mut(&leaf).expect("a leaf with rows has a writer"),
                 None => &mut *self,
             };
-            let target = writer.routed.map_or(Ok(target), |leaf| leaf_target(leaf, target))?;
+            let target = writer.as_leaf.map_or(Ok(target), |leaf| leaf_target(leaf, target))?;
             let table = writer.hosted.expect("only a hosted table inserts ahead");
             assert!(writer.inserted_ahead.is_empty(), "the previous batch has been used");
             writer.inserted_ahead = upsert(table, rows, target, true, writes, context)?.into();
@@ -62,13 +62,13 @@ impl<'p> TableWriter<'p> {
     fn complete_ahead(
         &mut self,
         row: &Row,
-        writes: &StatementWrites<'p>,
+        writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<(Option<usize>, Row)>> {
-        let (writer, leaf, mut row) = match self.partitions() {
-            Some(partitions) => {
-                let placed = self.place(partitions, row, context)?;
-                (self.leaf(partitions, placed.leaf, writes), Some(placed.leaf), placed.row)
+        let (writer, leaf, mut row) = match self.routing {
+            Some(routing) => {
+                let placed = self.place(routing, row, context)?;
+                (self.leaf(routing, placed.leaf, writes), Some(placed.leaf), placed.row)
             }
             None => (self, None, row.clone()),
         };

@@ -127,7 +127,9 @@ impl Planner<'_> {
             id == target.id && !has_actions
                 || same.peek().is_some() && same.all(|related| is_local(&related.table))
         };
+        // The leaves of a partitioned table have distribution keys of their own.
         let is_local = self.layout.allows_remote_writes
+            && prepared.routings.is_empty()
             && prepared.plan.row_queries().next().is_none()
             && prepared.subqueries.iter().all(|subquery| matches!(subquery.plan, Plan::Query(_)))
             && modification.is_local()

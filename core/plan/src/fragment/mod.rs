@@ -147,6 +147,7 @@ impl EncodedFragment {
         let mut statement = Prepared {
             hosted: None,
             oversized: None,
+            routings: Vec::new(),
             text: "".into(),
             query_id: 0,
             declared_params: Vec::new(),

@@ -1,6 +1,7 @@
 //! Extends statements on a partitioned table to its partitions.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::partition_bounds::{
@@ -12,6 +13,7 @@ use basalt_catalog::ddl::{
 use basalt_expr::Expr;
 use basalt_expr::tree::CaseArm;
 use basalt_plan::Logical;
+use basalt_plan::partition::Routing;
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, SqlType};
 
@@ -32,8 +34,19 @@ impl Binder<'_> {
         all
     }
 
-    /// Returns the changes of the leaves of `table` that make up its `change`, and records their
-    /// writes. An update that can move a row also deletes and inserts.
+    /// Returns the routings of the partitioned tables whose rows the statement changes.
+    pub fn routings(&self) -> SqlResult<Vec<Arc<Routing>>> {
+        let mut routings: Vec<Arc<Routing>> = Vec::new();
+        for (table, _) in &self.changes {
+            if routings.iter().all(|known| known.table().id != table.id) {
+                routings.extend(Routing::of(table, self.context.catalog)?);
+            }
+        }
+        Ok(routings)
+    }
+
+    /// Returns the changes of the leaves of `table` that make up its `change`. An update that can
+    /// move a row also deletes and inserts.
     pub(super) fn leaf_changes(
         &mut self,
         table: &TableDef,
@@ -49,7 +62,6 @@ impl Binder<'_> {
             DmlKind::Insert | DmlKind::Delete => false,
         };
         for leaf in leaves {
-            self.access.write_indirectly(leaf.id);
             self.access.relations.definitions.push(leaf.version);
             let own = match change {
                 DmlKind::Update(columns) => {

@@ -1,6 +1,6 @@
 //! Triggers: their definition, and the ones that a statement can fire.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -14,8 +14,7 @@ use basalt_parser::{
 use basalt_plan::catalog::Relation;
 use basalt_plan::exclusion::ExclusionPlan;
 use basalt_plan::foreign_key::FkAction;
-use basalt_plan::hosted::{BoundTrigger, ChangedPartitions, ChangedTable};
-use basalt_plan::partition::Routing;
+use basalt_plan::hosted::{BoundTrigger, ChangedTable};
 use basalt_plan::{Ddl, ForeignKeyPlan, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, IndexDef, RelationKind, TableDef, TableRef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
@@ -157,25 +156,15 @@ impl Binder<'_> {
             is_hosted = is_hosted || is_hosted_change(table, kind, |def| fires(table, def))?;
         }
         let mut tables: Vec<Arc<ChangedTable>> = Vec::new();
-        let mut positions = BTreeMap::new();
-        // A partitioned table refers to the entries of its leaves.
-        let (parents, stored): (Vec<_>, Vec<_>) =
-            changes.iter().partition(|(table, _)| table.is_partitioned());
-        for (table, kind) in stored.into_iter().chain(parents).filter(|_| is_hosted) {
-            if *positions.entry(table.id).or_insert(tables.len()) < tables.len() {
+        let mut listed = BTreeSet::new();
+        for (table, _) in changes.iter().filter(|_| is_hosted) {
+            if !listed.insert(table.id) {
                 continue;
             }
             let is_own = |def: &&TriggerDef| {
                 fires(table, def) && !(def.is_per_row && table.is_partitioned())
             };
             let triggers = table.constraints.triggers.iter().filter(is_own);
-            let routing =
-                Routing::of(table, self.context.catalog)?.filter(|_| *kind != DmlKind::Truncate);
-            let partitions = routing.map(|routing| {
-                let leaves =
-                    routing.leaves.iter().map(|leaf| tables[positions[&leaf.table.id]].clone());
-                ChangedPartitions { leaves: leaves.collect(), routing }
-            });
             tables.push(Arc::new(ChangedTable {
                 table: table.clone(),
                 layout: basalt_plan::layout_of(table),
@@ -188,7 +177,6 @@ impl Binder<'_> {
                 } else {
                     ExclusionPlan::all(table)?
                 },
-                partitions,
             }));
         }
         Ok(is_hosted.then_some(tables))
@@ -228,9 +216,7 @@ fn is_hosted_change(
         index.exclusion.is_some() && columns.any(writes)
     };
     Ok(match kind {
-        DmlKind::Truncate => false,
-        _ if table.is_partitioned() => true,
-        DmlKind::Delete => false,
+        DmlKind::Truncate | DmlKind::Delete => false,
         DmlKind::Insert | DmlKind::Update(_) => {
             table.indexes.iter().any(is_affected)
                 || RowCheckStep::for_table(table)?

@@ -53,6 +53,7 @@ use super::execution::{self, Execution, RowDestination};
 use crate::cursors::WireFormat;
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
+use crate::retry::{RetryPolicy, RetryScope};
 use crate::routines::CopyEvents;
 use crate::spooled_rows::SpooledRows;
 use batch::{BatchBuilder, CopyBatch};
@@ -203,7 +204,7 @@ impl<E: Engine> Session<E> {
         if let Some(ending) = ending {
             self.context.routines.copy.borrow_mut().iter_mut().for_each(|copy| copy.is_last = true);
             let ending = self.revalidate(&ending).await.map_err(without_replan)?;
-            self.run_insert(&ending, &[]).await?;
+            self.run_insert(&ending, &[]).await.map_err(without_replan)?;
         }
         self.queue_channel_actions().await?;
         Ok(loader.inserted)
@@ -224,9 +225,7 @@ impl<E: Engine> Session<E> {
         if let Some(packed) = packed {
             self.insert_packed(loader, packed, &batches).await?;
         } else {
-            for batch in &batches {
-                self.insert_batch(loader, batch).await?;
-            }
+            self.insert_batches(loader, &batches).await?;
         }
         (loader.received, loader.pending_rows) = (loader.received + rows as u64, 0);
         loader.pending_bytes = 0;
@@ -249,17 +248,29 @@ impl<E: Engine> Session<E> {
                 self.client.shared.status.count_copied(|done| done.rows += inserted);
                 return Ok(());
             }
+            Err(error) if error.is_table_changed() => {
+                self.refresh_catalog(&error).await?;
+                return self.insert_batches(loader, batches).await;
+            }
             Err(error) if VIOLATIONS.contains(&error.state) => error,
-            Err(error) => return Err(error),
+            Err(error) => return Err(without_position(error)),
         };
         self.roll_back_statement();
+        let located = self.insert_batches(loader, batches).await.err();
+        let located = located.filter(|located| VIOLATIONS.contains(&located.state));
+        Err(located.unwrap_or_else(|| without_position(error)))
+    }
+
+    async fn insert_batches(
+        &mut self,
+        loader: &mut CopyLoader<'_>,
+        batches: &[CopyBatch],
+    ) -> SqlResult<()> {
         for batch in batches {
             self.yield_if_needed(batch.packed_bytes()).await?;
-            if let Err(located) = self.insert_batch(loader, batch).await {
-                return Err(if VIOLATIONS.contains(&located.state) { located } else { error });
-            }
+            self.insert_batch(loader, batch).await?;
         }
-        Err(error)
+        Ok(())
     }
 
     /// Inserts `batch` with statements that take its values as parameters.
@@ -294,8 +305,18 @@ impl<E: Engine> Session<E> {
         rows: Range<usize>,
     ) -> SqlResult<u64> {
         let width = loader.copy.columns.len();
-        let prepared = self.plan_insert(loader, rows.len()).await?;
-        self.run_insert(&prepared, &values[rows.start * width..rows.end * width]).await
+        let params = &values[rows.start * width..rows.end * width];
+        let mut retry = RetryPolicy::new(RetryScope::Plan);
+        loop {
+            let prepared = self.plan_insert(loader, rows.len()).await?;
+            match self.run_insert(&prepared, params).await {
+                // User code must not run twice for a row.
+                Err(error) if prepared.hosted.is_none() && self.may_replan(&mut retry, &error) => {
+                    self.refresh_catalog(&error).await?;
+                }
+                done => return done.map_err(without_replan),
+            }
+        }
     }
 
     /// Returns the current plan of the `INSERT` for a number of `rows` that is a power of two.
@@ -325,7 +346,7 @@ impl<E: Engine> Session<E> {
         let execution = Execution { timeout: self.remaining_timeout()?, ..execution };
         let run =
             execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await;
-        Ok(run.map_err(without_replan)?.rows.unwrap_or(0))
+        Ok(run?.rows.unwrap_or(0))
     }
 
     /// Bisects the range `rows` of `batch`, whose insertion failed with `error`, to find the row

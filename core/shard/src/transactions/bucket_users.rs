@@ -34,7 +34,7 @@ impl Transactions {
 
     /// Returns whether any transaction reads a global snapshot or is about to take one.
     pub fn has_pinned_buckets(&self) -> bool {
-        !self.bucket_pins.is_empty() || self.open.values().any(OpenTransaction::has_global_snapshot)
+        !self.bucket_pins.is_empty() || self.open.values().any(|open| open.has_global_snapshot())
     }
 
     /// Makes handovers wait for a statement of the transaction `id` until the guard is dropped.
@@ -62,7 +62,7 @@ impl Transactions {
         buckets: &BTreeSet<BucketId>,
         also: AlsoAffected,
     ) -> Vec<BucketUser> {
-        let is_affected = |(id, open): &(&TransactionId, &OpenTransaction)| {
+        let is_affected = |(id, open): &(&TransactionId, &Box<OpenTransaction>)| {
             also == AlsoAffected::All
                 || also == AlsoAffected::Serializable && !open.is_read_committed
                 || open.uses_any(buckets)

@@ -124,11 +124,13 @@ impl Transactions {
         Ok(open.draft.has_discarded_writes)
     }
 
-    /// Makes a change of `sequences` wait for the transaction, whose statement advances them.
-    pub fn use_sequences(&self, progress: TransactionProgress, sequences: &[TableId]) {
-        for sequence in sequences {
+    /// Records that the statement of `progress` holds `ROW EXCLUSIVE` on `tables`, although it
+    /// stores no rows in them. They are sequences that it advances, or route its rows to
+    /// partitions.
+    pub fn hold_row_exclusive(&self, progress: TransactionProgress, tables: &[TableId]) {
+        for table in tables {
             if let Some(open) = self.open.get(&progress.id) {
-                open.table_uses.add(*sequence, TableLockMode::RowExclusive, progress);
+                open.table_uses.add(*table, TableLockMode::RowExclusive, progress);
             }
         }
     }
@@ -141,7 +143,7 @@ impl Transactions {
         table: TableId,
         mode: TableLockMode,
     ) -> impl Iterator<Item = TransactionId> {
-        let conflicts = move |(other, open): &(&TransactionId, &OpenTransaction)| {
+        let conflicts = move |(other, open): &(&TransactionId, &Box<OpenTransaction>)| {
             // An installed definition also creates a table in the write buffer.
             let is_only_installed =
                 open.draft.contains(table) && open.writes.table_keys(table) == 0;

@@ -42,11 +42,11 @@ impl Transactions {
         memory: Memory,
     ) -> SqlResult<()> {
         let is_late = |open: &OpenTransaction| progress.attempt < open.attempt;
-        if !shard.is_following() || self.open.get(&progress.id).is_some_and(is_late) {
+        if !shard.is_following() || self.open.get(&progress.id).is_some_and(|open| is_late(open)) {
             return Err(transaction_lost());
         }
         self.close(progress.id);
-        self.open.insert(progress.id, OpenTransaction::new(shard, progress, now, memory));
+        self.open.insert(progress.id, Box::new(OpenTransaction::new(shard, progress, now, memory)));
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 use itertools::Itertools;
 
-use super::{LOCK_BYTES, OpenTransaction, Transactions, transaction_lost, write_position};
+use super::{LOCK_BYTES, Transactions, transaction_lost, write_position};
 use crate::replica::ShardReplica;
 use crate::txn::ReadSet;
 
@@ -62,7 +62,7 @@ impl Transactions {
             self.end_statement(progress);
         }
         if progress.is_read_committed {
-            self.open.entry(progress.id).and_modify(OpenTransaction::forget_statement);
+            self.open.entry(progress.id).and_modify(|open| open.forget_statement());
         }
         Ok(())
     }

@@ -48,7 +48,7 @@ impl Transactions {
     /// includes, and returns whether more may remain. The next statement, rollback to a savepoint or
     /// commit completes the rollback.
     pub fn roll_back_slice(&mut self, progress: TransactionProgress) -> bool {
-        let is_due = |open: &&mut OpenTransaction| {
+        let is_due = |open: &&mut Box<OpenTransaction>| {
             (progress.last_statement < open.last || open.has_partial_statement)
                 && open.is_superseded_by(progress)
         };

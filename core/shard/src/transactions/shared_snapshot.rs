@@ -46,7 +46,7 @@ impl Transactions {
         let is_new = own.is_none_or(|own| own.attempt < progress.attempt && own.write_bytes == 0);
         let held = self.open.get(&holder).filter(|of| is_new && of.is_pinned_on_leader(shard));
         let &OpenTransaction { snapshot_ts, table_changes, bucket_changes, ref patch, .. } =
-            held.ok_or_else(transaction_lost)?;
+            &**held.ok_or_else(transaction_lost)?;
         let patch = patch.clone();
         if progress.first_answered.is_none() {
             self.open.remove(&progress.id);

@@ -102,7 +102,8 @@ impl Transactions {
     }
 
     fn open_for(&mut self, task: &Rc<SpillTask>) -> Option<&mut OpenTransaction> {
-        self.open.get_mut(&task.id).filter(|open| open.spill.task.as_ptr() == Rc::as_ptr(task))
+        let open = self.open.get_mut(&task.id)?;
+        (open.spill.task.as_ptr() == Rc::as_ptr(task)).then_some(open)
     }
 
     /// Returns the write buffer that `task` works on, or `None` if its transaction has ended.

@@ -14,6 +14,40 @@ use super::{
 use crate::replica::{ShardReplica, TURN_ROWS};
 
 impl OpenTransaction {
+    /// Records that the statement of `progress` uses `tables`. Returns the generation of the
+    /// newest.
+    fn add_tables(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+        tables: impl Iterator<Item = TableId>,
+    ) -> SqlResult<u64> {
+        let (store, mut newest_table) = (&shard.store, 0);
+        for table in tables.filter(|table| !self.draft.is_private(*table)) {
+            self.patch.iter().try_for_each(|patch| patch.check_readable(table))?;
+            newest_table = newest_table.max(store.generation(table).unwrap_or(0));
+            self.table_versions.entry(table).or_insert_with(|| store.incompatible_since(table));
+            // `table_versions` lasts only for one statement at this level.
+            if self.is_read_committed {
+                self.table_uses.add(table, TableLockMode::Read, progress);
+            }
+        }
+        Ok(newest_table)
+    }
+
+    /// Checks that the snapshot has all rows of the transaction's tables, of which the newest has
+    /// the generation `newest_table`.
+    fn check_tables(&self, shard: &ShardReplica, newest_table: u64) -> SqlResult<()> {
+        // For a pinned snapshot, it does not matter whether this replica set has had later writes.
+        // Another one may have had some that precede the table change and are not in the snapshot.
+        if newest_table > self.table_changes {
+            return Err(conflict(
+                "a table was created or rewritten after this transaction's snapshot",
+            ));
+        }
+        if self.is_pinned && self.has_moved_tables(shard) { Err(read_conflict()) } else { Ok(()) }
+    }
+
     /// Returns whether rows of the tables that the transaction uses may have arrived or left since
     /// its snapshot.
     fn has_moved_tables(&self, shard: &ShardReplica) -> bool {
@@ -56,7 +90,8 @@ impl Transactions {
             Some(open) => open,
             None if progress.first_answered.is_some() => return Err(transaction_lost()),
             None => {
-                self.open.entry(id).or_insert(OpenTransaction::new(shard, progress, now, memory()))
+                let open = OpenTransaction::new(shard, progress, now, memory());
+                self.open.entry(id).or_insert(Box::new(open))
             }
         };
         if progress.attempt < open.attempt || !open.is_complete(progress) {
@@ -102,29 +137,10 @@ impl Transactions {
             return Err(conflict("a table that it used was changed"));
         }
         open.writes.build_directories(TURN_ROWS);
-        let mut newest_table = 0;
-        for table in tables.filter(|table| !open.draft.is_private(*table)) {
-            open.patch.iter().try_for_each(|patch| patch.check_readable(table))?;
-            newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));
-            open.table_versions.entry(table).or_insert_with(|| incompatible_since(&table));
-            // `table_versions` lasts only for one statement at this level.
-            if open.is_read_committed {
-                open.table_uses.add(table, TableLockMode::Read, progress);
-            }
-        }
+        let newest_table = open.add_tables(shard, progress, tables)?;
         let moves = shard.ledger.changes();
         if open.is_pinned {
-            // It does not matter whether this replica set has had later writes, because another one
-            // may have had some that precede the table change and are not in the snapshot.
-            if newest_table > open.table_changes {
-                return Err(conflict(
-                    "a table was created or rewritten after this transaction's snapshot",
-                ));
-            }
-            return match open.has_moved_tables(shard) {
-                true => Err(read_conflict()),
-                false => Ok(open.snapshot_ts),
-            };
+            return open.check_tables(shard, newest_table).map(|()| open.snapshot_ts);
         }
         let mut validity = ReadValidity::Valid;
         if open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none() {
@@ -142,12 +158,27 @@ impl Transactions {
                 _ => open.explain_conflict(shard, progress.id),
             });
         }
-        if newest_table > open.table_changes && open.snapshot_ts < newest {
-            return Err(conflict(
-                "a table was created or rewritten after this transaction's snapshot",
-            ));
+        if open.snapshot_ts == newest {
+            // The snapshot has the rows of all tables, including those created since it was taken.
+            open.table_changes = shard.store.table_changes();
         }
-        Ok(open.snapshot_ts)
+        open.check_tables(shard, newest_table).map(|()| open.snapshot_ts)
+    }
+
+    /// Adds `tables` to those of the running statement of `progress`, whose snapshot stays as it
+    /// is.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if the transaction cannot use them.
+    pub fn use_tables(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+        tables: impl Iterator<Item = TableId>,
+    ) -> SqlResult<()> {
+        let open = self.open.get_mut(&progress.id).ok_or_else(transaction_lost)?;
+        let newest_table = open.add_tables(shard, progress, tables)?;
+        open.check_tables(shard, newest_table)
     }
 
     /// Refreshes the transaction's snapshot to the latest timestamp and pins it there, as part of a
@@ -163,8 +194,9 @@ impl Transactions {
         now: Mono,
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
-        let is_late = |open: &OpenTransaction| progress.attempt < open.attempt;
-        if shard.leader_term().is_none() || self.open.get(&progress.id).is_some_and(is_late) {
+        let is_late =
+            self.open.get(&progress.id).is_some_and(|open| progress.attempt < open.attempt);
+        if shard.leader_term().is_none() || is_late {
             return Err(transaction_lost());
         }
         self.complete_rollback(progress.id);

@@ -271,7 +271,11 @@ impl ReadSet {
         let sources = LazyCell::new(|| self.ranges.iter().collect::<Vec<_>>());
         // Each comparison covers all of a row's versions, so a frequently updated row needs only one.
         let mut unchanged = BTreeSet::new();
+        let buckets = self.bucket_filter();
         written.find(|&(table, bucket, key)| {
+            if buckets & bucket_bit(bucket) == 0 {
+                return false;
+            }
             let exists = || {
                 store.cached_row(table, bucket, key, Timestamp::MAX).map(|row| row.is_some()).ok()
             };
@@ -287,6 +291,18 @@ impl ReadSet {
                         && source.is_changed_by(store, row, at, versions())
                 })
         })
+    }
+
+    /// Returns the [bits](bucket_bit) of the buckets in which a write can invalidate these reads.
+    /// Most transactions look up a few keys, so this dismisses nearly all concurrent writes.
+    fn bucket_filter(&self) -> u64 {
+        let is_scan = |(source, ranges): (&ReadSource, &RangeSet)| {
+            source.index.is_some() || ranges.has_intervals
+        };
+        if self.buckets.len() > u64::BITS as usize || self.ranges.iter().any(is_scan) {
+            return u64::MAX;
+        }
+        self.buckets.iter().fold(0, |bits, bucket| bits | bucket_bit(*bucket))
     }
 
     /// Returns a timestamp since which nothing that these reads have `revealed` has changed in
@@ -345,6 +361,11 @@ impl ReadSet {
         let first = ReadSource { table, index: None, columns: ColumnSet::NONE };
         self.ranges.range(first..).take_while(move |(source, _)| source.table == table)
     }
+}
+
+/// Returns the bit that stands for `bucket`, and for some other buckets, in a filter.
+fn bucket_bit(bucket: BucketId) -> u64 {
+    1 << (u32::from(bucket.0) % u64::BITS)
 }
 
 /// The bucket and primary key of a row.

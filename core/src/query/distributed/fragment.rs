@@ -7,6 +7,7 @@
 //! the coordinator's next request.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::task::Poll;
 
 use basalt_base::{
@@ -118,6 +119,7 @@ struct FinishedFragment {
     is_gathered: bool,
     outcome: Option<ExecOutcome>,
     reads: ReadSet,
+    tables_read: BTreeSet<TableId>,
     observed: LogIndex,
 }
 
@@ -132,12 +134,26 @@ impl FragmentRunner<'_> {
         let deadline = instance.borrow().leader_wait_deadline();
         let mut shipments = request.inputs.iter().flat_map(|input| &input.shipments);
         let is_repeatable = shipments.all(|shipment| shipment.rest.is_none());
+        // A fragment that can run again is admitted to a partition only once it has read it.
+        let mut admitted = instance.borrow().unconditional_tables(request, is_repeatable);
+        let to_read = |table: &TableId| (*table, TableLockMode::Read);
         loop {
             yield_if_slice_spent(instance).await;
-            let uses = request.fragment.tables.iter().map(|(id, _)| (*id, TableLockMode::Read));
+            let uses = admitted.iter().map(to_read);
             wait_for_tables(instance, Some(progress.id), uses, waiter, interrupt).await?;
-            let (fragment, snapshot) = instance.borrow_mut().begin_fragment(progress, request)?;
+            let (fragment, snapshot) =
+                instance.borrow_mut().begin_fragment(progress, request, &admitted)?;
             let mut finished = self.execute(&fragment, &snapshot).await?;
+            let reached: Vec<_> = finished.tables_read.difference(&admitted).copied().collect();
+            if !reached.is_empty() {
+                admitted.extend(&reached);
+                let state = &mut *instance.borrow_mut();
+                if state.blocked_table(Some(progress.id), reached.iter().map(to_read)).is_some() {
+                    continue;
+                }
+                let (transactions, shard) = state.transactions_and_shard()?;
+                transactions.use_tables(shard, progress, reached.into_iter())?;
+            }
             let in_doubt = instance.borrow().prepared_writer_of(&snapshot, &finished.reads)?;
             if let Some(other) = in_doubt.filter(|_| is_repeatable) {
                 drop((finished, snapshot));
@@ -189,8 +205,17 @@ impl FragmentRunner<'_> {
         let mut execution = Execution::of_fragment(fragment, memory, request.is_instrumented)?;
         let inputs = request.inputs.iter().map(|input| Some(self.open(input))).collect();
         let (inputs, (reads, observed, error_locks)) = (RefCell::new(inputs), Default::default());
+        let tables_read = RefCell::default();
         let mut running = RunningFragment {
-            rows: FragmentRows { fragment, snapshot, inputs, reads, observed, error_locks },
+            rows: FragmentRows {
+                fragment,
+                snapshot,
+                inputs,
+                reads,
+                tables_read,
+                observed,
+                error_locks,
+            },
             session: session_with(&request.settings)?,
             sender: MotionSender::new(&fragment.output, request.receivers.clone().into(), &space),
         };
@@ -218,7 +243,16 @@ impl FragmentRunner<'_> {
         response.buckets =
             instance.borrow().covered_buckets(snapshot, request.receivers.buckets)?;
         let (is_gathered, reads) = (matches!(fragment.output, MotionKind::Gather), reads.take());
-        Ok(FinishedFragment { response, sender, is_gathered, outcome, reads, observed })
+        let tables_read = rows.tables_read.take();
+        Ok(FinishedFragment {
+            response,
+            sender,
+            is_gathered,
+            outcome,
+            reads,
+            tables_read,
+            observed,
+        })
     }
 
     fn open(self, input: &FragmentInput) -> OpenInput {
@@ -275,6 +309,7 @@ struct FragmentRows<'a> {
     /// The inputs that the operators have not taken yet.
     inputs: RefCell<Vec<Option<OpenInput>>>,
     reads: RefCell<ReadSet>,
+    tables_read: RefCell<BTreeSet<TableId>>,
     /// The highest log index of any row version that was read.
     observed: Cell<LogIndex>,
     error_locks: RefCell<Vec<LockRequest>>,
@@ -300,6 +335,7 @@ impl StoreAccess for FragmentRows<'_> {
             .with_overlay(Some(overlay))
             .with_coverage(BucketCoverage::Owned)
             .with_columns(&fragment.statement.access.relations.columns_read)
+            .with_tables_read(Some(&self.tables_read))
             .with_inputs(&take_input);
         let output = read(&reader);
         self.observed.set(self.observed.get().max(reader.observed()));
@@ -350,10 +386,20 @@ impl RunningFragment<'_> {
 }
 
 impl State {
+    /// Returns the tables of the fragment, apart from partitions if it `may_skip` those.
+    fn unconditional_tables(&self, request: &FragmentRequest, may_skip: bool) -> BTreeSet<TableId> {
+        let table = |id| self.shard.as_ref()?.store.table(id);
+        let is_partition = |id| table(id).is_some_and(|table| table.is_partition());
+        let tables = request.fragment.tables.iter().map(|(id, _)| *id);
+        tables.filter(|id| !(may_skip && is_partition(*id))).collect()
+    }
+
+    /// Decodes the fragment, and begins its statement with the tables that it is `admitted` to.
     fn begin_fragment(
         &mut self,
         progress: TransactionProgress,
         request: &FragmentRequest,
+        admitted: &BTreeSet<TableId>,
     ) -> SqlResult<(Fragment, FragmentSnapshot)> {
         let tables = request.fragment.tables.iter();
         let tables = tables.map(|(id, version)| self.stored_table(progress.id, *id, *version));
@@ -361,7 +407,9 @@ impl State {
         let fragment = request.fragment.decode(&tables);
         let fragment = fragment
             .map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
-        let at = self.begin_statement(progress, tables.iter().map(|table| table.id))?;
+        let listed = request.fragment.tables.iter().zip(&tables);
+        let used = listed.filter(|((id, _), _)| admitted.contains(id)).map(|(_, table)| table.id);
+        let at = self.begin_statement(progress, used)?;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
         if let Some(position) = request.position {
             let mut owners = request.receivers.owners();

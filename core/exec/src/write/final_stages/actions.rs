@@ -1,5 +1,6 @@
 //! The referential actions `CASCADE`, `SET NULL` and `SET DEFAULT`.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
@@ -39,9 +40,9 @@ impl<'p> ActionExec<'p> {
     ) -> SqlResult<ActionExec<'p>> {
         let key = ForeignKey::new(plan, position);
         let (child, constraint) = (key.child(), key.constraint);
-        let root = constraint.child_root.as_ref().zip(writes.prepared.hosted.as_ref());
-        let root = root.and_then(|(root, hosted)| hosted.table(root.id));
-        let rules = root.map_or(child, |root| RowRules::new(&root.table, &root.layout, &[]));
+        let prepared = writes.prepared;
+        let root = constraint.child_root.as_ref().and_then(|root| prepared.routing(root.id));
+        let rules = root.map_or(child, |root| RowRules::new(root.table(), &root.layout, &[]));
         let mut writer = TableWriter::new(rules, &[], WriteMode::default(), writes);
         let deletes = matches!(constraint.on_delete, FkAction::Cascade)
             && removed.values().next().is_some_and(|first| first.new_values.is_none());
@@ -67,12 +68,12 @@ impl<'p> ActionExec<'p> {
     /// Changes `children`, whose memory is reserved, until the time slice runs out.
     pub fn apply(
         &mut self,
-        children: &mut std::vec::IntoIter<Row>,
+        children: &mut VecDeque<Row>,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         as_owner(self.key.child().table, context, &mut || {
-            for child in children.by_ref() {
+            while let Some(child) = children.pop_front() {
                 context.memory.release(row_bytes(&child));
                 self.change(&child, writes, context)?;
                 context.slice.charge_write();

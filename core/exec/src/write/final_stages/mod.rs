@@ -4,12 +4,12 @@
 mod actions;
 mod checks;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlResult, TableId};
 use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask};
-use basalt_plan::hosted::ChangedTable;
 
 pub use checks::KeyTaskExec;
 
@@ -33,7 +33,7 @@ struct KeyStage<'p> {
     /// The search, or `None` once it is complete.
     search: Option<KeyTaskExec<'p>>,
     /// The children that have been found and not yet passed to `action`.
-    children: std::vec::IntoIter<Row>,
+    children: VecDeque<Row>,
     action: Option<ActionExec<'p>>,
 }
 
@@ -73,6 +73,13 @@ impl<'p> FinalStages<'p> {
                 }
                 self.running.reverse();
             }
+            if self.running.len() > 1 {
+                // Finish all searches before any action, because an action can move a row into a
+                // partition that a sibling task searches.
+                for stage in &mut self.running {
+                    ready!(stage.search(writes, context))?;
+                }
+            }
             let Some(stage) = self.running.last_mut() else { return Poll::Ready(Ok(())) };
             ready!(stage.advance(writes, context))?;
             self.running.pop();
@@ -109,12 +116,6 @@ fn fire_early_triggers(
     triggers.fire(&due, context)
 }
 
-/// Returns whether `table` or one of its partitions has a trigger that precedes the foreign keys.
-fn has_early_trigger(table: &Arc<ChangedTable>) -> bool {
-    let mut leaves = table.partitions.iter().flat_map(|partitions| &partitions.leaves);
-    table.triggers.iter().any(precedes_foreign_keys) || leaves.any(has_early_trigger)
-}
-
 /// Enforces the foreign keys for the changes of an oversized statement so far, if they take too
 /// much memory and the result cannot depend on its later changes. `writer` belongs to its main
 /// command.
@@ -131,13 +132,18 @@ pub(super) fn enforce_keys_early<'p>(
         return Ok(());
     }
     // In a cycle, a row could reference, or be changed through, a later row.
-    let is_target = |at: usize| plan.tables[at].table.id == writer.rules.table.id;
+    let is_target = |at: usize| {
+        let table = &plan.tables[at].table;
+        table.id == writer.rules.table.id
+            || table.partitioning.ancestors.contains(&writer.rules.table.id)
+    };
     let may_be_in_cycle = plan.keys.iter().any(|key| is_target(key.parent))
         && plan.keys.iter().any(|key| is_target(key.child));
+    let tables = writes.prepared.hosted.iter().flat_map(|hosted| &hosted.tables);
     if may_be_in_cycle
         || writer.mode.keys == KeyDependence::Simultaneous
         || writes.prepared.has_modifying_cte()
-        || writes.prepared.hosted.iter().flat_map(|hosted| &hosted.tables).any(has_early_trigger)
+        || tables.flat_map(|table| &table.triggers).any(precedes_foreign_keys)
     {
         return Ok(());
     }
@@ -168,15 +174,37 @@ impl<'p> KeyStage<'p> {
             _ => None,
         };
         if context.hosted.is_some() {
-            let children = context.fetch(&writes.prepared.key_statement(task))?.into_iter();
+            let children = context.fetch(&writes.prepared.key_statement(task))?;
             writes.read_after = Some(context.host()?.completed_statements()?);
-            if let Some(action) = action.as_ref().filter(|_| children.len() > 0) {
+            if let Some(action) = action.as_ref().filter(|_| !children.is_empty()) {
                 action.check_transition_tables(writes)?;
             }
-            return Ok(KeyStage { search: None, children, action });
+            return Ok(KeyStage { search: None, children: children.into(), action });
         }
         let search = Some(KeyTaskExec::new(plan, task));
-        Ok(KeyStage { search, children: Vec::new().into_iter(), action })
+        Ok(KeyStage { search, children: VecDeque::new(), action })
+    }
+
+    /// Continues the search, if it is incomplete, and adds the rows that it finds to `children`.
+    fn search(
+        &mut self,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<()>> {
+        let Some(search) = &mut self.search else { return Poll::Ready(Ok(())) };
+        let mut found = Vec::new();
+        let sink = &mut ReturningSink { rows: &mut found, memory: context.memory };
+        let advanced = search.advance(writes, context, sink)?;
+        if !found.is_empty()
+            && context.reader.is_remote()
+            && !std::mem::replace(&mut writes.has_locked_parents, true)
+        {
+            writes.sets.lock_removed_rows(context.reader)?;
+        }
+        self.children.extend(found);
+        ready!(advanced);
+        self.search = None;
+        Poll::Ready(Ok(()))
     }
 
     fn advance(
@@ -184,25 +212,13 @@ impl<'p> KeyStage<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
-        while self.search.is_some() || self.children.len() > 0 {
+        while self.search.is_some() || !self.children.is_empty() {
             if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            if let Some(action) = self.action.as_mut().filter(|_| self.children.len() > 0) {
-                action.apply(&mut self.children, writes, context)?;
-            } else if let Some(search) = &mut self.search {
-                let mut found = Vec::new();
-                let sink = &mut ReturningSink { rows: &mut found, memory: context.memory };
-                let advanced = search.advance(writes, context, sink)?;
-                if !found.is_empty()
-                    && context.reader.is_remote()
-                    && !std::mem::replace(&mut writes.has_locked_parents, true)
-                {
-                    writes.sets.lock_removed_rows(context.reader)?;
-                }
-                self.children = found.into_iter();
-                ready!(advanced);
-                self.search = None;
+            match self.action.as_mut().filter(|_| !self.children.is_empty()) {
+                Some(action) => action.apply(&mut self.children, writes, context)?,
+                None => ready!(self.search(writes, context))?,
             }
         }
         if let Some(action) = &self.action {
