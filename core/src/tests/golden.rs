@@ -837,6 +837,11 @@ fn cursor_built_ins_script() {
 }
 
 #[test]
+fn cascade_levels_script() {
+    check_on_one_and_three_sets("cascade_levels.txt", include_str!("scripts/cascade_levels.txt"));
+}
+
+#[test]
 fn trigger_order_script() {
     check_on_one_and_three_sets("trigger_order.txt", include_str!("scripts/trigger_order.txt"));
 }

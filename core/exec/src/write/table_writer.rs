@@ -157,10 +157,11 @@ impl<'p> TableWriter<'p> {
 
     /// Queues the command's referential actions and `AFTER` statement triggers.
     pub fn end(&self, writes: &mut StatementWrites<'p>) {
-        writes.events.keys.end_command();
+        let command = writes.events.keys.end_command();
         for (_, group) in self.groups.iter().rev() {
             writes.events.triggers.end_group(*group);
         }
+        writes.events.triggers.end_command(command);
     }
 
     /// Returns whether the statement has already updated or deleted the stored `row`.

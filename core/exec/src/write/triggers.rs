@@ -5,7 +5,8 @@
 //!
 //! PostgreSQL enforces foreign keys with row triggers, which take their turn by name. A trigger
 //! whose name sorts before theirs therefore fires before the foreign keys of its table are
-//! enforced.
+//! enforced. The others fire after the actions that their command has caused directly, and before
+//! the next level of a cascade.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -56,6 +57,8 @@ pub(super) struct Group {
     /// Whether a statement names the table, and not only one that it is a partition of. Only then do
     /// its statement triggers fire.
     is_named: bool,
+    /// Whether a trigger has read the transition tables. Later changes then begin another group.
+    is_closed: bool,
 }
 
 /// The `AFTER` triggers of a group that are due.
@@ -63,6 +66,8 @@ pub(super) struct QueuedTrigger {
     group: usize,
     /// The positions of the trigger and the change, or `None` for all statement triggers.
     row: Option<(usize, usize)>,
+    /// The number of the command that has queued the triggers, or `None` while it is running.
+    command: Option<usize>,
 }
 
 impl TriggerQueue {
@@ -89,8 +94,9 @@ impl TriggerQueue {
         event: TriggerEvent,
         assigned: &[ColumnIndex],
     ) -> usize {
-        let is_same =
-            |group: &Group| group.table.table.id == table.table.id && group.event == event;
+        let is_same = |group: &Group| {
+            group.table.table.id == table.table.id && group.event == event && !group.is_closed
+        };
         let position = self.groups.iter().position(is_same).unwrap_or(self.groups.len());
         if position == self.groups.len() {
             let needs_rows = |BoundTrigger { def, .. }: &BoundTrigger| {
@@ -108,6 +114,7 @@ impl TriggerQueue {
                 early_triggers: 0,
                 transition_limit: None,
                 is_named: false,
+                is_closed: false,
             });
         }
         let columns = &mut self.groups[position].columns;
@@ -126,7 +133,36 @@ impl TriggerQueue {
         if let Some(at) = earlier {
             self.queue.remove(at);
         }
-        self.queue.push(QueuedTrigger { group, row: None });
+        self.queue.push(QueuedTrigger { group, row: None, command: None });
+    }
+
+    /// Assigns the triggers that have just been queued to the finished command `number`.
+    pub(super) fn end_command(&mut self, number: usize) {
+        let recent = self.queue.iter_mut().rev().take_while(|queued| queued.command.is_none());
+        recent.for_each(|queued| queued.command = Some(number));
+    }
+
+    /// Removes and returns the queued triggers of the commands before `command`.
+    pub(super) fn take_before(&mut self, command: usize) -> Vec<QueuedTrigger> {
+        let is_due = |queued: &&QueuedTrigger| queued.command.is_some_and(|own| own < command);
+        let count = self.queue.iter().take_while(is_due).count();
+        let due: Vec<QueuedTrigger> = self.queue.drain(..count).collect();
+        let has_tables = |BoundTrigger { def, .. }: &BoundTrigger| {
+            def.old_table.is_some() || def.new_table.is_some()
+        };
+        for queued in &due {
+            let group = &mut self.groups[queued.group];
+            if let Some((number, _)) = queued.row {
+                let trigger = &group.table.triggers[number];
+                group.early_triggers -= usize::from(precedes_foreign_keys(trigger));
+                group.is_closed |= has_tables(trigger);
+            } else {
+                let triggers = group.triggers(TriggerTiming::After, false, &group.columns);
+                let reads_tables = triggers.map(|(_, trigger)| trigger).any(has_tables);
+                group.is_closed |= reads_tables;
+            }
+        }
+        due
     }
 
     /// Adds a `change` that has been made to the group at `position`, and queues its row triggers.
@@ -147,7 +183,7 @@ impl TriggerQueue {
             if group.holds(trigger, old, new, context)? {
                 context.memory.reserve(size_of::<QueuedTrigger>())?;
                 let row = Some((number, group.changes.len()));
-                self.queue.push(QueuedTrigger { group: position, row });
+                self.queue.push(QueuedTrigger { group: position, row, command: None });
                 let is_early = precedes_foreign_keys(trigger);
                 early_triggers += usize::from(is_early);
                 if trigger.def.old_table.is_some() || trigger.def.new_table.is_some() {

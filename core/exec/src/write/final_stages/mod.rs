@@ -15,7 +15,7 @@ pub use checks::KeyTaskExec;
 
 use super::foreign_keys::KeyQueue;
 use super::table_writer::{KeyDependence, TableWriter};
-use super::triggers::precedes_foreign_keys;
+use super::triggers::{QueuedTrigger, precedes_foreign_keys};
 use super::{StatementWrites, exclusions};
 use crate::operator::Row;
 use crate::{ExecContext, ReturningSink};
@@ -26,6 +26,8 @@ use actions::ActionExec;
 pub struct FinalStages<'p> {
     /// The foreign key tasks that have begun, the next one last.
     running: Vec<KeyStage<'p>>,
+    /// Whether the main command has more rows to change, so that no `AFTER` trigger may fire yet.
+    is_early: bool,
 }
 
 /// One running foreign key task.
@@ -66,6 +68,10 @@ impl<'p> FinalStages<'p> {
     ) -> Poll<SqlResult<()>> {
         loop {
             if self.running.is_empty() {
+                if let Some(cause) = writes.events.keys.next_cause().filter(|_| !self.is_early) {
+                    let due = writes.events.triggers.take_before(cause);
+                    fire(&due, writes, context)?;
+                }
                 let tasks = writes.events.keys.next_tasks(plan, context);
                 fire_early_triggers(plan, &tasks, writes, context)?;
                 for task in tasks {
@@ -99,14 +105,23 @@ fn fire_early_triggers(
             })
         })
     };
+    let due = writes.events.triggers.take_early(is_cause);
+    fire(&due, writes, context)
+}
+
+/// Fires the `due` triggers while foreign key tasks remain.
+fn fire(
+    due: &[QueuedTrigger],
+    writes: &mut StatementWrites<'_>,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
     let triggers = &mut writes.events.triggers;
-    let due = triggers.take_early(is_cause);
     if due.is_empty() {
         return Ok(());
     }
     // No `AFTER` trigger may see or repair a row that violates an exclusion constraint.
     exclusions::enforce(triggers, context)?;
-    triggers.fire(&due, context)
+    triggers.fire(due, context)
 }
 
 /// Returns whether `table` or one of its partitions has a trigger that precedes the foreign keys.
@@ -145,8 +160,10 @@ pub(super) fn enforce_keys_early<'p>(
     writes.events.keys.end_command();
     // The actions change only other tables, so they get write sets that are freed with them.
     let own_sets = std::mem::take(&mut writes.sets);
-    let (kept_bytes, mut stages) =
-        (context.memory.used() - writes.key_bytes, FinalStages::default());
+    let (kept_bytes, mut stages) = (
+        context.memory.used() - writes.key_bytes,
+        FinalStages { is_early: true, ..FinalStages::default() },
+    );
     context.drive(|context| stages.enforce_foreign_keys(plan, writes, context))?;
     (writes.sets, writes.events.keys, writes.key_bytes) = (own_sets, KeyQueue::default(), 0);
     writes.read_after = None;

@@ -105,8 +105,9 @@ impl KeyQueue {
         Ok(())
     }
 
-    /// Queues the actions for the parent keys that the finished command has removed.
-    pub fn end_command(&mut self) {
+    /// Queues the actions for the parent keys that the finished command has removed. Returns the
+    /// number of that command.
+    pub fn end_command(&mut self) -> usize {
         self.commands += 1;
         for (key, state) in self.keys.iter_mut().enumerate() {
             for removed in [&mut state.deleted, &mut state.updated] {
@@ -116,6 +117,12 @@ impl KeyQueue {
                 }
             }
         }
+        self.commands
+    }
+
+    /// Returns the number of the command that has caused the next action, if one is queued.
+    pub(crate) fn next_cause(&self) -> Option<usize> {
+        self.removals.front().map(|removal| removal.command)
     }
 
     /// Takes the next tasks, or returns none if all foreign keys hold. All of them must search before
