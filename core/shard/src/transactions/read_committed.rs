@@ -4,7 +4,8 @@
 //! A statement reads a new snapshot, and then locks the rows that it writes or selects for locking,
 //! and those that its [constraint checks](basalt_exec::constraint_locks) rely on. Its result stands
 //! if none of them changed between the snapshot and the lock. Otherwise the statement is rolled back
-//! and runs again on a newer snapshot. It keeps its locks, so the same rows cannot change again:
+//! and runs again on a newer snapshot. It keeps its locks, except on deleted rows, so the same rows
+//! cannot change again:
 //!
 //! ```text
 //!   A: UPDATE … SET n = n + 1   reads n = 1 ── waits ── locks, sees the change ── reads n = 2
@@ -129,6 +130,26 @@ impl OpenTransaction {
                 .with_detail("The row versions that the statement's snapshot needs were freed."));
         }
         Ok(())
+    }
+
+    /// Returns the rows that this transaction, `id`, has locked and that others have deleted since
+    /// its snapshot.
+    pub(super) fn deleted_locked_rows(
+        &self,
+        store: &Store,
+        locks: &RowLocks,
+        id: TransactionId,
+    ) -> BTreeSet<LockKey> {
+        if self.gc_pin.is_none() || locks.held_by(id) == 0 {
+            return BTreeSet::new();
+        }
+        let is_used = |table| self.table_versions.contains_key(&table);
+        let written = store.written_after(self.snapshot_ts, is_used).filter(|row| is_used(row.0));
+        let is_deleted = |(table, bucket, key): &LockKey| {
+            matches!(store.cached_row(*table, *bucket, key.as_slice(), Timestamp::MAX), Ok(None))
+        };
+        let rows = written.map(|(table, bucket, key)| (table, bucket, Key::new(key)));
+        rows.filter(|row| locks.mode_held(row, id).is_some() && is_deleted(row)).collect()
     }
 
     /// Discards the current statement's read set, and its snapshot unless that is global. A

@@ -1,5 +1,7 @@
 //! The start and the end of a transaction's statements, and the snapshots that they read.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{
     BucketId, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
 };
@@ -73,7 +75,11 @@ impl Transactions {
         // wait.
         let is_retry =
             (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
+        let mut deleted_rows = BTreeSet::new();
         if open.attempt != progress.attempt {
+            if is_retry && open.is_read_committed {
+                deleted_rows = open.deleted_locked_rows(&shard.store, &self.locks, id);
+            }
             open.attempt_table_changes = shard.store.table_changes();
             open.table_uses.roll_back(progress);
         }
@@ -86,6 +92,13 @@ impl Transactions {
         // locks. Otherwise other transactions could starve it.
         let keeps_locks = !open.roll_back_to(progress.last_statement) || is_retry;
         self.locks.release_above(id, progress.completed_statements + u64::from(keeps_locks));
+        if !deleted_rows.is_empty() {
+            // The retry does not find these rows, and their locks would block inserts of their
+            // keys.
+            self.locks.release_if(id, |statement, held| {
+                statement > progress.completed_statements && deleted_rows.contains(&held.key)
+            });
+        }
         let has_read = !open.reads.is_empty() || !open.latest.reads.is_empty();
         if progress.completed_statements == 0 && !has_read && !open.is_read_committed {
             // The client has not seen any result yet.
