@@ -13,14 +13,15 @@
 //! then sees the commits of other transactions, but not the later writes of its own.
 //!
 //! A row is stored under its primary key, so a change of that key looks like a deletion and an
-//! insertion. The fetch fails with 40001 if its row is gone and a new key has the row's other
-//! values.
+//! insertion. If a row is gone, the cursor therefore also takes the rows that have appeared under
+//! new keys, as a restarted statement does.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{SqlError, SqlResult, SqlState, Wire};
+use basalt_exec::RowSink;
 use basalt_plan::logical::{LockedTable, OwnChanges};
 use basalt_plan::physical::LockPhase;
 use basalt_plan::{Physical, Plan, Prepared, Relations, TableAccess};
@@ -72,8 +73,8 @@ struct NewerRows {
     rows: ValueRows,
     /// The positions of the unused `rows`, by the primary keys of the locked tables.
     by_keys: BTreeMap<Bytes, VecDeque<usize>>,
-    /// For each locked table, the [`other_values`] of its rows whose keys no candidate has.
-    under_new_keys: Vec<BTreeSet<Bytes>>,
+    /// Whether the rows with keys that no candidate had have become candidates.
+    has_merged: bool,
 }
 
 impl DeferredLocks {
@@ -137,8 +138,8 @@ impl DeferredLocks {
     /// the last statement whose writes the cursor sees.
     ///
     /// # Errors
-    /// 55P03 for `NOWAIT`, 40P01, 40001 if the query cannot run again, a table has been altered or
-    /// a primary key has changed, and 55006 if the cursor's own transaction has altered it.
+    /// 55P03 for `NOWAIT`, 40P01, 40001 if the query cannot run again or a table has been altered,
+    /// and 55006 if the cursor's own transaction has altered it.
     pub async fn next_rows(
         &mut self,
         frontend: &mut impl Frontend,
@@ -225,85 +226,77 @@ impl DeferredLocks {
                 let mut by_keys = BTreeMap::<_, VecDeque<_>>::new();
                 for (at, row) in rows.rows.iter().enumerate() {
                     by_keys.entry(self.keys_of(row)).or_default().push_back(at);
-                    if (at + 1).is_multiple_of(ROWS_PER_YIELD) {
-                        frontend.yield_if_needed().await?;
-                    }
+                    yield_after(frontend, at).await?;
                 }
-                let under_new_keys = self.rows_under_new_keys(frontend, &rows.rows).await?;
-                NewerRows { rows, by_keys, under_new_keys }
+                NewerRows { rows, by_keys, has_merged: false }
             }
         };
         let keys = self.keys_of(&self.candidates.rows[self.passed]);
         let found = newer.by_keys.get_mut(&keys).and_then(VecDeque::pop_front);
         if let Some(at) = found {
             self.candidates.rows[self.passed] = std::mem::take(&mut newer.rows.rows[at]);
-        } else {
-            self.check_key_is_unchanged(frontend, &newer, command_id).await?;
+        } else if !newer.has_merged && self.is_next_gone(frontend, command_id).await? {
+            self.merge_new_rows(frontend, &newer.rows.rows).await?;
+            newer.has_merged = true;
         }
         self.newer = Some(newer);
         Ok(found.is_some())
     }
 
-    /// Returns [`NewerRows::under_new_keys`] for `rows`, a newer result of the query.
-    async fn rows_under_new_keys(
-        &self,
-        frontend: &mut impl Frontend,
-        rows: &[Row],
-    ) -> SqlResult<Vec<BTreeSet<Bytes>>> {
-        let mut all = Vec::with_capacity(self.tables.len());
-        for locked in &self.tables {
-            let key = |row: &Row| encode(key_values(locked, row));
-            let (mut known, mut found, mut recent) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-            for candidates in self.candidates.rows.chunks(ROWS_PER_YIELD) {
-                known.extend(candidates.iter().map(key));
-                frontend.yield_if_needed().await?;
-            }
-            for (count, row) in (1_usize..).zip(rows) {
-                if known.contains(&key(row)) {
-                    found.extend(recent.drain(..));
-                } else if locked.table.has_primary_key() {
-                    recent.push(other_values(locked, row));
-                }
-                if count.is_multiple_of(ROWS_PER_YIELD) {
-                    frontend.yield_if_needed().await?;
-                }
-            }
-            // The rows after the last candidate need not be new if a limit has excluded them. They
-            // are read when the candidates run out.
-            if !self.is_truncated {
-                found.extend(recent);
-            }
-            all.push(found);
-        }
-        Ok(all)
-    }
-
-    /// Fails with SQLSTATE 40001 if the next candidate, which is not among the `newer` rows, seems
-    /// to be there with another primary key.
-    async fn check_key_is_unchanged(
-        &self,
-        frontend: &mut impl Frontend,
-        newer: &NewerRows,
-        command_id: u64,
-    ) -> SqlResult<()> {
-        let row = &self.candidates.rows[self.passed];
-        for (locked, others) in self.tables.iter().zip(&newer.under_new_keys) {
-            if !others.contains(&other_values(locked, row)) {
-                continue;
-            }
-            // With only its key to compare, the row is unchanged if it still exists.
-            let mut by_key = locked.clone();
-            for (column, position) in (0..).zip(&mut by_key.positions) {
+    /// Returns whether a primary key of the next candidate no longer exists.
+    async fn is_next_gone(&self, frontend: &mut impl Frontend, command_id: u64) -> SqlResult<bool> {
+        let mut tables = self.tables.clone();
+        tables.retain(|locked| locked.table.has_primary_key());
+        // With only its key to compare, a row is unchanged if it still exists.
+        for locked in &mut tables {
+            for (column, position) in (0..).zip(&mut locked.positions) {
                 position.take_if(|_| {
                     locked.routing.is_none() && !locked.table.primary_key.contains(&column)
                 });
             }
-            if self.lock(frontend, &[by_key], 1, Some(command_id)).await? == [Datum::Bool(false)] {
-                let detail = "Another transaction has changed the primary key of a row that the \
-                              cursor has yet to lock.";
-                return Err(concurrent_update().with_detail(detail));
+        }
+        Ok(!tables.is_empty()
+            && self.lock(frontend, &tables, 1, Some(command_id)).await? == [Datum::Bool(false)])
+    }
+
+    /// Adds the rows of `newer` whose keys no candidate has. They keep their places in the query's
+    /// order, but follow the next candidate.
+    async fn merge_new_rows(
+        &mut self,
+        frontend: &mut impl Frontend,
+        newer: &[Row],
+    ) -> SqlResult<()> {
+        let mut positions = BTreeMap::new();
+        for (at, row) in self.candidates.rows.iter().enumerate() {
+            positions.entry(self.keys_of(row)).or_insert(at);
+            yield_after(frontend, at).await?;
+        }
+        // The new rows, by the position of the candidate that they precede.
+        let (mut additions, mut recent) = (BTreeMap::<usize, Vec<&Row>>::new(), Vec::new());
+        // An empty row has replaced a candidate.
+        for (number, row) in newer.iter().filter(|row| !row.is_empty()).enumerate() {
+            match positions.get(&self.keys_of(row)) {
+                None => recent.push(row),
+                Some(at) if *at > self.passed && !recent.is_empty() => {
+                    additions.entry(*at).or_default().append(&mut recent);
+                }
+                Some(_) => {}
+            }
+            yield_after(frontend, number).await?;
+        }
+        // The rows that a limit has excluded are read when the candidates run out.
+        if !self.is_truncated {
+            additions.insert(self.count(), recent);
+        }
+        let mut merged = ValueRows::new(frontend.memory());
+        for at in 0..=self.count() {
+            let added = additions.remove(&at).into_iter().flatten();
+            for row in added.chain(self.candidates.rows.get(at)) {
+                merged.row(row)?;
+                yield_after(frontend, merged.rows.len()).await?;
             }
         }
+        self.candidates = merged;
         Ok(())
     }
 
@@ -374,15 +367,12 @@ fn key_values<'r>(locked: &LockedTable, row: &'r [Datum]) -> impl Iterator<Item 
     key.filter_map(move |column| Some(&row[locked.positions[usize::from(*column)]?]))
 }
 
-/// Returns the encoded values of the table `locked` in `row` that do not change with its primary
-/// key.
-fn other_values(locked: &LockedTable, row: &[Datum]) -> Bytes {
-    let columns = (0..).zip(&locked.table.columns).zip(&locked.positions);
-    encode(columns.filter_map(|((at, column), position)| {
-        let is_derived = column.hidden || column.generated.is_some();
-        let is_key = locked.table.declared_key().contains(&at);
-        Some(&row[position.filter(|_| !is_derived && !is_key)?])
-    }))
+/// Offers to yield if the row `number`, counted from 0, is the last of [`ROWS_PER_YIELD`] rows.
+async fn yield_after(frontend: &mut impl Frontend, number: usize) -> SqlResult<()> {
+    if (number + 1).is_multiple_of(ROWS_PER_YIELD) {
+        frontend.yield_if_needed().await?;
+    }
+    Ok(())
 }
 
 fn concurrent_update() -> SqlError {

@@ -162,21 +162,23 @@ fn a_waiter_does_not_wait_for_the_next_row_with_a_deleted_key() {
 }
 
 #[test]
-fn a_cursor_fails_if_a_row_has_another_primary_key() {
+fn a_cursor_finds_a_row_under_its_new_primary_key() {
     on_both(|cluster| {
         cluster.run(SETUP);
-        let open = "c: update job set v = id => UPDATE 100
-            a: begin; declare c cursor for select id from job where v between 1 and 4 order by v \
-               for update; fetch c => FETCH 1";
-        for change in [
-            "b: update job set id = 200 where id = 2 => UPDATE 1
-             a: fetch all from c => 40001",
-            "b: delete from job where id = 2; insert into job values (200, 3) => INSERT
-             a: fetch all from c => FETCH 2",
-            "b: update job set v = 9 where id = 2; insert into job values (200, 2) => INSERT
-             a: fetch all from c => FETCH 2",
+        let open = "c: update job set v = 10 * id => UPDATE 100
+            a: begin; declare c cursor for select '<' || id || '>' from job \
+               where v between 10 and 40 order by v for update; fetch c => <1>";
+        for (change, ids) in [
+            ("update job set id = 200 where id = 2", &[200, 3, 4][..]),
+            ("update job set id = 200, v = 35 where id = 2", &[3, 200, 4]),
+            ("update job set id = 200, v = 40 - v where id = 3", &[2, 200, 4]),
+            ("update job set id = 200, v = 99 where id = 2", &[3, 4]),
+            ("update job set v = 99 where id = 2; insert into job values (200, 20)", &[3, 4]),
         ] {
-            run_case(cluster, &format!("{open}\n{change}"));
+            let fetches: String = ids.iter().map(|id| format!("a: fetch c => <{id}>\n")).collect();
+            let script =
+                format!("{open}\nb: {change} => UPDATE 1\n{fetches}a: fetch all from c => FETCH 0");
+            run_case(cluster, &script);
         }
     });
 }
