@@ -27,6 +27,7 @@ use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
+use crate::cursor_settings::OpeningSettings;
 use crate::deferred_rows::{DeferredRows, EagerWork};
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
@@ -75,6 +76,8 @@ pub(super) struct Cursor {
     pub query_loop: Option<LoopBatch>,
     /// The work that was done for all rows when the cursor was opened, if there was any.
     pub eager_work: Option<EagerWork>,
+    /// The settings to check at the first fetch, or `None` after it.
+    pub opening: Option<OpeningSettings>,
 }
 
 /// The number of rows that a `FOR` loop over a query computes at a time.
@@ -325,6 +328,7 @@ impl Cursor {
             is_pinned,
             query_loop,
             eager_work: None,
+            opening: None,
         }
     }
 

@@ -45,6 +45,8 @@ type FunctionFilter<'a> = &'a dyn Fn(&Function) -> bool;
 #[derive(Debug)]
 pub(crate) struct DeferredRows {
     query: Arc<Prepared>,
+    /// The statement that has computed `inputs`.
+    pub source: Arc<Prepared>,
     /// The select list, over the columns of `inputs`.
     exprs: Vec<Expr>,
     input_types: Vec<SqlType>,
@@ -142,6 +144,7 @@ impl DeferredRows {
             command_id: transaction.map_or(0, |transaction| transaction.completed_statements()),
             batch_rows: 0,
             eager_work: EagerWork::of(frontend, &source, effects_before, count),
+            source,
         })))
     }
 

@@ -62,6 +62,7 @@ mod client_frontend;
 mod client_stream;
 mod context;
 mod copy;
+mod cursor_settings;
 pub mod cursors;
 mod deferred_locks;
 mod deferred_rows;

@@ -8,6 +8,7 @@ use basalt_types::Datum;
 use super::checks::{Caller, only_in_block};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
+use crate::cursor_settings::OpeningSettings;
 use crate::cursors::{
     Cursor, CursorDefinition, CursorRows, LoopBatch, ValueRows, duplicate, no_cursor,
 };
@@ -92,7 +93,13 @@ pub async fn open_cursor(
     // A loop usually reads all rows, so it fails only if it ends early.
     eager_work.filter(|_| !demand.is_loop).map_or(Ok(()), |work| work.check_effects(0))?;
     let is_committed = frontend.context().transaction.is_none();
+    // A loop fetches at once, and a commit completes a holdable cursor.
+    let opening = (!demand.is_loop && !is_committed).then(|| OpeningSettings {
+        statement: deferred.as_ref().map_or(query, |deferred| &deferred.source).clone(),
+        overrides: frontend.context().settings.borrow().overrides(),
+    });
     let cursor = Cursor {
+        opening,
         deferred,
         eager_work,
         is_committed,
@@ -213,6 +220,10 @@ async fn advance(
     cursor: &mut Cursor,
     fetch: Fetch,
 ) -> SqlResult<Option<(usize, usize)>> {
+    if let Some(opening) = cursor.opening.take().filter(|_| !cursor.is_committed) {
+        let checked = opening.check(&frontend.context().settings.borrow());
+        checked.inspect_err(|_| cursor.has_failed = true)?;
+    }
     compute_rows(frontend, name, cursor, cursor.rows_needed(fetch)).await?;
     cursor.advance(fetch)
 }
