@@ -264,9 +264,14 @@ impl Settings {
         Ok(())
     }
 
+    /// Returns whether `name` is that of a custom setting that does not exist yet.
+    pub fn is_undefined(&self, name: &str) -> bool {
+        is_custom(name) && self.show(name).is_err()
+    }
+
     /// Defines the custom setting `name`. Fails with SQLSTATE 42602 if the name is invalid, or
     /// 54000 if the total length of the names would exceed `CUSTOM_BYTES_MAX`.
-    fn define_custom(&mut self, name: &str) -> SqlResult<()> {
+    pub(crate) fn define_custom(&mut self, name: &str) -> SqlResult<()> {
         let (names, name) = (&mut self.overrides.custom_names, name.to_lowercase());
         if !names.contains(&name) {
             check_custom_name(&name)?;

@@ -245,6 +245,7 @@ async fn run_request(
         receipt: id.map(|id| ReceiptSource { id, rows: &rows, sequences, side_effects }),
     };
     let sink = &mut SharedResultWriter(&rows);
+    let overrides = context.settings.borrow().overrides();
     let executed = match forwarded.follower {
         None => local::run(instance, statement, interrupt, sink).await,
         Some(snapshot) => {
@@ -272,7 +273,13 @@ async fn run_request(
             }
             pending
         }
-        Err(error) => {
+        Err(mut error) => {
+            // A custom setting that the statement has defined outlasts its failure. An error cannot
+            // carry it, so the sender runs the statement itself, unless it was interrupted.
+            let is_repeatable = !matches!(&error.state.code()[..2], "08" | "40" | "55" | "57");
+            if is_repeatable && !context.settings.borrow().overrides().lasts_like(&overrides) {
+                error = SqlError::bucket_not_owned();
+            }
             let response = ResponseKind::Failed(error);
             PendingResponse { response, wait, commits: false, spool: None }
         }

@@ -96,7 +96,7 @@ pub fn try_attempt(
         Err(error) if error.retry_reason.is_some() => {
             side_effects.roll_back_fast_path(state, context)
         }
-        Err(_) => side_effects.restore_settings(context),
+        Err(_) => side_effects.roll_back_settings(context),
     }
     Poll::Ready(result)
 }

@@ -21,7 +21,7 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_cluster::activity::Activity;
-use basalt_session::settings::SettingOverrides;
+use basalt_session::settings::{SettingOverrides, Settings};
 use basalt_session::{Interrupt, SessionChanges, SessionContext, SessionSequences};
 use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::sequence::SequenceValue;
@@ -223,17 +223,27 @@ impl SideEffects {
         error: &mut SqlError,
     ) {
         if error.retry_reason.is_none() {
-            self.restore_settings(context);
+            self.roll_back_settings(context);
         } else if let Err(final_error) = self.roll_back(instance, context).await {
             *error = final_error;
         }
     }
 
-    /// Undoes the current attempt's calls of `set_config`.
-    pub fn restore_settings(&self, context: &SessionContext) {
+    /// Undoes the `set_config` calls of a failed statement. As in PostgreSQL, the custom settings
+    /// that they have defined remain.
+    pub fn roll_back_settings(&self, context: &SessionContext) {
+        self.undo_settings(context, Settings::rollback_to_savepoint);
+    }
+
+    /// Undoes the current attempt's calls of `set_config` without a trace.
+    fn restore_settings(&self, context: &SessionContext) {
+        self.undo_settings(context, Settings::restore);
+    }
+
+    fn undo_settings(&self, context: &SessionContext, undo: fn(&mut Settings, SettingOverrides)) {
         let saved = self.attempt.borrow_mut().as_mut().and_then(|of| of.saved_settings.take());
         if let Some(saved) = saved {
-            context.settings.borrow_mut().restore(saved);
+            undo(&mut context.settings.borrow_mut(), saved);
             context.values.style_changes.reset();
         }
     }

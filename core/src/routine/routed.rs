@@ -57,7 +57,8 @@ pub struct RoutedResult {
     pub notices: Vec<SqlError>,
     sequences: SessionSequences,
     has_written: bool,
-    /// The error with which the statement has failed, in which case only `sequences` applies.
+    /// The error with which the statement has failed, in which case only `notices` and
+    /// `sequences` apply.
     error: Option<SqlError>,
 }
 
@@ -110,6 +111,10 @@ pub fn as_notice(message: SqlError) -> Notice {
     Notice { severity: if is_warning { "WARNING" } else { "NOTICE" }, message }
 }
 
+fn loses_severity(notice: &Notice) -> bool {
+    as_notice(notice.message.clone()).severity != notice.severity
+}
+
 /// Returns the key under which the verdict on delegating `call` is kept, or `None` if a statement
 /// of its kind or with its settings is never delegated.
 fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
@@ -156,8 +161,6 @@ pub(super) fn review(host: &SqlHost<'_>, call: &Call<'_>, rows: u64) {
 
 /// Returns whether the routines of `host` have had effects that only their session can complete.
 fn needs_session(host: &SqlHost<'_>) -> bool {
-    let loses_severity =
-        |notice: &Notice| as_notice(notice.message.clone()).severity != notice.severity;
     host.frames.has_used_session
         || host.context.channels.statement_actions.borrow().count() > 0
         || host.notices.iter().any(loses_severity)
@@ -229,7 +232,10 @@ pub async fn send(
                 let mut result: RoutedResult = decode(result).map_err(|_| outcome_unknown())?;
                 call.context.sequences.replace(std::mem::take(&mut result.sequences));
                 call.context.routines.has_committed.set(result.has_written);
-                return result.error.take().map_or(Ok(Some(result)), |error| Err(explain(error)));
+                let Some(error) = result.error.take() else { return Ok(Some(result)) };
+                let notices = result.notices.into_iter().map(as_notice);
+                call.context.routines.notices.borrow_mut().extend(notices);
+                return Err(explain(error));
             }
             Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
                 if error.is_bucket_not_owned() || error.is_other_release() {
@@ -287,9 +293,8 @@ pub async fn serve(
                     Ok(response) => return Ok(response),
                     Err(error) => host.abort(error),
                 };
-                // An error cannot carry notices.
-                let has_notices = !std::mem::take(&mut host.notices).is_empty();
-                if has_notices && !is_fatal(&error) {
+                let notices = std::mem::take(&mut host.notices);
+                if notices.iter().any(loses_severity) && !is_fatal(&error) {
                     return Err(SqlError::bucket_not_owned());
                 }
                 host.context.routines.cursors.borrow_mut().clear();
@@ -298,7 +303,7 @@ pub async fn serve(
                     return Ok(ResponseKind::NotLeader(None));
                 }
                 if let Err(error) = host.retry(error.clone(), &mut retries) {
-                    return Ok(failure(host, error));
+                    return Ok(failure(host, error, notices));
                 }
                 if error.is_table_changed()
                     && prepared.hosted.is_some()
@@ -315,14 +320,20 @@ pub async fn serve(
 
 /// Returns the response for the final `error` of a routed statement. Its calls of `nextval` remain
 /// in effect, and an error that it has raised itself must not be mistaken for one of the protocol.
-fn failure(host: &SqlHost<'_>, error: SqlError) -> ResponseKind {
+fn failure(host: &SqlHost<'_>, error: SqlError, notices: Vec<Notice>) -> ResponseKind {
     let is_in_doubt =
         error.state == SqlState::TransactionResolutionUnknown && !error.fields.is_raised;
     if is_in_doubt || error.retry_reason.is_some() {
         return ResponseKind::Failed(error);
     }
     let (sequences, error) = (host.context.sequences.borrow().clone(), Some(error));
-    ResponseKind::Payload(encode(&RoutedResult { sequences, error, ..RoutedResult::default() }))
+    let notices = notices.into_iter().map(|notice| notice.message).collect();
+    ResponseKind::Payload(encode(&RoutedResult {
+        notices,
+        sequences,
+        error,
+        ..RoutedResult::default()
+    }))
 }
 
 /// Runs a routed statement once, and commits it with its receipt. `values` are the arguments of a

@@ -21,6 +21,8 @@ const SCHEMA: &str = "
             raise notice '%.', current_setting('app.who');
           when 'notify' then perform pg_notify('items', 'new');
           when 'setting' then perform set_config('app.last', 'set', false);
+          when 'local' then set local app.once = 'set';
+          when 'slow' then raise notice 'starting'; loop end loop;
           when 'lock' then perform pg_advisory_lock(7);
           else null;
         end case;
@@ -81,12 +83,13 @@ fn a_statement_that_needs_its_session_runs_there() {
     for (kind, check, expected) in [
         ("notify", "select 1", "SELECT 1"),
         ("setting", "show app.last", "set"),
+        ("local", "select '<' || current_setting('app.once') || '>'", "<>"),
         ("lock", "select 'is ' || pg_advisory_unlock(7)", "is true"),
     ] {
         // A first execution is never delegated, so it uses no sequence value in vain.
         let mut world = cluster();
         world.expect(0, A, &[("listen items", "LISTEN"), (&insert(kind), "<1>")]);
-        if kind != "setting" {
+        if !matches!(kind, "setting" | "local") {
             world.expect(0, A, &[(&insert(kind), "<2>")]);
         }
         let mut world = cluster();
@@ -114,6 +117,15 @@ fn a_failed_statement_runs_once_and_keeps_its_sequence_values() {
         assert_eq!(requests(&mut world, &insert(kind), error), ["execute"]);
         world.expect(0, A, &[("select '<' || lastval() || '>'", last)]);
     }
+}
+
+#[test]
+fn a_statement_that_times_out_keeps_its_notices() {
+    let mut world = cluster();
+    world.expect(0, A, &[(&insert("plain"), "<1>"), ("set statement_timeout = 20", "SET")]);
+    world.turn_time = MS;
+    world.expect(0, A, &[(&insert("slow"), "57014")]);
+    assert!(world.received(0, A, "starting"));
 }
 
 #[test]

@@ -116,3 +116,17 @@ fn custom_setting_is_empty_after_reset_or_rollback() {
          a: show my.e => 42704",
     );
 }
+
+#[test]
+fn custom_setting_is_empty_after_a_failed_statement() {
+    for client in ["a", "b", "c"] {
+        run_on_one_and_three(&format!(
+            "{client}: select 1 / (length(set_config('my.a', id::text, false)) - 1) from t \
+                       where id = 1 => 22012
+             {client}: select 1 / (length(set_config('my.b', 'x', false)) - 1) => 22012
+             {client}: set local my.c = 1 => SET
+             {client}: select '<' || current_setting('my.a') || current_setting('my.b') \
+                       || current_setting('my.c') || '>' => <>"
+        ));
+    }
+}

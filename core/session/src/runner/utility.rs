@@ -174,7 +174,10 @@ fn set(
 ) -> SqlResult<()> {
     let context = frontend.context();
     if context.transaction.is_none() && (scope == SetScope::Local || is_transaction_mode(name)) {
-        // The transaction ends with this statement, so the setting has no effect.
+        // The transaction ends with this statement, so the value has no effect.
+        if context.settings.borrow().is_undefined(name) {
+            context.settings.borrow_mut().define_custom(name)?;
+        }
         if scope == SetScope::Local {
             frontend.notice(Notice::warning(only_in_block("SET LOCAL")));
         }
