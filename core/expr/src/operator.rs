@@ -313,7 +313,7 @@ pub fn name_of(function: &Function) -> Option<&'static str> {
         .iter()
         .chain(&extensions::TABLES)
         .flat_map(|(operators, _)| operators.iter().copied());
-    let listed_oid = crate::functions::regexp::listed_oid(function);
+    let listed_oid = function.listed_oid();
     listed.chain(by_type).find(|(_, oid)| *oid == listed_oid).map(|(name, _)| name)
 }
 

@@ -4,7 +4,7 @@
 //! executor recognizes them again and converts them to a [`TermQuery`].
 
 use basalt_base::SqlResult;
-use basalt_expr::function::Body;
+use basalt_expr::function::{Body, Function};
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::inverted::{InvertedColumn, OperatorClass, Strategy, TermQuery};
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
@@ -81,7 +81,7 @@ impl<'a> Searchable<'a> {
             }
             Expr::Call { function, args } if matches!(function.body, Body::Native(_)) => {
                 let [left, right] = &args[..] else { return None };
-                self.either_way([left, right], self.strategies(function.name))
+                self.either_way([left, right], self.strategies(function))
             }
             _ => None,
         }
@@ -95,12 +95,15 @@ impl<'a> Searchable<'a> {
 
     /// Returns the strategy for the operator that `function` implements if the indexed column is its
     /// left operand, and the strategy if it is the right one.
-    fn strategies(&self, function: &str) -> [Option<Strategy>; 2] {
+    fn strategies(&self, function: &Function) -> [Option<Strategy>; 2] {
         let limits =
             self.settings.search.thresholds.map(|limit| Some(Strategy::Similar(limit.get())));
-        let [similar, word, strict_word] = limits;
+        // An index has the trigrams of `C.UTF-8`, which do not bound a similarity in the locale
+        // `C`.
+        let [similar, word, strict_word] =
+            limits.map(|limit| limit.filter(|_| function.oid == function.listed_oid()));
         let (contains, contained) = (Some(Strategy::Contains), Some(Strategy::ContainedBy));
-        match function {
+        match function.name {
             "ts_match_vq" | "ts_match_qv" => [Some(Strategy::Matches); 2],
             "arraycontains" | "jsonb_contains" | "hs_contains" => [contains, contained],
             "arraycontained" | "jsonb_contained" | "hs_contained" => [contained, contains],

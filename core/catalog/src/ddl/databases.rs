@@ -163,6 +163,9 @@ impl<'a> Resolver<'a> {
                 "Use the same LC_CTYPE as in the template database, or use template0 as template.",
             ));
         }
+        for def in &objects.extensions {
+            super::extensions::check_ctype(def.extension, ctype)?;
+        }
         self.check_new_database_name(&def.name)?;
         if catalog.databases.iter().len() >= DATABASES_MAX {
             let message = format!("a cluster can have at most {DATABASES_MAX} databases");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_enum};
 use basalt_expr::Expr;
+use basalt_types::collation::Ctype;
 use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::schema::{CheckDef, ColumnDef, IndexDef, IndexMethod, TableDef};
@@ -62,6 +63,16 @@ impl DatabaseObjects {
 /// Returns the error for an extension that is not installed.
 pub fn undefined_extension(name: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedObject, format!("extension \"{name}\" does not exist"))
+}
+
+/// Fails with 0A000 if `extension` would not follow the character classification `ctype`. The keys
+/// of `citext` values are folded without knowledge of their database.
+pub(super) fn check_ctype(extension: Extension, ctype: Ctype) -> SqlResult<()> {
+    if (extension, ctype) != (Extension::Citext, Ctype::Ascii) {
+        return Ok(());
+    }
+    Err(SqlError::unsupported("extension \"citext\" in a database with LC_CTYPE \"C\"")
+        .with_hint("Create the database with LC_CTYPE 'C.UTF-8'."))
 }
 
 impl<'a> Resolver<'a> {
@@ -146,6 +157,7 @@ impl<'a> Resolver<'a> {
             );
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
+        check_ctype(extension, self.catalog.ctype())?;
         let rights = self.catalog.rights(self.requester);
         let (is_allowed, hint) = match extension.is_trusted() {
             true => (
@@ -225,7 +237,7 @@ impl Dependence {
         Expr::from_bytes(encoded.clone()).iter().for_each(|expr| {
             expr.walk(&mut |node| {
                 is_found |= self.on_type(node.ty())
-                    || matches!(node, Expr::Call { function, .. } if self.on_oid(function.oid));
+                    || matches!(node, Expr::Call { function, .. } if self.on_oid(function.listed_oid()));
             });
         });
         is_found

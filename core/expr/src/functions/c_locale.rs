@@ -1,4 +1,5 @@
-//! The versions of the text search and JSON path functions for a database with the locale `C`.
+//! The versions of the text search, trigram and JSON path functions for a database with the locale
+//! `C`.
 //!
 //! These functions ignore collations, and classify characters by the `LC_CTYPE` of their database.
 //! Type checking substitutes the versions, so that an index key or a constraint can be evaluated
@@ -32,12 +33,16 @@ static BODIES: &[(u32, NativeBody)] = bodies![
     4005 4006 4007 4008 4009 4010 4011 1177 1179 1180 2023 2030
     16_210 16_211 16_212 16_213 16_214 16_215 16_216 16_217 16_218 16_219
     16_220 16_221 16_222 16_223 16_224 16_225 16_226 16_227 16_228 16_229
+    // The measures of `pg_trgm`, and `show_trgm`.
+    11_200 11_201 11_202 11_203 11_204 11_205 11_206 11_207 11_208 11_209 11_210 11_211 11_212
+    11_213
 ];
 
 /// The ordinary body and the version of each function, by its OID.
 static VERSIONS: LazyLock<BTreeMap<u32, (NativeBody, Function)>> = LazyLock::new(|| {
     let version = |(oid, body): &(u32, NativeBody)| {
-        let listed = function::all().find(|listed| listed.oid == *oid).expect("the OID is listed");
+        let mut all = function::all().chain(function::of_extensions());
+        let listed = all.find(|listed| listed.oid == *oid).expect("the OID is listed");
         let Body::Native(ordinary) = listed.body else { unreachable!("{listed:?} is not native") };
         let body = Body::Native(*body);
         (*oid, (ordinary, Function { oid: oid + ASCII_OID_OFFSET, body, ..*listed }))
@@ -53,4 +58,12 @@ fn call<const OID: u32>(args: &[Datum], context: &EvalContext) -> SqlResult<Datu
 /// Returns the version of the function with the given OID, or `None` if it has none.
 pub(crate) fn version_of(oid: u32) -> Option<&'static Function> {
     VERSIONS.get(&oid).map(|(_, version)| version)
+}
+
+impl Function {
+    /// Returns the OID under which the function is listed. It differs from `oid` for a version that
+    /// treats only A to Z as letters.
+    pub fn listed_oid(&self) -> u32 {
+        self.oid % ASCII_OID_OFFSET
+    }
 }

@@ -107,11 +107,6 @@ pub(crate) fn ascii_version(function: &Function) -> Option<&'static Function> {
     ROWS.iter().position(|listed| listed == function).map(|at| &ASCII_ROWS[at])
 }
 
-/// Returns the OID in `pg_proc` of the built-in `function`, which may be an [`ascii_version`].
-pub(crate) fn listed_oid(function: &Function) -> u32 {
-    function.oid % ASCII_OID_OFFSET
-}
-
 fn negated(value: Datum) -> Datum {
     match value {
         Datum::Bool(value) => Datum::Bool(!value),

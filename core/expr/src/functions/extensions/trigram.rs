@@ -1,5 +1,7 @@
 //! The functions and operators of `pg_trgm`.
 
+use std::borrow::Cow;
+
 use basalt_base::{SqlError, SqlResult};
 use basalt_search::trigram::{self, Extent};
 use basalt_types::text_search::{THRESHOLD_SETTINGS, sql_error};
@@ -47,12 +49,21 @@ pub static ROWS: &[Function] = &[
     row(11_211, "strict_word_similarity_dist_op", PAIR, FLOAT4, |a, c| StrictWord.distance(a, c)),
     row(11_212, "strict_word_similarity_dist_commutator_op", PAIR, FLOAT4, |a, c| StrictWord.distance(&swapped(a), c)),
     row(11_213, "show_trgm", &[TEXT], SqlType::TextArray, |a, c| {
-        let shown = trigram::show(text(a, 0)?, c.budget).map_err(sql_error)?;
+        let shown = trigram::show(&letters(a, 0, c)?, c.budget).map_err(sql_error)?;
         Ok(Datum::Array(shown.into_iter().map(Datum::text).collect()))
     }),
     row(11_214, "show_limit", &[], FLOAT4, |_, c| Ok(Datum::Float4(Whole.threshold(c) as f32))).stable(),
     row(11_215, "set_limit", &[FLOAT4], FLOAT4, set_limit).volatile(),
 ];
+
+/// Returns the argument `at`. In the locale `C`, its non-ASCII characters only separate words.
+fn letters<'a>(args: &'a [Datum], at: usize, context: &EvalContext) -> SqlResult<Cow<'a, str>> {
+    let text = text(args, at)?;
+    if !context.regex_cache.is_ascii() || text.is_ascii() {
+        return Ok(text.into());
+    }
+    Ok(text.replace(|c: char| !c.is_ascii(), " ").into())
+}
 
 fn swapped(args: &[Datum]) -> [Datum; 2] {
     [args[1].clone(), args[0].clone()]
@@ -60,7 +71,8 @@ fn swapped(args: &[Datum]) -> [Datum; 2] {
 
 impl Measure {
     fn of(self, args: &[Datum], context: &EvalContext) -> SqlResult<f32> {
-        let (first, second, budget) = (text(args, 0)?, text(args, 1)?, context.budget);
+        let (first, second) = (&letters(args, 0, context)?, &letters(args, 1, context)?);
+        let budget = context.budget;
         let similarity = match self {
             Whole => trigram::similarity(first, second, budget),
             Word => trigram::word_similarity(first, second, Extent::Any, budget),
