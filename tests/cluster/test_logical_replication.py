@@ -72,6 +72,13 @@ DEPOSITS = f"INSERT INTO account SELECT g, {INITIAL_BALANCE} FROM generate_serie
 
 
 @pytest.fixture(scope="module")
+def one_set():
+    with Cluster(1, factor=1) as cluster:
+        make_superuser(cluster)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
 def three_sets():
     with Cluster(3, factor=1) as cluster:
         cluster.wait_balanced()
@@ -86,10 +93,14 @@ def postgres():
 
 
 @pytest.fixture
-def urls(three_sets, postgres, numbers=itertools.count()):
+def urls(three_sets, postgres):
+    return new_databases(three_sets.nodes[1], postgres)
+
+
+def new_databases(node, postgres, numbers=itertools.count()):
     """Returns the URLs of a new database in Basalt and in PostgreSQL, by the name of the server."""
     name, found = f"test{next(numbers)}", {}
-    for kind, server in {"basalt": three_sets.nodes[1], "postgres": postgres}.items():
+    for kind, server in {"basalt": node, "postgres": postgres}.items():
         with connect(server) as db:
             db.execute(f"CREATE DATABASE {name}")
         found[kind] = server.url().removesuffix("basalt") + name
@@ -193,6 +204,18 @@ def test_row_moves_to_another_distribution_key(urls, source):
         ]:
             publisher.execute(statement)
         wait_equal(publisher, target, "project", "task")
+
+
+@pytest.mark.parametrize("options", ["", "WITH (binary = true)"])
+@pytest.mark.parametrize("cluster", ["one_set", "three_sets"])
+def test_array_keeps_its_lower_bound(request, postgres, cluster, options):
+    urls = new_databases(request.getfixturevalue(cluster).nodes[0], postgres)
+    schema = "CREATE TABLE t (id int PRIMARY KEY, a int[])"
+    before = "INSERT INTO t VALUES (1, '{1,2}'), (2, '[0:1]={1,2}'), (3, NULL)"
+    with subscription(urls, "postgres", schema, options=options, before=before) as (source, target):
+        source.execute("UPDATE t SET a[0] = 9")
+        wait_for(lambda: value(target, "SELECT count(*) FROM t WHERE a[0] = 9"), 3)
+        wait_equal(source, target, "t")
 
 
 def test_null_is_not_mistaken_for_a_row_of_nulls(urls):
