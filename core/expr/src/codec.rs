@@ -164,7 +164,7 @@ impl Expr {
             Expr::Call { function, args } => {
                 w.u32(function.oid);
                 w.varint(args.len() as u64);
-                if let Body::User(UserBody { row, is_set }) = function.body {
+                if let Body::User(UserBody { row, is_set, .. }) = function.body {
                     w.str(function.name);
                     write_type(w, row);
                     w.bool(is_set);
@@ -331,7 +331,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
         }
         USER_CALL => {
             let (oid, count, name) = (r.u32()?, r.varint_as()?, r.string()?);
-            let body = UserBody { row: read_type(r)?, is_set: r.bool()? };
+            let body = UserBody { row: read_type(r)?, is_set: r.bool()?, domain: None };
             crate::user_function::call(oid, name, decode_operands(r, count, depth)?, body)
         }
         COMPARE => {

@@ -46,6 +46,9 @@ pub struct UserBody {
     pub row: SqlType,
     /// Whether the call yields all rows of a set as one array.
     pub is_set: bool,
+    /// The OID of a domain whose constraints the result must satisfy. It is `None` in an expression
+    /// that is encoded.
+    pub domain: Option<u32>,
 }
 
 /// The marker in [`Function::args`] for a value of any type, PostgreSQL's `"any"`. It reuses

@@ -168,8 +168,9 @@ pub trait Catalog {
         let _ = oid;
         None
     }
-    /// Returns the OID that `name` has as input of the OID alias type `ty`, if it is valid.
-    fn object_oid(&self, _ty: SqlType, _name: &str, _search_path: &[String]) -> Option<u32> {
+    /// Returns the OID that `name` has as input of the OID alias type `ty`, or the input's error.
+    /// Returns `None` if this catalog cannot resolve such names.
+    fn object_oid(&self, _ty: SqlType, _name: &str, _path: &[String]) -> Option<SqlResult<u32>> {
         None
     }
     fn table(&self, id: TableId) -> Option<TableRef>;

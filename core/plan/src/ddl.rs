@@ -12,7 +12,7 @@ pub struct Ddl {
     pub tag: &'static str,
     /// The request to resolve, or `None` if the statement is a no-op.
     pub request: Option<DdlRequest>,
-    /// The notices for objects skipped by `IF [NOT] EXISTS`.
+    /// The notices for the client, such as those for objects skipped by `IF [NOT] EXISTS`.
     pub notices: Vec<String>,
     /// The statements that populate the table afterward, for `CREATE TABLE AS` and materialized
     /// views.

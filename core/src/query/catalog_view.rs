@@ -70,8 +70,8 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.ctype()
     }
 
-    fn object_oid(&self, ty: SqlType, name: &str, search_path: &[String]) -> Option<u32> {
-        RingFunctions::for_names(self.ring, search_path).object_oid(ty, name)
+    fn object_oid(&self, ty: SqlType, name: &str, path: &[String]) -> Option<SqlResult<u32>> {
+        Some(RingFunctions::for_names(self.ring, path).object_oid(ty, name))
     }
 
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {

@@ -15,7 +15,7 @@ use basalt_plpgsql::{FunctionCall, Program, Returned, RoutineHost};
 use basalt_session::settings::CallerSettings;
 use basalt_session::{Engine, Role};
 use basalt_types::function_def::{FunctionDef, FunctionVolatility};
-use basalt_types::{Datum, SqlType};
+use basalt_types::{Datum, SqlType, stored_name};
 
 use super::frames::{Frame, Routine};
 use super::host::SqlHost;
@@ -53,10 +53,26 @@ impl SqlHost<'_> {
         }
         let call = FunctionCall { arguments, types: function.args, result: body.row };
         let frame = Frame { owns_transaction: false, ..self.frames.current };
-        Ok(match self.enter(def, frame, |host| program.call_function(host, &call))? {
-            Returned::Value(value) => value,
-            Returned::Set(rows, _) => Datum::Array(rows.into()),
-        })
+        match self.enter(def, frame, |host| program.call_function(host, &call))? {
+            Returned::Value(value) => {
+                self.check_domain(body, std::slice::from_ref(&value)).map(|()| value)
+            }
+            Returned::Set(rows, _) => {
+                self.check_domain(body, &rows).map(|()| Datum::Array(rows.into()))
+            }
+        }
+    }
+
+    /// Fails with 23514 if one of the `results` of a call violates the domain of `body`. A NULL may
+    /// stand for the missing row of an outer join, and so is not checked.
+    fn check_domain(&mut self, body: UserBody, results: &[Datum]) -> SqlResult<()> {
+        let Some(domain) = body.domain else { return Ok(()) };
+        let text = format!("SELECT $1::{}", stored_name::reference(domain, "domain"));
+        let cast = self.prepare(&text, &[body.row])?;
+        for value in results.iter().filter(|value| !value.is_null()) {
+            self.evaluate(&cast, std::slice::from_ref(value))?;
+        }
+        Ok(())
     }
 
     /// Runs the function of a trigger.

@@ -16,6 +16,7 @@ use super::resolve::{
     hidden_key_value, undefined_column, undefined_table_column,
 };
 use super::sequences::referenced_sequences;
+use super::stored_texts::check_not_in_literals;
 use super::table_builder::{ColumnValueSource, TableBuilder};
 use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
@@ -92,6 +93,12 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         match alteration {
             TableAlteration::RenameTo(to) => {
+                check_not_in_literals(
+                    self.catalog,
+                    SqlType::Regclass,
+                    Some(&table.schema),
+                    &table.name,
+                )?;
                 self.check_create_in(&table.schema)?;
                 check_relation_name(to)?;
                 table.name = NameAllocator::new(&self.catalog.tables, &table.schema).claim(to)?;
@@ -175,6 +182,12 @@ impl Resolver<'_> {
                 self.update_owned_sequences(builder);
             }
             TableAlteration::SetSchema(to) => {
+                check_not_in_literals(
+                    self.catalog,
+                    SqlType::Regclass,
+                    Some(&table.schema),
+                    &table.name,
+                )?;
                 self.move_to_schema(table, to)?;
                 self.rename_in_views(builder)?;
                 self.update_owned_sequences(builder);

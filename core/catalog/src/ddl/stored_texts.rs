@@ -57,7 +57,7 @@ pub(super) fn texts_with_type(catalog: &Catalog, oid: u32) -> Vec<StoredText> {
 }
 
 /// Fails with 0A000 if a stored text or a `CHECK` constraint has a literal of the OID alias type
-/// `ty` that seems to name the index or schema `name`. `schema` is that of an index.
+/// `ty` that seems to name the relation or schema `name`. `schema` is that of a relation.
 pub(super) fn check_not_in_literals(
     catalog: &Catalog,
     ty: SqlType,

@@ -57,6 +57,7 @@ impl Binder<'_> {
             return already_exists(&name.name, create.if_not_exists, "CREATE TABLE");
         }
         check_column_count(create.columns.len())?;
+        self.new_table = Some(name.name.clone());
         let mut table = CreateTableRequest {
             if_not_exists: create.if_not_exists,
             engine: stmt.engine,
@@ -392,7 +393,12 @@ impl Binder<'_> {
             }),
             expected_version: uses_column_indexes.then_some(table.version),
         };
-        Ok(Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request)))
+        let mut ddl = Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request));
+        if create.concurrently && (create.unique || uses_column_indexes) {
+            let notice = "a unique, partial or expression index blocks writes while it is built";
+            ddl.notices.push(notice.to_owned());
+        }
+        Ok(ddl)
     }
 
     /// Removes a `COLLATE` clause from an index key if it names the collation of the key's column.

@@ -17,6 +17,7 @@ use basalt_types::schema::RelationKind;
 
 use super::Binder;
 use super::create_table::{already_exists, check_column_count};
+use super::object_literals::StoredAs;
 use super::stored_text::TextEdit;
 use super::view::named_query;
 
@@ -31,6 +32,9 @@ impl Binder<'_> {
         let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
         if stmt.variables.is_none() && !self.param_types()?.is_empty() {
             return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
+        }
+        if stmt.is_view {
+            self.check_object_literals(StoredAs::Text)?;
         }
         let query = self.apply_edits(stmt.text.clone());
         let tag = if stmt.is_view { "CREATE MATERIALIZED VIEW" } else { TAG };

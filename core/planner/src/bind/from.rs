@@ -235,12 +235,17 @@ impl Binder<'_> {
                 let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
                 at.reject_marks()?;
                 let bound = Arguments::strip_void_params(bound);
-                let call = binder.sql_call(&name, &overloads, bound, arguments.notation())?;
+                let (call, domain) =
+                    binder.call_with_domain(&name, &overloads, &arguments, bound, &at)?;
                 let alias = alias_of(factor);
                 if alias.is_none() {
                     binder.record_function_alias(&name);
                 }
-                binder.sql_call_rows(call, alias, with_ordinality)
+                let (plan, mut scope) = binder.sql_call_rows(call, alias, with_ordinality)?;
+                if let (Some(_), Some(result)) = (domain, scope.columns.first_mut()) {
+                    result.domain = domain;
+                }
+                Ok((plan, scope))
             });
         }
         if let Some(call) = function(factor)? {

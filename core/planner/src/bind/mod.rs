@@ -51,6 +51,7 @@ mod locking;
 mod merge;
 mod modifying_cte;
 mod name_precedence;
+mod object_literals;
 mod outer_aggregate;
 mod partition;
 mod partition_recursion;
@@ -254,6 +255,8 @@ pub struct Binder<'a> {
     only_defines: bool,
     /// Whether the text being bound was normalized earlier. See [`Binder::has_resolved_names`].
     in_resolved_text: bool,
+    /// The name of the table that the statement creates, which its expressions may refer to.
+    new_table: Option<String>,
     /// Whether a function's result has been given a domain whose constraints it may violate.
     has_unchecked_domain: bool,
     /// Whether the text to store is the body of a function, which refers to relations by OID.
@@ -415,6 +418,7 @@ impl<'a> Binder<'a> {
             edits: None,
             only_defines: false,
             in_resolved_text: false,
+            new_table: None,
             has_unchecked_domain: false,
             stores_body: false,
             renaming: None,

@@ -11,6 +11,7 @@ use basalt_types::schema::{RelationKind, TableRef};
 
 use super::Binder;
 use super::copy::without_position;
+use super::object_literals::StoredAs;
 use super::row_security::policy_scope;
 
 impl Binder<'_> {
@@ -88,6 +89,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }
         self.adopt_requirements(&mut binder);
+        binder.check_object_literals(StoredAs::Text)?;
         let text = binder.apply_edits(0..text.len());
         let reads_relations =
             binder.access.relations.direct_reads.iter().any(|id| *id >= TableId::FIRST_USER);

@@ -22,6 +22,7 @@ use basalt_types::typmod::format_type;
 use sqlparser::ast;
 
 use super::arguments::Arguments;
+use super::object_literals::StoredAs;
 use super::sql_function::{SqlCall, return_type_mismatch};
 use super::{Binder, BoundStatement, ExprBinder, Scope};
 
@@ -199,6 +200,9 @@ fn normalize_body(
         binder.forbids_inlining = true;
         (binder.variables, binder.renaming) = (variables.clone(), renaming.cloned());
         binder.statement(statement).map_err(super::copy::without_position)?;
+        if !variables.is_stored {
+            binder.check_object_literals(StoredAs::Text)?;
+        }
         stored.push(binder.apply_edits(0..text.len()));
     }
     Ok(stored.join(";\n "))

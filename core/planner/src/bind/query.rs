@@ -322,6 +322,16 @@ impl Binder<'_> {
                     _ if all && matches!(op, SetOperator::Union) => {}
                     _ => return Err(conflict),
                 }
+            } else if ty.collation().is_some() {
+                // A type does not show `COLLATE "default"`, which overrides an implicit collation.
+                let is_default = |(input, ty): (&Logical, SqlType)| {
+                    ty.collation().is_none()
+                        && has_collate_clause(input, index)
+                        && !is_subquery_column(input, index)
+                };
+                if [(&left.plan, l.ty), (&right.plan, r.ty)].into_iter().any(is_default) {
+                    ty = ty.with_collation(None);
+                }
             }
             common.push(ty);
         }
@@ -727,10 +737,18 @@ fn rows_with_ties(
 
 /// Returns whether a `COLLATE` clause determines the collation of the output column `at` of `plan`.
 fn has_collate_clause(plan: &Logical, at: usize) -> bool {
-    let is_explicit = |input: &Logical, expr: &Expr| match expr {
-        Expr::Column { index, .. } => has_collate_clause(input, *index),
-        _ => expr.has_explicit_collation(),
-    };
+    fn is_explicit(input: &Logical, expr: &Expr) -> bool {
+        // A projection as the input is a subquery, whose collations are implicit.
+        let is_same_query = !matches!(input, Logical::Project { .. });
+        match expr {
+            Expr::Column { index, .. } => has_collate_clause(input, *index),
+            _ if expr.has_explicit_collation() => true,
+            _ => {
+                let mut operands = expr.children().into_iter().filter(|of| of.ty().is_collatable());
+                is_same_query && operands.any(|operand| is_explicit(input, operand))
+            }
+        }
+    }
     match plan {
         Logical::Project { input, exprs } => {
             exprs.get(at).is_some_and(|expr| is_explicit(input, expr))
@@ -755,6 +773,14 @@ fn has_collate_clause(plan: &Logical, at: usize) -> bool {
         | Logical::Limit { input, .. } => has_collate_clause(input, at),
         _ => false,
     }
+}
+
+/// Returns whether the output column `at` of `plan` is a plain column of a subquery in `FROM`.
+fn is_subquery_column(plan: &Logical, at: usize) -> bool {
+    let Logical::Project { input, exprs } = plan else { return false };
+    let mut below = std::iter::successors(Some(&**input), |plan| plan.streamed_input());
+    matches!(exprs.get(at), Some(Expr::Column { .. }))
+        && below.any(|plan| matches!(plan, Logical::Project { .. }))
 }
 
 /// Returns the sort keys of a plan that ends in a `Sort`, looking through `Distinct`.

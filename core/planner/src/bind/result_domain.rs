@@ -4,7 +4,8 @@
 //! Constructs"), a construct that returns one of its inputs unchanged has a domain if all of those
 //! inputs have that domain. Such a value has already passed the domain's constraints, unless it is
 //! a NULL that stands for a missing row. A polymorphic function also returns the domain of its
-//! arguments, but its result is checked only when it is stored.
+//! arguments. Its host checks the result, unless that is NULL or the call is in a table's
+//! definition.
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use sqlparser::ast;
 
 use super::arguments::Arguments;
 use super::query::strip_parens;
+use super::sql_function::SqlCall;
 use super::{Binder, ExprBinder, WINDOW_COLUMN};
 
 impl Binder<'_> {
@@ -68,6 +70,23 @@ impl Binder<'_> {
         args: Vec<Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        let (mut call, domain) = self.call_with_domain(name, overloads, arguments, args, at)?;
+        at.call_domains.extend(domain.map(|domain| (name.span, domain)));
+        // A clause that allows no subquery may be stored, or evaluated without a host.
+        call.checked_domain.take_if(|_| !at.allows_marks);
+        self.sql_call_value(call, at)
+    }
+
+    /// Resolves a call as [`Binder::sql_call`] does. Also returns the OID of the domain that its
+    /// result takes from its `arguments`, if there is one.
+    pub(super) fn call_with_domain(
+        &mut self,
+        name: &QualifiedName,
+        overloads: &[Arc<FunctionDef>],
+        arguments: &Arguments<'_>,
+        args: Vec<Expr>,
+        at: &ExprBinder<'_>,
+    ) -> SqlResult<(SqlCall, Option<u32>)> {
         let is_polymorphic =
             |def: &Arc<FunctionDef>| def.returns.ty.is_some_and(|ty| ty.is_polymorphic());
         let mut domains = Vec::new();
@@ -75,15 +94,15 @@ impl Binder<'_> {
             let inputs = arguments.exprs.iter().zip(&args);
             domains.extend(inputs.map(|(written, value)| self.domain_of(written, value, at)));
         }
-        let call = self.sql_call(name, overloads, args, arguments.notation())?;
+        let mut call = self.sql_call(name, overloads, args, arguments.notation())?;
         let mut sources = call.result_sources.iter().map(|at| domains.get(*at).copied().flatten());
-        if let Some(Some(domain)) = sources.next()
-            && sources.all(|other| other == Some(domain))
-        {
-            at.call_domains.push((name.span, domain));
+        let domain = sources.next().flatten().filter(|first| sources.all(|of| of == Some(*first)));
+        if let Some(def) = domain.and_then(|oid| self.context.catalog.user_type_by_oid(oid)) {
+            self.access.relations.definitions.push(def.version);
             self.has_unchecked_domain = true;
+            call.checked_domain = def.domain().filter(|of| !of.checks.is_empty()).map(|of| of.oid);
         }
-        self.sql_call_value(call, at)
+        Ok((call, domain))
     }
 
     fn call_domain(

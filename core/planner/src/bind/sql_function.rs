@@ -59,6 +59,9 @@ pub(super) struct SqlCall {
     pub args: Vec<Expr>,
     /// The positions of the written arguments whose common type is that of the result.
     pub result_sources: Vec<usize>,
+    /// The OID of the domain whose `CHECK` constraints the result must satisfy. The host checks
+    /// them, so the call is not inlined.
+    pub checked_domain: Option<u32>,
 }
 
 /// An unbound call in `FROM`, with the user-defined functions that match its name.
@@ -180,7 +183,7 @@ impl Binder<'_> {
         self.access.relations.definitions.push(def.version);
         self.access.relations.calls.push(def.oid);
         self.require(Requirement::Execute(def.oid));
-        Ok(SqlCall { def, args: all, result_sources })
+        Ok(SqlCall { def, args: all, result_sources, checked_domain: None })
     }
 
     /// Binds the stored default of a parameter in an empty scope. Subqueries and statement
@@ -221,9 +224,8 @@ impl Binder<'_> {
         }
         // An inlined set is collected in an array, in which arrays would merge into one.
         let is_collectible = |ty: &SqlType| !call.def.returns.is_set || ty.element().is_none();
-        let Some(ty) =
-            call.def.returns.ty.filter(|ty| is_collectible(ty) && self.may_inline(&call.def))
-        else {
+        let may_inline = call.checked_domain.is_none() && self.may_inline(&call.def);
+        let Some(ty) = call.def.returns.ty.filter(|ty| is_collectible(ty) && may_inline) else {
             return self.user_call_value(call, at);
         };
         let SqlCall { def, args, .. } = call;
@@ -336,7 +338,7 @@ impl Binder<'_> {
         alias: Option<&TableAlias>,
         with_ordinality: bool,
     ) -> SqlResult<(Logical, Scope)> {
-        if with_ordinality || !self.may_inline(&call.def) {
+        if with_ordinality || call.checked_domain.is_some() || !self.may_inline(&call.def) {
             return self.user_call_rows(call, alias, with_ordinality);
         }
         let SqlCall { def, args, .. } = call;

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::{fold, parse_name};
+use basalt_parser::{Source, fold, parse_expression, parse_name};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 use sqlparser::ast::{self, ColumnOption, GeneratedAs, GeneratedExpressionMode, Spanned};
 
 use super::constraint::draft_scope;
+use super::object_literals::StoredAs;
 use super::{Binder, ExprBinder, is_temporary};
 
 /// The name of a kind of row expression in error messages.
@@ -35,6 +36,14 @@ impl Binder<'_> {
         let mut at = ExprBinder::new(&scope, plural);
         let subqueries = self.subqueries.len();
         let mut bound = self.expr(expr, &mut at)?;
+        if bound.has_call(|of| of.result.element().unwrap_or(of.result).is_oid_alias()) {
+            // The bound form does not tell a literal from a name that is looked up at each use.
+            let text = expr.to_string();
+            let source = Source::new(&text);
+            let mut binder = self.for_stored_text(&source);
+            binder.expr(&parse_expression(&text)?, &mut ExprBinder::new(&scope, plural))?;
+            binder.check_object_literals(StoredAs::Expression)?;
+        }
         bound.rewrite(&mut |node| self.resolve_object_literal(node));
         if self.subqueries.len() > subqueries || at.reject_marks().is_err() {
             let message = format!("cannot use subquery in {singular}");

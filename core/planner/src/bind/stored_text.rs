@@ -37,6 +37,7 @@ use basalt_types::{SqlType, quote_identifier, stored_name};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
+use super::object_literals::StoredAs;
 use super::scope::{ColumnLookup, Scope};
 use super::select::{column_name, has_own_name};
 use super::{Binder, ExprBinder};
@@ -57,6 +58,7 @@ impl<'a> Binder<'a> {
         let mut binder = Binder::new(self.context, source, Vec::new());
         (binder.edits, binder.only_defines) = (Some(Vec::new()), true);
         binder.in_resolved_text = self.in_resolved_text;
+        binder.new_table.clone_from(&self.new_table);
         binder
     }
 }
@@ -97,6 +99,7 @@ impl Binder<'_> {
         let parsed = parse_expression(text)?;
         let value = binder.expr(&parsed, &mut ExprBinder::new(&scope, "DEFAULT"))?;
         binder.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
+        binder.check_object_literals(StoredAs::Text)?;
         Ok(binder.apply_edits(0..text.len()))
     }
 
@@ -218,8 +221,12 @@ impl Binder<'_> {
     /// Records an edit that replaces the names in the literal `text` at `range`, which is input of
     /// type `ty`, with OIDs. A name that is cast to `text` is looked up at each use.
     fn record_object_literal(&mut self, mut range: Range<usize>, text: &str, ty: SqlType) {
+        let is_kept =
+            |name: QualifiedName| self.is_index(&name) || self.find_relation(&name).is_none();
         if ty == SqlType::Regnamespace
-            || ty == SqlType::Regclass && parse_name(text).is_ok_and(|name| self.is_index(&name))
+            || ty == SqlType::Regclass
+                && text.parse::<u32>().is_err()
+                && parse_name(text).is_ok_and(is_kept)
         {
             // The name stays in the text. By its cast, a rename of the object can find it.
             let cast = format!("::{}", ty.info().name);
@@ -248,14 +255,11 @@ impl Binder<'_> {
         let catalog = self.context.catalog;
         let oid = match name.parse() {
             Ok(oid) => oid,
-            Err(_) if ty == SqlType::Regclass => {
-                self.find_relation(&parse_name(name).ok()?)?.id().0
-            }
-            Err(_) => catalog.object_oid(
-                ty,
-                name,
-                &self.schemas().map(str::to_owned).collect::<Vec<_>>(),
-            )?,
+            // The input function also accepts names that a statement would have to quote.
+            Err(_) => match parse_name(name).ok().filter(|_| ty == SqlType::Regclass) {
+                Some(parsed) => self.find_relation(&parsed)?.id().0,
+                None => self.named_object(name, ty)?.ok()?,
+            },
         };
         let is_table = || catalog.table(TableId(oid)).is_some();
         let exists = match ty {

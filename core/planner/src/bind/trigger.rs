@@ -23,6 +23,7 @@ use sqlparser::ast::Ident;
 
 use super::foreign_key::DmlKind;
 use super::insert::target_scope;
+use super::object_literals::StoredAs;
 use super::{Binder, ExprBinder};
 
 /// The trigger function of PostgreSQL that is not implemented.
@@ -94,6 +95,7 @@ impl Binder<'_> {
                 binder.trigger_condition(table, text).map_err(super::copy::without_position)?;
             self.adopt_requirements(&mut binder);
             check_condition(&def, table, &condition)?;
+            binder.check_object_literals(StoredAs::Text)?;
             def.condition = Some(split_trigger_condition(&binder.apply_edits(0..text.len()))?);
         }
         for (at, name) in def.columns.iter().enumerate() {

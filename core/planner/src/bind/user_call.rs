@@ -71,17 +71,22 @@ impl Binder<'_> {
     }
 
     fn user_call(&mut self, call: SqlCall, row: SqlType) -> Expr {
-        let SqlCall { def, args, .. } = call;
+        let SqlCall { def, args, checked_domain: domain, .. } = call;
         let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
         self.calls_user_code = true;
-        user_function::call(def.oid, name, args, UserBody { row, is_set: def.returns.is_set })
+        user_function::call(
+            def.oid,
+            name,
+            args,
+            UserBody { row, is_set: def.returns.is_set, domain },
+        )
     }
 
     /// Binds `pg_trigger_depth()`. Only the host of the triggers knows the answer, so it counts as
     /// user code, with the OID 0.
     pub(super) fn trigger_depth(&mut self) -> Expr {
         self.calls_user_code = true;
-        let body = UserBody { row: SqlType::Int4, is_set: false };
+        let body = UserBody { row: SqlType::Int4, is_set: false, domain: None };
         user_function::call(0, "pg_trigger_depth".into(), Vec::new(), body)
     }
 

@@ -24,6 +24,7 @@ use basalt_types::schema::{ColumnDef, TableRef, ViewDef};
 use basalt_types::{FormatSettings, stored_name};
 use sqlparser::ast::{self, Query, Statement};
 
+use super::object_literals::StoredAs;
 use super::query::{BoundQuery, as_dml};
 use super::updatable_view::{behind_barrier, reading_role};
 use super::{Binder, DEFAULT_SCHEMA, is_temporary};
@@ -104,6 +105,7 @@ impl Binder<'_> {
         if !self.param_types()?.is_empty() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }
+        self.check_object_literals(StoredAs::Text)?;
         let query = self.apply_edits(stmt.text.clone());
         let too_many = "CREATE VIEW specifies more column names than columns";
         let columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;

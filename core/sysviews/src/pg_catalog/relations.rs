@@ -612,13 +612,13 @@ fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
     ]
 }
 
-/// Returns the number of columns reported for a table. Trailing hidden columns are omitted. Other
-/// hidden columns are reported as dropped, because `pg_dump` requires consecutive column numbers.
+/// Returns the number of columns reported for a table. Trailing internal columns are omitted.
+/// Others are reported as dropped, because `pg_dump` requires consecutive column numbers.
 fn attribute_count(table: &TableDef) -> usize {
     table
         .columns
         .iter()
-        .rposition(|c| !c.hidden)
+        .rposition(|c| !c.hidden || c.is_dropped)
         .map_or(0, |last| table.column_id(last as ColumnIndex) as usize)
 }
 

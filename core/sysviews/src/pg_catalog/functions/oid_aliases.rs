@@ -73,9 +73,9 @@ impl RingFunctions<'_> {
         }
     }
 
-    /// Returns the OID that `name` has as input of the OID alias type `ty`, if it is valid.
-    pub fn object_oid(&self, ty: SqlType, name: &str) -> Option<u32> {
-        self.find(ty.info().name.strip_prefix("reg")?, name).ok()
+    /// Returns the OID that `name` has as input of the OID alias type `ty`, or the input's error.
+    pub fn object_oid(&self, ty: SqlType, name: &str) -> SqlResult<u32> {
+        self.find(ty.info().name.trim_start_matches("reg"), name)
     }
 
     /// Resolves a name as the input function of the type `reg<kind>` does.
@@ -123,6 +123,10 @@ impl RingFunctions<'_> {
         let parts = split_qualified_name(text)?;
         let found = match parts.as_slice() {
             [name] => self.resolve_unqualified(name),
+            [schema, name] | [_, schema, name] if schema == "pg_temp" => {
+                let own = self.search_path.iter().find(|schema| super::is_temporary(schema));
+                own.and_then(|schema| self.in_schema(schema, name))
+            }
             [schema, name] | [_, schema, name] => {
                 self.check_schema_usage(schema)?;
                 self.in_schema(schema, name)
