@@ -23,6 +23,7 @@
 //! | `x between a = b and c` | `x between (a = b) and c` |
 //! | `select` with an empty select list | `select from (select 1) as "?"` |
 //! | `operator(pg_catalog.=) any` | `= any` |
+//! | `rollup ((a) + 1)`, and likewise `cube` and `grouping sets` | `rollup (((a) + 1))` |
 //! | `row (a, b)` | `(a, b)` |
 //! | `(t).a`, `(t).*` | `t.a`, `t.*` |
 //! | `alter column a type text collate "C"` | `alter column a type table ("$" text collate "C")` |
@@ -164,6 +165,9 @@ fn may_trigger_rewrite(token: &Token) -> bool {
             | Keyword::ONLY
             | Keyword::EXCLUDE
             | Keyword::ROW
+            | Keyword::ROLLUP
+            | Keyword::CUBE
+            | Keyword::SETS
             | Keyword::IN
             | Keyword::VARIADIC
             | Keyword::UNION
@@ -322,6 +326,9 @@ impl<'a> TokenRewriter<'a> {
             Keyword::OPERATOR => self.operator(at),
             Keyword::EXCLUDE => self.exclude(at),
             Keyword::ROW if self.is(at + 1, &Token::LParen) => self.row(at),
+            Keyword::ROLLUP | Keyword::CUBE | Keyword::SETS if self.is(at + 1, &Token::LParen) => {
+                self.grouping_elements(at + 1);
+            }
             Keyword::VARIADIC if self.marks_variadic_argument(at) => {
                 self.insert(at + 1, vec![Token::RArrow]);
             }
@@ -900,6 +907,27 @@ impl<'a> TokenRewriter<'a> {
         });
         if has_comma {
             self.remove(at);
+        }
+    }
+
+    /// Encloses each element of the grouping list at `open` that only begins with a parenthesis,
+    /// because sqlparser takes that for the start of a list of columns.
+    fn grouping_elements(&mut self, open: usize) {
+        let Some(close) = self.closing(open) else { return };
+        let (mut start, mut depth) = (open + 1, 0usize);
+        for at in open + 1..=close {
+            if at == close || depth == 0 && self.is(at, &Token::Comma) {
+                if self.is(start, &Token::LParen) && self.closing(start) != Some(at - 1) {
+                    self.insert(start, vec![Token::LParen]);
+                    self.insert(at, vec![Token::RParen]);
+                }
+                start = at + 1;
+            }
+            match self.tokens[at] {
+                Token::LParen | Token::LBracket => depth += 1,
+                Token::RParen | Token::RBracket => depth = depth.saturating_sub(1),
+                _ => {}
+            }
         }
     }
 
