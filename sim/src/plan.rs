@@ -362,6 +362,7 @@ impl Plan {
                 self.has(Feature::Paced)
                     && (self.has(Feature::Moves) || self.has(Feature::Membership)),
             ),
+            (SetupOption::Vacancies, self.has(Feature::Membership) && self.is_one_plain_set()),
             (SetupOption::ImpatientMoves, self.has(Feature::ImpatientMoves)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
@@ -426,6 +427,11 @@ impl Plan {
     pub fn joins_late(&self, node: u16) -> bool {
         let joins = |fault: &&Fault| fault.kind == FaultKind::LateJoin;
         self.faults.iter().filter(joins).any(|fault| fault.nodes.contains(&node))
+    }
+
+    /// Returns whether all instances form one replica set, without an arbiter.
+    pub fn is_one_plain_set(&self) -> bool {
+        self.topology.tiers.is_empty() && !self.topology.has_several_sets()
     }
 
     /// Returns the instances that permanent faults make unavailable, in ascending order. The

@@ -428,6 +428,9 @@ impl RingState {
         }
         if let Some(id) = arbiter {
             self.member_mut(id)?;
+            if !self.tier_of(set).is_some_and(Tier::needs_witnesses) {
+                return Err(conflict(format!("replica set {set} no longer needs a witness")));
+            }
         }
         Ok(done_if(std::mem::replace(&mut self.replicaset_mut(set)?.arbiter, arbiter) != arbiter))
     }
@@ -822,13 +825,16 @@ impl RingState {
     }
 
     fn set_config(&mut self, key: &str, tier: &str, value: Option<&str>) -> ApplyOutcome {
-        let parameter = parameters::find(key)?;
         if !tier.is_empty() && !self.tiers.contains_key(tier) {
             return Err(SqlError::new(
                 SqlState::UndefinedObject,
                 format!("tier \"{tier}\" does not exist"),
             ));
         }
+        if key == tiers::REPLICATION_FACTOR {
+            return self.set_replication_factor(tier, value).map(done_if);
+        }
+        let parameter = parameters::find(key)?;
         if !tier.is_empty() && !parameter.is_per_tier() {
             let message = format!("parameter \"{key}\" cannot be set for a single tier");
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));

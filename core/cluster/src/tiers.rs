@@ -1,7 +1,8 @@
 //! The definitions of tiers in an instance's configuration, and their addition to the ring.
 //!
 //! Every instance may define any tier. A definition of a tier that the cluster lacks adds it, and a
-//! definition that contradicts the cluster's is refused, so a tier never changes once it exists.
+//! definition that contradicts the cluster's is refused. Only the replication factor of a tier can
+//! [change](RingState::set_replication_factor), so a definition gives just its initial value.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,10 @@ use basalt_catalog::tier::{DEFAULT_BUCKET_COUNT, Tier};
 use serde::{Deserialize, Serialize};
 
 use crate::bucket_owners::{BucketOwners, BucketRange};
+use crate::ring::RingState;
 
+/// The name under which `ALTER SYSTEM` changes the replication factor.
+pub const REPLICATION_FACTOR: &str = "replication_factor";
 /// The maximum replication factor.
 pub const REPLICATION_FACTOR_MAX: u8 = 31;
 /// The maximum number of tiers in a cluster.
@@ -21,7 +25,7 @@ const TIERS_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "the settings of a tier, such as {arbiter: true}")]
 pub struct TierDefinition {
-    /// Defaults to the replication factor of the default tier, or to 1 for a tier without buckets.
+    /// The initial value. Defaults to that of the default tier, or to 1 for a tier without buckets.
     pub replication_factor: Option<u8>,
     /// Defaults to 3,000, or to 0 for arbiters. A tier with 0 buckets stores no rows.
     pub bucket_count: Option<u16>,
@@ -88,7 +92,6 @@ impl TierDefinition {
             own.filter(|own| *own != actual).map(|own| [own.to_string(), actual.to_string()])
         }
         let keys = [
-            ("replication_factor", differs(self.replication_factor, tier.replication_factor)),
             ("bucket_count", differs(self.bucket_count, tier.buckets.count())),
             ("can_vote", differs(self.can_vote, tier.can_vote)),
             ("arbiter", differs(self.arbiter, tier.is_arbiter)),
@@ -151,6 +154,57 @@ pub fn bootstrap(
     Ok(tiers)
 }
 
+impl RingState {
+    /// Sets the replication factor of the tier `name`, or of the only tier if that is empty. Returns
+    /// whether it has changed. A higher factor leaves vacancies for joining instances.
+    ///
+    /// # Errors
+    /// `22023` for an invalid `value` or tier, and `55000` if a replica set would have to lose a
+    /// member or its witness. The operator chooses which instances to expel.
+    pub(crate) fn set_replication_factor(
+        &mut self,
+        name: &str,
+        value: Option<&str>,
+    ) -> SqlResult<bool> {
+        let factor = value.and_then(|text| text.trim().parse::<u8>().ok());
+        let Some(factor) = factor.filter(|factor| (1..=REPLICATION_FACTOR_MAX).contains(factor))
+        else {
+            let range = format!("a number from 1 to {REPLICATION_FACTOR_MAX}");
+            return Err(invalid(format!("parameter \"{REPLICATION_FACTOR}\" requires {range}")));
+        };
+        let only = self.tiers.values().next().filter(|_| self.tiers.len() == 1);
+        let Some(tier) = self.tiers.get(name).or(only) else {
+            return Err(invalid("each tier has its own replication factor".into())
+                .with_hint("Add FOR TIER with the name of the tier."));
+        };
+        if tier.is_arbiter && factor > 1 {
+            return Err(invalid(format!(
+                "tier \"{name}\" is for arbiters, which have no replicas"
+            )));
+        }
+        let changed = Tier { replication_factor: factor, ..tier.clone() };
+        for set in self.replicasets.values().filter(|set| set.tier == changed.name) {
+            let count = self.members(set.id).count();
+            let arbiter = self.arbiter_of(set.id).filter(|arbiter| arbiter.is_member());
+            let (problem, hint) = match arbiter {
+                _ if count > usize::from(factor) => {
+                    (format!("has {count} instances"), "Expel the surplus instances first.".into())
+                }
+                Some(arbiter) if !changed.needs_witnesses() => (
+                    "has a witness, which an odd replication factor does not use".into(),
+                    format!("Expel the arbiter {} first.", arbiter.name),
+                ),
+                _ => continue,
+            };
+            let message = format!("replica set \"{}\" {problem}", set.name);
+            return Err(
+                SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint)
+            );
+        }
+        Ok(self.tiers.insert(changed.name.clone(), changed.clone()) != Some(changed))
+    }
+}
+
 /// Makes `founder` the owner of all buckets of `tier` in the bucket map `buckets`.
 pub(crate) fn assign_buckets(tier: &mut Tier, founder: GroupId, buckets: &mut BucketOwners) {
     assert!(tier.founder.is_none(), "the buckets of tier {} are assigned twice", tier.name);
@@ -189,7 +243,7 @@ mod tests {
     fn invalid_and_contradictory_definitions_change_nothing() {
         let before = bootstrap("hot", &parse(r#"{"hot": {"replication_factor": 2}}"#)).unwrap();
         for (json, problem) in [
-            (r#"{"a": {}, "hot": {"replication_factor": 3}}"#, "but has replication_factor 2"),
+            (r#"{"a": {}, "hot": {"bucket_count": 3}}"#, "but has bucket_count 3000"),
             (r#"{"hot": {"arbiter": true}}"#, "but has arbiter false"),
             (r#"{"a": {"arbiter": true, "bucket_count": 5}}"#, "is for arbiters"),
             (r#"{"a": {"replication_factor": 0}}"#, "from 1 to 31"),

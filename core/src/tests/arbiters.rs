@@ -234,3 +234,35 @@ fn witness_bounds_its_wal_and_restarts_from_a_snapshot_mark() {
     world.run(Duration::from_secs(1));
     assert_eq!(world.state(ARBITER, witness), before);
 }
+
+#[test]
+fn witness_follows_changes_of_the_replication_factor() {
+    let (mut world, tiers) = (World::new(), TIERS.replace('2', "1"));
+    for (tier, dc) in [("hot", "a"), ("arbiter", "c")] {
+        world.add_in_tier(tier, &tiers, dc);
+    }
+    world.connect(0, CONN);
+    let set = |factor, scope| format!("ALTER SYSTEM SET replication_factor = {factor} {scope}");
+    world.expect(
+        0,
+        CONN,
+        &[
+            (&set(2, ""), "Add FOR TIER"),
+            (&set(2, "FOR TIER arbiter"), "is for arbiters"),
+            (&set(2, "FOR TIER hot"), "ALTER SYSTEM"),
+        ],
+    );
+    assert_eq!(world.voters(0, SET), [1]);
+    world.add_in_tier("hot", &tiers, "b");
+    world.run(Duration::from_secs(2));
+    assert_eq!(world.voters(0, SET), [1, 3, InstanceId(2).as_witness().0]);
+    world.expect(0, CONN, &[(&set(3, "FOR TIER hot"), "Expel the arbiter")]);
+
+    let uuid = world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&InstanceId(2)].uuid);
+    super::rejoin::expel(&mut world, 0, uuid);
+    world.run(Duration::from_secs(3));
+    world.expect(0, CONN, &[(&set(3, "FOR TIER hot"), "ALTER SYSTEM")]);
+    world.add_in_tier("hot", &tiers, "c");
+    world.run(Duration::from_secs(2));
+    assert_eq!(world.voters(0, SET), [1, 3, 4]);
+}

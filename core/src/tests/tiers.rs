@@ -204,8 +204,8 @@ fn unusable_tiers_and_contradictory_definitions_are_refused() {
         Some(StopReason::Rejected(reason)) => reason.clone(),
         other => panic!("{other:?}"),
     };
-    let at = world.add_in_tier("cold", r#"{"cold": {"replication_factor": 3}}"#, "b");
-    assert!(refusal(&world, at).contains("but has replication_factor 2 in the cluster"));
+    let at = world.add_in_tier("cold", r#"{"cold": {"arbiter": true}}"#, "b");
+    assert!(refusal(&world, at).contains("but has arbiter false in the cluster"));
     let at = world.add_in_tier("warm", "{}", "b");
     assert!(refusal(&world, at).contains("does not exist. Use one of cold, compute, hot"));
 
@@ -355,4 +355,44 @@ fn replica_set_that_joins_during_a_rewrite_indexes_the_new_column_type() {
         world.expect(0, CONN, &[(count, "n 100")]);
         world.check_stores();
     }
+}
+
+#[test]
+fn new_instances_fill_the_vacancies_of_a_raised_replication_factor() {
+    let (mut world, tiers) = (World::new(), r#"{"hot": {"replication_factor": 1}}"#);
+    for _ in 0..2 {
+        world.add_in_tier("hot", tiers, "a");
+    }
+    world.run(Duration::from_secs(3));
+    world.connect(0, CONN);
+    let rows = "CREATE TABLE t (k int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)";
+    world.expect(
+        0,
+        CONN,
+        &[(rows, "INSERT 0 100"), ("ALTER SYSTEM SET replication_factor = 3", "ALTER")],
+    );
+    for dc in ["b", "b", "c", "c"] {
+        world.add_in_tier("hot", tiers, dc);
+    }
+    world.run(Duration::from_secs(3));
+    assert_eq!([world.voters(0, GroupId(1)), world.voters(1, GroupId(2))], [[1, 3, 5], [2, 4, 6]]);
+    world.expect(
+        0,
+        CONN,
+        &[
+            ("ALTER SYSTEM SET replication_factor = 2", "has 3 instances"),
+            ("ALTER SYSTEM SET replication_factor = 0", "C22023"),
+            ("ALTER SYSTEM RESET replication_factor", "C22023"),
+            ("ALTER SYSTEM SET replication_factor = 4 FOR TIER warm", "C42704"),
+        ],
+    );
+    // The data center that had the only copies fails, and returns with its old configuration.
+    (0..2).for_each(|at| world.kill(at));
+    world.run(Duration::from_secs(3));
+    world.connect(2, CONN);
+    world.expect(2, CONN, &[("UPDATE t SET k = -k", "UPDATE 100")]);
+    (0..2).for_each(|at| world.start(at));
+    world.run(Duration::from_secs(3));
+    assert_eq!(world.online_count(0), 6);
+    world.check_stores();
 }

@@ -404,6 +404,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         (SetupOption::ImpatientMoves, "ALTER SYSTEM SET governor_handover_timeout = 0"),
         (SetupOption::ImpatientMoves, "ALTER SYSTEM SET leader_domain = 'dc2'"),
         (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
+        (SetupOption::Vacancies, "ALTER SYSTEM SET replication_factor = 9"),
         (SetupOption::Events, notifications::SETUP),
         (SetupOption::Statistics, statistics::SETUP),
         (SetupOption::SpreadHome, "ALTER DATABASE basalt SET basalt.replicasets = 'all'"),

@@ -26,6 +26,8 @@ pub enum SetupOption {
     SpreadHome,
     /// Puts some tables into the tier `cold`.
     ColdTables,
+    /// Raises the replication factor of the only replica set, which leaves it with vacancies.
+    Vacancies,
     /// Makes the governor migrate buckets in small batches and balance leaders often.
     MovingBuckets,
     /// Makes bucket handovers abort the transactions that use their buckets.

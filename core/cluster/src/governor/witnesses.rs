@@ -28,16 +28,24 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     let mut load: BTreeMap<InstanceId, usize> = BTreeMap::new();
     ready().filter_map(|set| set.arbiter).for_each(|id| *load.entry(id).or_default() += 1);
     for set in ready() {
-        if !ring.tier_of(set.id).is_some_and(|tier| tier.needs_witnesses())
-            || ring.arbiter_of(set.id).is_some_and(Instance::is_member)
-        {
+        if ring.arbiter_of(set.id).is_some_and(Instance::is_member) {
+            continue;
+        }
+        // After the replication factor has been raised, a first witness waits for the new members,
+        // whose failure domains it must avoid.
+        let is_wanted = ring.tier_of(set.id).is_some_and(|tier| {
+            let is_complete = ring.members(set.id).count() == usize::from(tier.replication_factor);
+            tier.needs_witnesses() && (is_complete || set.arbiter.is_some())
+        });
+        if !is_wanted && set.arbiter.is_none() {
             continue;
         }
         let is_independent = |arbiter: &&&Instance| {
             !ring.members(set.id).any(|own| own.failure_domain.overlaps(&arbiter.failure_domain))
         };
         let with_load = |arbiter: &&Instance| (load.get(&arbiter.id).map_or(0, |n| *n), arbiter.id);
-        let best = arbiters.iter().filter(is_independent).map(with_load).min();
+        let best =
+            arbiters.iter().filter(is_independent).map(with_load).min().filter(|_| is_wanted);
         let arbiter = best.filter(|(load, _)| *load < WITNESSES_PER_ARBITER_MAX).map(|(_, id)| id);
         if arbiter != set.arbiter {
             arbiter.into_iter().for_each(|id| *load.entry(id).or_default() += 1);
