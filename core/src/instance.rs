@@ -292,7 +292,7 @@ impl Instance {
                 }
             }
             Body::Join(join) if matches!(state.phase, Phase::Booting | Phase::Joining) => {
-                let reply = JoinReply::RetryLater(state.join_deferral_reason(&join).into());
+                let reply = state.defer_join(&join);
                 state.send(from, Lane::Fast, Body::JoinReply(reply));
             }
             Body::Join(join) => {

@@ -435,7 +435,9 @@ impl Inspectable for Basalt {
 pub(crate) fn config(identity: &NodeConfig) -> Config {
     let address = identity.address.0.to_string();
     let others = identity.peers.iter().filter(|peer| **peer != identity.address);
-    let peers = if identity.may_bootstrap {
+    let peers = if !identity.common_peers.is_empty() {
+        identity.common_peers.iter().map(|peer| peer.0.to_string()).collect()
+    } else if identity.may_bootstrap {
         vec![address.clone()]
     } else {
         others.map(|peer| peer.0.to_string()).collect()

@@ -36,6 +36,9 @@ pub struct NodeConfig {
     /// This is always true in a single-instance cluster. Otherwise it is true for the first
     /// instance until the cluster is set up or, in some plans, until its disk is wiped.
     pub may_bootstrap: bool,
+    /// The list of peers that all instances share during the setup, so that they must agree on a
+    /// founder. If it is not empty, it overrides `peers` and `may_bootstrap`.
+    pub common_peers: Vec<PeerAddr>,
     /// Whether the instance runs the new release of a rolling upgrade.
     pub is_upgraded: bool,
     pub limits: LimitOverrides,

@@ -5,6 +5,8 @@
 //!      │ no                     │ corrupt or missing, and peers are known: rejoin as a new
 //!      │                        ▼ instance and quarantine the remaining data
 //!      ├─ peers are given ──> join ──> first WAL write ──> identity ──> run, with empty groups
+//!      │                        │ this is the first of the peers, and all of them are new
+//!      │                        ▼
 //!      └─ no peers ──> bootstrap a cluster ──> first WAL write ──> identity ──> run
 //! ```
 //! The identity file is written last. A crash before that leaves a directory that is initialized
@@ -80,9 +82,11 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
             if instance.borrow().has_configured_peers() {
                 instance.borrow_mut().membership.peer_file.clear_addresses();
             }
+            let is_new = !instance.borrow().membership.peer_file.had_others();
+            instance.borrow_mut().membership.is_new = is_new;
             let identity = match should_bootstrap(instance) {
                 // The identity was lost, but the old cluster may still be running.
-                true if instance.borrow().membership.peer_file.had_others() => {
+                true if !is_new => {
                     return Err(BootError::Stop(StopReason::NeedsPeer(NO_PEERS_ERROR.into())));
                 }
                 true => bootstrap_identity(instance)?,
@@ -269,7 +273,7 @@ async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError>
 ///
 /// # Errors
 /// The configured tiers are invalid, which must be found before the data directory is initialized.
-fn bootstrap_identity(instance: &InstanceHandle) -> Result<Identity, BootError> {
+pub(super) fn bootstrap_identity(instance: &InstanceHandle) -> Result<Identity, BootError> {
     let state = &mut *instance.borrow_mut();
     basalt_cluster::tiers::bootstrap(&state.config.tier, &state.config.bootstrap_tiers())
         .map_err(|error| BootError::Stop(StopReason::Rejected(error.message)))?;

@@ -1,12 +1,17 @@
 //! The client side of joining a cluster.
+//!
+//! New instances with identical settings would wait for each other. The first in their common list
+//! of peers therefore bootstraps the cluster, once every other one has answered that it is new too.
+//! A majority would not do, because the silent peer may be the one that has the data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_runtime::{Lane, PeerAddr, StopReason};
 
 use super::boot_error::BootError;
 use super::discovery::WARNING_PERIOD;
 use super::identity::Identity;
+use super::instance_startup::bootstrap_identity;
 use super::phase::Phase;
 use crate::config::Config;
 use crate::rpc::message::{Body, Join, JoinReply};
@@ -17,7 +22,8 @@ const JOIN_REPLIES_MAX: usize = 16;
 
 /// Sends join requests to the peers in round-robin order until the cluster admits this instance as
 /// `uuid`, and returns the assigned identity. `replaces` is the instance's previous UUID, if it
-/// lost its data. Fails only if the cluster refuses permanently.
+/// lost its data. Returns the identity of a founder if the peers have no cluster either. Fails only
+/// if the cluster refuses permanently.
 pub async fn join(
     instance: &InstanceHandle,
     uuid: uuid::Uuid,
@@ -35,8 +41,13 @@ pub async fn join(
     let mut redirect: Option<String> = None;
     let mut progress = JoinProgress::default();
     let mut last_warning = instance.borrow().now.mono;
+    // The peers that have reported in this round of requests that they are new.
+    let mut new_peers = BTreeSet::new();
     loop {
         let address = redirect.take().unwrap_or_else(|| {
+            if next % peers.len() == 0 {
+                new_peers.clear();
+            }
             next += 1;
             peers[(next - 1) % peers.len()].clone()
         });
@@ -99,10 +110,27 @@ pub async fn join(
                 JoinReply::RetryLater(reason) => {
                     progress.0.insert(address.clone(), format!("says \"{reason}\""));
                 }
+                JoinReply::Unjoined { uuid, address, peers: listed } => {
+                    let is_same_list = listed == instance.borrow().config.peers;
+                    let other_list =
+                        if is_same_list { "" } else { ", with a different --peer list" };
+                    if let Some(status) = progress.0.get_mut(&address) {
+                        *status = format!("is also waiting to join a cluster{other_list}");
+                    }
+                    new_peers.extend((is_same_list && uuid == request.uuid).then_some(address));
+                }
                 JoinReply::Refused(reason) => {
                     return Err(BootError::Stop(StopReason::Rejected(reason)));
                 }
             }
+        }
+        if instance.borrow().may_found_cluster()
+            && peers.iter().all(|peer| new_peers.contains(peer))
+        {
+            basalt_runtime::sometimes!("boot: new peers agree on a founder");
+            tracing::info!("all peers are new: bootstrapping a cluster");
+            instance.borrow_mut().phase = Phase::Booting;
+            return bootstrap_identity(instance);
         }
     }
 }
@@ -117,7 +145,8 @@ impl std::fmt::Display for JoinProgress {
         for (address, status) in &self.0 {
             write!(f, "; {address} {status}")?;
         }
-        f.write_str("; --peer must list a running member of the cluster")
+        f.write_str("; --peer must list a running member of the cluster, or be the same list of their advertised \
+             addresses on all instances of a new one")
     }
 }
 
@@ -140,16 +169,25 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
 }
 
 impl State {
-    /// Returns the reason that the request `join` must be retried later, for use while this
-    /// instance is not yet a cluster member itself and so cannot admit others.
-    pub fn join_deferral_reason(&self, join: &Join) -> &'static str {
-        if join.address == self.config.address {
+    /// Returns whether this instance is new, and is the first of its own peers.
+    fn may_found_cluster(&self) -> bool {
+        self.membership.is_new && self.config.peers.first() == Some(&self.config.address)
+    }
+
+    /// Returns the reply to the request `join` while this instance is not yet a cluster member itself
+    /// and so cannot admit others.
+    pub fn defer_join(&self, join: &Join) -> JoinReply {
+        let reason = if join.address == self.config.address {
             "the peer address is the joining instance's own"
-        } else if self.phase == Phase::Joining {
-            "the peer is also waiting to join a cluster"
-        } else {
+        } else if self.phase != Phase::Joining || self.membership.identity.is_some() {
             "the peer is starting up"
-        }
+        } else if self.membership.is_new {
+            let (address, peers) = (self.config.address.clone(), self.config.peers.clone());
+            return JoinReply::Unjoined { uuid: join.uuid, address, peers };
+        } else {
+            "the peer has lost its data, and is waiting to rejoin its cluster"
+        };
+        JoinReply::RetryLater(reason.into())
     }
 
     /// Buffers a reply to this instance's join request. Replies that arrive after joining are

@@ -95,6 +95,9 @@ pub enum JoinReply {
     Refused(String),
     /// A temporary rejection, with the reason. The sender should retry.
     RetryLater(String),
+    /// The responder at `address` has never been in a cluster, and waits to join one through `peers`.
+    /// `uuid` is that of the request.
+    Unjoined { uuid: Uuid, address: String, peers: Vec<String> },
 }
 
 impl JoinReply {
@@ -135,6 +138,12 @@ impl JoinReply {
                 w.u8(4);
                 w.str(reason);
             }
+            JoinReply::Unjoined { uuid, address, peers } => {
+                w.u8(5);
+                uuid.write(w);
+                w.str(address);
+                peers.write(w);
+            }
         }
     }
 
@@ -153,6 +162,11 @@ impl JoinReply {
             2 => JoinReply::Redirect(r.option(Reader::string)?),
             3 => JoinReply::Refused(r.string()?),
             4 => JoinReply::RetryLater(r.string()?),
+            5 => JoinReply::Unjoined {
+                uuid: Wire::read(r)?,
+                address: r.string()?,
+                peers: Wire::read(r)?,
+            },
             tag => return r.unknown_tag(tag),
         })
     }

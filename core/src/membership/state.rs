@@ -38,6 +38,8 @@ pub struct MembershipState {
     pub peer_file: PeerFile,
     pub format_file: FormatFile,
     pub reports: ReportState,
+    /// Whether the instance started with no trace of a cluster in its data directory.
+    pub is_new: bool,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,
     /// The latest request of each instance that waits to be admitted by this one.

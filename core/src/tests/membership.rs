@@ -117,3 +117,44 @@ fn new_replica_set_leader_is_found_while_ring_has_no_leader() {
     world.transfer_leadership(GroupId(1), 3 - first - second);
     assert!(world.returns(3, CONN, "select * from t", "SELECT 2"), "{:?}", world.response(3, CONN));
 }
+
+/// Adds a new instance that has the first three addresses as its peers.
+fn add_with_common_peers(world: &mut World) {
+    world.add_with(|config| {
+        config.peers = (1..=3).map(|number| format!("i{number}:3301")).collect();
+        config.replication_factor = 3;
+    });
+}
+
+#[test]
+fn new_instances_with_the_same_peers_found_one_cluster_once_all_have_answered() {
+    let mut world = World::new();
+    let has_identity = |world: &World, at| world.state(at, |s| s.membership.identity.is_some());
+    (0..3).for_each(|_| add_with_common_peers(&mut world));
+    world.kill(2);
+    world.run(Duration::from_secs(5));
+    assert!(!has_identity(&world, 0) && !has_identity(&world, 1));
+    world.start(2);
+    world.run(Duration::from_secs(5));
+    assert_eq!(world.voters(0, GroupId::FIRST), [1, 2, 3]);
+
+    // Two instances lose their disks, and the one with the data is down at first.
+    (0..3).for_each(|at| world.kill(at));
+    for at in 0..2 {
+        world.nodes[at].disk = ModelDisk::default();
+        world.start(at);
+    }
+    world.run(Duration::from_secs(5));
+    world.start(2);
+    world.run(Duration::from_secs(5));
+    assert!(!has_identity(&world, 0) && !has_identity(&world, 1));
+}
+
+#[test]
+fn new_instances_with_different_peers_found_no_cluster() {
+    let mut world = World::new();
+    (0..2).for_each(|_| add_with_common_peers(&mut world));
+    world.add_with(|config| config.peers = vec!["i1:3301".into(), "elsewhere:3301".into()]);
+    world.run(Duration::from_secs(5));
+    assert!(world.state(0, |state| state.membership.identity.is_none()));
+}

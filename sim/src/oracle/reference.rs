@@ -58,6 +58,7 @@ impl Reference {
             has_arbiter: false,
             one_in_each_dc: true,
             may_bootstrap: true,
+            common_peers: Vec::new(),
             is_upgraded: false,
             // The default segment would take longer to allocate than the program takes to run.
             limits: BTreeMap::from([(Limit::WalSegmentBytes, 1 << 20)]),

@@ -493,6 +493,10 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
     let count = plan.topology.nodes.len() as u16;
     let peers: Vec<PeerAddr> = (1..=count).map(|k| PeerAddr::new(format!("n{k}:3301"))).collect();
     let archive = Archive::default();
+    // The others then join in any order, which would matter for several replica sets.
+    let has_common_peers = plan.is_one_plain_set()
+        && !plan.has(Feature::LoneFounder)
+        && !(0..count).any(|node| plan.joins_late(node));
     (0..count)
         .zip(&plan.topology.nodes)
         .map(|(node, dc)| NodeConfig {
@@ -506,6 +510,7 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             has_arbiter: plan.topology.has_arbiter(),
             one_in_each_dc: plan.topology.has_one_in_each_dc(),
             may_bootstrap: node == 0,
+            common_peers: if has_common_peers { peers.clone() } else { Vec::new() },
             is_upgraded: false,
             limits: plan.limits.clone(),
 

@@ -372,6 +372,7 @@ impl World<'_> {
             // From now on, the bootstrap instance also restarts with the full peer list.
             for host in &mut self.hosts {
                 host.config.may_bootstrap = host.config.peers.len() == 1;
+                host.config.common_peers.clear();
             }
         }
         for (k, fault) in self.plan.faults.iter().enumerate() {
