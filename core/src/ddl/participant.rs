@@ -21,7 +21,7 @@ use basalt_shard::table_locks::TableRequest;
 use basalt_shard::transactions::transaction_lost;
 use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{RowRef, RowWrite};
 
@@ -258,8 +258,20 @@ impl State {
             }));
             state.tables.insert(draft.id);
         }
+        let has_built_index = definitions().any(|(one, draft)| {
+            let is_added = |committed: &TableRef| {
+                draft.indexes.iter().any(|index| !committed.has_index(index.id))
+            };
+            !draft.is_cold()
+                && one.committed.as_ref().is_some_and(is_added)
+                && shard.store.table_keys(draft.id) > 0
+        });
         if !self.propose_draft_change(id, state, ops)? {
             return Ok(false);
+        }
+        // The build was admitted on an estimate. The rollback frees an index that has proved too large.
+        if has_built_index && self.memory_use().available(MemoryDemand::Growth) == 0 {
+            self.admit(MemoryRequest { bytes: 1, demand: MemoryDemand::Growth })?;
         }
         for Installation { table, draft, .. } in tables {
             if !self.transactions.set_draft_definition(id, *table, draft.as_ref())? {
@@ -285,7 +297,7 @@ impl State {
             return Ok(true);
         }
         let index_bytes = |op: &StorageOp| match op {
-            StorageOp::BuildIndex { table, .. } => shard.store.index_bytes(table.id),
+            StorageOp::BuildIndex { table, index } => shard.store.index_bytes(table, *index),
             _ => 0,
         };
         let bytes: u64 = ops.iter().map(index_bytes).sum();

@@ -179,3 +179,22 @@ fn the_variables_of_a_call_stack_count_toward_the_memory_of_a_statement() {
     world.expect(0, CONN, &[(replace, "DO")]);
     assert_eq!(world.state(0, |state| state.query.resources.memory.used()), 0);
 }
+
+#[test]
+fn an_index_that_does_not_fit_fails_and_leaves_room_for_writes() {
+    // In the second case, the sample has only the short values.
+    for short_rows in [0, 2_000] {
+        let mut world = instance_with(1 << 30);
+        let rows = format!(
+            "create table t (id int primary key, v text) distributed globally;
+            insert into t select g, g || repeat(md5(g::text), case when g > {short_rows} then 60 else 0 end)
+            from generate_series(1, 4000) g"
+        );
+        world.expect(0, CONN, &[(&rows, "INSERT 0 4000")]);
+        set_memory(&world, 0, (world.state(0, State::counted_bytes) + (2 << 20)) / 85 * 100);
+        let insert = "insert into t values (0, '')";
+        world.expect(0, CONN, &[("create index on t (v)", "C53200"), (insert, "INSERT 0 1")]);
+        world.expect(0, CONN, &[("create index on t (id desc)", "CREATE INDEX")]);
+        world.check_stores();
+    }
+}

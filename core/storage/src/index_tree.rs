@@ -22,7 +22,7 @@ pub struct IndexTree {
 
 impl IndexTree {
     /// The size of a queued entry in bytes, apart from a key that is too long to be inline.
-    pub const QUEUED_ENTRY_BYTES: u64 = size_of::<(Key, IndexEntry)>() as u64;
+    const QUEUED_ENTRY_BYTES: u64 = size_of::<(Key, IndexEntry)>() as u64;
 
     pub fn bytes(&self) -> u64 {
         self.entries.bytes() + self.queued_bytes
@@ -141,6 +141,7 @@ fn first_reference(bucket: BucketId, primary_key: &[u8]) -> IndexEntry {
     IndexEntry { bucket, primary_key_bytes, versions: 1 }
 }
 
-fn queued_bytes(key: &Key) -> u64 {
+/// Returns the memory of a queued entry with `key`, in bytes.
+pub(crate) fn queued_bytes(key: &Key) -> u64 {
     IndexTree::QUEUED_ENTRY_BYTES + key.heap_bytes()
 }

@@ -35,7 +35,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
-use basalt_runtime::memory::allocation_bytes;
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
@@ -52,13 +51,9 @@ use super::version::{AsOf, VersionRef};
 use crate::changed_keys::{ChangeRecorder, ChangeTracker};
 use crate::deque::SegmentedQueue;
 use crate::detached_bucket::DetachedBucket;
-use crate::index_tree::IndexTree;
 use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::VersionChain;
 use crate::ordered_map::KeyRange;
-
-/// The assumed size of an index key in bytes, for memory estimates.
-const INDEX_KEY_BYTES: usize = 32;
 
 /// A key written by a log entry, as queued for rollback, read validation and garbage collection.
 #[derive(Clone, Debug)]
@@ -559,11 +554,11 @@ impl Store {
         self.queue_free_indexes(table, removed.flatten().into_iter());
     }
 
-    /// Estimates the bytes that the build of an index on `table` needs, for admission control.
-    pub fn index_bytes(&self, table: TableId) -> u64 {
-        let entry = IndexTree::QUEUED_ENTRY_BYTES + allocation_bytes(INDEX_KEY_BYTES);
-        let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
-        buckets.map(|(_, tree)| tree.len() as u64).sum::<u64>() * entry
+    /// Estimates the bytes that the build of `index`, of the future definition `table`, needs.
+    pub fn index_bytes(&self, table: &TableRef, index: IndexId) -> u64 {
+        let index = table.indexes.iter().find(|def| def.id == index);
+        let found = self.tables.get(&table.id).zip(index);
+        found.map_or(0, |(stored, index)| stored.estimate_index_bytes(table, index))
     }
 
     pub fn table(&self, table: TableId) -> Option<&TableRef> {

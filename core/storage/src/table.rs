@@ -18,6 +18,7 @@ use super::version::{AsOf, Version, VersionRef};
 use crate::bucket_trees::SparseBuckets;
 use crate::cold::{ColdTable, SpilledWrites};
 use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
+use crate::index_tree::queued_bytes;
 use crate::inline_key::{Key, KeyRef};
 use crate::key_directory::{BackfillProgress, KeyDirectory};
 use crate::mvcc_tree::{MvccTree, VersionChain};
@@ -401,6 +402,30 @@ impl Table {
         let index = SecondaryIndex::new(def, index);
         self.backfill = Some(IndexBackfill { index, progress: BackfillProgress::NotStarted });
         self.match_cold_indexes();
+    }
+
+    /// Estimates the bytes that the backfill of `index` needs at its peak, from the keys of a sample
+    /// of the rows. `def` is the definition that has the index.
+    pub fn estimate_index_bytes(&self, def: &TableRef, index: &IndexDef) -> u64 {
+        const SAMPLED_ROWS: usize = 256;
+        const SAMPLED_BYTES_MAX: usize = 256 << 10;
+        let (index, layout) = (SecondaryIndex::new(def, index), RowLayout::new(&def.columns, 0));
+        let trees: Vec<_> = self.buckets().map(|(_, tree)| tree).collect();
+        // Buckets are chosen by a hash, so any of them are a fair sample.
+        let per_bucket = SAMPLED_ROWS.div_ceil(trees.len().max(1));
+        let chains = trees.iter().flat_map(|tree| tree.range(ALL_KEYS).take(per_bucket));
+        let (mut count, mut row_bytes, mut entry_bytes) = (0, 0, 0);
+        for (key, chain) in chains.take(SAMPLED_ROWS) {
+            if let Some(row) = chain.versions().find_map(|version| version.row) {
+                let keys = index.keys_of(&layout, row, &key.to_vec());
+                entry_bytes += keys.map(|key| queued_bytes(&Key::new(&key))).sum::<u64>();
+                (count, row_bytes) = (count + 1, row_bytes + row.len());
+            }
+            if row_bytes > SAMPLED_BYTES_MAX {
+                break;
+            }
+        }
+        entry_bytes * trees.iter().map(|tree| tree.len() as u64).sum::<u64>() / count.max(1)
     }
 
     /// Returns the index backfill in progress, if any.
