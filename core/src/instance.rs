@@ -31,7 +31,7 @@ use crate::plugin;
 use crate::rebalance::{destination, founding, handover};
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
-use crate::rpc::message::{Body, JoinReply, Msg, Response, ResponseKind};
+use crate::rpc::message::{Body, Msg, Response, ResponseKind};
 use crate::rpc::relay_state::Interest;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, deadlocks, in_doubt};

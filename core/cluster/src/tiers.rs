@@ -155,8 +155,8 @@ pub fn bootstrap(
 }
 
 impl RingState {
-    /// Sets the replication factor of the tier `name`, or of the only tier if that is empty. Returns
-    /// whether it has changed. A higher factor leaves vacancies for joining instances.
+    /// Sets the replication factor of the tier `name`, or of the only tier if that is empty.
+    /// Returns whether it has changed. A higher factor leaves vacancies for joining instances.
     ///
     /// # Errors
     /// `22023` for an invalid `value` or tier, and `55000` if a replica set would have to lose a

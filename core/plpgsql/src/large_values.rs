@@ -8,7 +8,8 @@ use basalt_base::SqlResult;
 use basalt_exec::Memory;
 use basalt_types::Datum;
 
-/// The size in bytes from which a value is charged. The limit on the depth of calls bounds the rest.
+/// The size in bytes from which a value is charged. The limit on the depth of calls bounds the
+/// rest.
 pub const LARGE_BYTES: usize = 8 << 10;
 
 /// The large values that the variables of a call stack have had, each with its size in bytes.

@@ -584,6 +584,10 @@ impl Transactions {
         self.open.get(&id).is_some_and(|open| is_large(open))
     }
 
+    fn each_open(&self) -> impl Iterator<Item = (&TransactionId, &OpenTransaction)> {
+        self.open.iter().map(|(id, open)| (id, &**open))
+    }
+
     /// Returns the tables that a transaction has used.
     pub fn tables_of(&self, id: TransactionId) -> BTreeSet<TableId> {
         self.open
@@ -611,15 +615,15 @@ impl Transactions {
     /// Closes the transactions that did not start in the given leader term. With `None`, only those
     /// that were opened on a follower remain.
     pub fn retain_term(&mut self, leader_term: Option<Term>) {
-        let is_old = |(_, open): &(&TransactionId, &Box<OpenTransaction>)| open.term != leader_term;
-        let old: Vec<TransactionId> = self.open.iter().filter(is_old).map(|(id, _)| *id).collect();
+        let is_old = |(_, open): &(&TransactionId, &OpenTransaction)| open.term != leader_term;
+        let old: Vec<TransactionId> = self.each_open().filter(is_old).map(|(id, _)| *id).collect();
         old.into_iter().for_each(|id| self.close(id));
     }
 
     /// Returns the transactions that hold row locks, with the tables they have written to.
     pub fn lock_holders(&self) -> Vec<LockHolder> {
-        let holding = self.open.iter().filter(|(id, _)| self.locks.held_by(**id) > 0);
-        let holder = |(id, open): (&TransactionId, &Box<OpenTransaction>)| LockHolder {
+        let holding = self.each_open().filter(|(id, _)| self.locks.held_by(**id) > 0);
+        let holder = |(id, open): (&TransactionId, &OpenTransaction)| LockHolder {
             transaction: *id,
             tables: open
                 .writes

@@ -269,7 +269,8 @@ impl State {
         if !self.propose_draft_change(id, state, ops)? {
             return Ok(false);
         }
-        // The build was admitted on an estimate. The rollback frees an index that has proved too large.
+        // The build was admitted on an estimate. The rollback frees an index that has proved too
+        // large.
         if has_built_index && self.memory_use().available(MemoryDemand::Growth) == 0 {
             self.admit(MemoryRequest { bytes: 1, demand: MemoryDemand::Growth })?;
         }

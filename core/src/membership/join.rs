@@ -174,8 +174,8 @@ impl State {
         self.membership.is_new && self.config.peers.first() == Some(&self.config.address)
     }
 
-    /// Returns the reply to the request `join` while this instance is not yet a cluster member itself
-    /// and so cannot admit others.
+    /// Returns the reply to the request `join` while this instance is not yet a cluster member
+    /// itself and so cannot admit others.
     pub fn defer_join(&self, join: &Join) -> JoinReply {
         let reason = if join.address == self.config.address {
             "the peer address is the joining instance's own"

@@ -95,8 +95,8 @@ pub enum JoinReply {
     Refused(String),
     /// A temporary rejection, with the reason. The sender should retry.
     RetryLater(String),
-    /// The responder at `address` has never been in a cluster, and waits to join one through `peers`.
-    /// `uuid` is that of the request.
+    /// The responder at `address` has never been in a cluster, and waits to join one through
+    /// `peers`. `uuid` is that of the request.
     Unjoined { uuid: Uuid, address: String, peers: Vec<String> },
 }
 

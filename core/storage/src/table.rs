@@ -404,8 +404,8 @@ impl Table {
         self.match_cold_indexes();
     }
 
-    /// Estimates the bytes that the backfill of `index` needs at its peak, from the keys of a sample
-    /// of the rows. `def` is the definition that has the index.
+    /// Estimates the bytes that the backfill of `index` needs at its peak, from the keys of a
+    /// sample of the rows. `def` is the definition that has the index.
     pub fn estimate_index_bytes(&self, def: &TableRef, index: &IndexDef) -> u64 {
         const SAMPLED_ROWS: usize = 256;
         const SAMPLED_BYTES_MAX: usize = 256 << 10;

@@ -176,6 +176,14 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("expelled", Body::CommandReply { request: 1, outcome: Ok("i2".into()) }),
         ("not-expelled", Body::CommandReply { request: 1, outcome: Err(expel_error) }),
         ("join-later", Body::JoinReply(JoinReply::RetryLater("not yet".into()))),
+        (
+            "join-unjoined",
+            Body::JoinReply(JoinReply::Unjoined {
+                uuid: Default::default(),
+                address: "h:2".into(),
+                peers: vec!["h:1".into(), "h:2".into()],
+            }),
+        ),
     ]
 }
 

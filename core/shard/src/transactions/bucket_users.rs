@@ -62,13 +62,13 @@ impl Transactions {
         buckets: &BTreeSet<BucketId>,
         also: AlsoAffected,
     ) -> Vec<BucketUser> {
-        let is_affected = |(id, open): &(&TransactionId, &Box<OpenTransaction>)| {
+        let is_affected = |(id, open): &(&TransactionId, &OpenTransaction)| {
             also == AlsoAffected::All
                 || also == AlsoAffected::Serializable && !open.is_read_committed
                 || open.uses_any(buckets)
                 || self.has_locks_in(**id, buckets)
         };
-        let open = self.open.iter().filter(is_affected).map(|(id, open)| BucketUser {
+        let open = self.each_open().filter(is_affected).map(|(id, open)| BucketUser {
             id: *id,
             since: Some(open.opened_at),
             is_abortable: !open.draft.pins_buckets,

@@ -143,7 +143,7 @@ impl Transactions {
         table: TableId,
         mode: TableLockMode,
     ) -> impl Iterator<Item = TransactionId> {
-        let conflicts = move |(other, open): &(&TransactionId, &Box<OpenTransaction>)| {
+        let conflicts = move |(other, open): &(&TransactionId, &OpenTransaction)| {
             // An installed definition also creates a table in the write buffer.
             let is_only_installed =
                 open.draft.contains(table) && open.writes.table_keys(table) == 0;
@@ -162,7 +162,7 @@ impl Transactions {
             };
             **other != id && held.conflicts_with(mode)
         };
-        self.open.iter().filter(conflicts).map(|(other, _)| *other)
+        self.each_open().filter(conflicts).map(|(other, _)| *other)
     }
 }
 
