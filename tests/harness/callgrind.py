@@ -11,10 +11,10 @@ def under_callgrind(binary, directory):
     options = f"-q --tool=callgrind --instr-atstart=no --callgrind-out-file={directory}/counts"
     # Timers make the server read the allocator's statistics and sample its tables, so these would
     # count as often as the run is slow.
-    options += " --toggle-collect=_rjem_mallctl '--toggle-collect=*refresh::analyze_locally*'"
+    options += " --toggle-collect=_rjem_mallctl --toggle-collect=*refresh::analyze_locally*"
     options += " --collect-atstart=yes"
     script.write_text(
-        "#!/bin/sh\n"
+        "#!/bin/sh -f\n"
         f'[ "$1" = run ] && counter="taskset -c {core} valgrind {options}"\n'
         f'exec $counter {shlex.quote(str(binary))} "$@"\n'
     )
