@@ -22,6 +22,7 @@
 //! | [`feed_position`] | the positions in the change feed that clients see |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
+//! | `replication_factor` | the only change of an existing tier |
 //! | [`homes`] | the buckets that keep the tables of a database together |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
@@ -55,6 +56,7 @@ pub mod parameters;
 pub mod password;
 pub mod placement;
 pub mod replication_activity;
+mod replication_factor;
 pub mod ring;
 pub mod ring_entry;
 mod slot_entry;

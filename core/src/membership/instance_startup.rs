@@ -90,7 +90,10 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
                     return Err(BootError::Stop(StopReason::NeedsPeer(NO_PEERS_ERROR.into())));
                 }
                 true => bootstrap_identity(instance)?,
-                false => join(instance, joining_uuid(instance, &disk).await?, None).await?,
+                false => match join(instance, joining_uuid(instance, &disk).await?, None).await? {
+                    Some(identity) => identity,
+                    None => bootstrap_identity(instance)?,
+                },
             };
             initialize(instance, &disk, identity).await?;
         }
@@ -101,6 +104,7 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
 
             let uuid = instance.borrow_mut().random_uuid();
             let identity = join(instance, uuid, old.map(|old| old.uuid)).await?;
+            let identity = identity.expect("an instance that has had data never bootstraps");
             initialize(instance, &disk, identity).await?;
         }
         Err(BootError::Corrupt(detail)) => {
@@ -273,7 +277,7 @@ async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError>
 ///
 /// # Errors
 /// The configured tiers are invalid, which must be found before the data directory is initialized.
-pub(super) fn bootstrap_identity(instance: &InstanceHandle) -> Result<Identity, BootError> {
+fn bootstrap_identity(instance: &InstanceHandle) -> Result<Identity, BootError> {
     let state = &mut *instance.borrow_mut();
     basalt_cluster::tiers::bootstrap(&state.config.tier, &state.config.bootstrap_tiers())
         .map_err(|error| BootError::Stop(StopReason::Rejected(error.message)))?;

@@ -11,7 +11,6 @@ use basalt_runtime::{Lane, PeerAddr, StopReason};
 use super::boot_error::BootError;
 use super::discovery::WARNING_PERIOD;
 use super::identity::Identity;
-use super::instance_startup::bootstrap_identity;
 use super::phase::Phase;
 use crate::config::Config;
 use crate::rpc::message::{Body, Join, JoinReply};
@@ -22,13 +21,13 @@ const JOIN_REPLIES_MAX: usize = 16;
 
 /// Sends join requests to the peers in round-robin order until the cluster admits this instance as
 /// `uuid`, and returns the assigned identity. `replaces` is the instance's previous UUID, if it
-/// lost its data. Returns the identity of a founder if the peers have no cluster either. Fails only
+/// lost its data. Returns `None` if this instance is to bootstrap the cluster instead. Fails only
 /// if the cluster refuses permanently.
 pub async fn join(
     instance: &InstanceHandle,
     uuid: uuid::Uuid,
     replaces: Option<uuid::Uuid>,
-) -> Result<Identity, BootError> {
+) -> Result<Option<Identity>, BootError> {
     let (request, peers) = {
         let mut state = instance.borrow_mut();
         state.phase = Phase::Joining;
@@ -87,7 +86,7 @@ pub async fn join(
                     for (id, address) in addresses {
                         instance.borrow_mut().learn_address(id, &PeerAddr::new(address));
                     }
-                    return Ok(Identity {
+                    return Ok(Some(Identity {
                         cluster,
                         uuid,
                         id,
@@ -95,7 +94,7 @@ pub async fn join(
                         ring_founder,
                         group_founder,
                         name,
-                    });
+                    }));
                 }
                 JoinReply::Redirect(leader) => {
                     let reason = match &leader {
@@ -130,7 +129,7 @@ pub async fn join(
             basalt_runtime::sometimes!("boot: new peers agree on a founder");
             tracing::info!("all peers are new: bootstrapping a cluster");
             instance.borrow_mut().phase = Phase::Booting;
-            return bootstrap_identity(instance);
+            return Ok(None);
         }
     }
 }
