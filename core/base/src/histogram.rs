@@ -22,7 +22,8 @@ impl Histogram {
     /// Records one duration.
     pub fn observe(&mut self, time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
+        // Most statements end in the turn in which they began.
+        let bucket = if us == 0 { 0 } else { BOUNDS_US.partition_point(|bound| *bound < us) };
         if let Some(count) = self.buckets.get_mut(bucket) {
             *count += 1;
         }

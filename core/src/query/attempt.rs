@@ -1,6 +1,5 @@
 //! One attempt at executing a statement locally: its inputs, snapshot and progress.
 
-use crate::txn::table_admission;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::task::Poll;
@@ -370,8 +369,8 @@ impl State {
     /// Returns whether a table lock that was taken during the attempt forbids its writes.
     pub fn is_locked_out(&self, attempt: &StatementAttempt<'_>) -> bool {
         let reached = attempt.statement.side_effects.reached_tables.borrow();
-        let uses = table_admission::uses_of(&attempt.statement.prepared.access, &reached);
-        self.blocked_table(attempt.transaction.map(|progress| progress.id), uses).is_some()
+        let transaction = attempt.transaction.map(|progress| progress.id);
+        self.waits_for_table(transaction, &attempt.statement.prepared.access, &reached)
     }
 
     /// Admits `attempt` to the partitions that it has reached since the last call. Returns the

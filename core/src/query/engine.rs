@@ -48,7 +48,7 @@ use crate::monitor::signals;
 use crate::rpc::notifications;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, deferred_fk, definitions, exported_snapshot, table_admission};
+use crate::txn::{commit, deferred_fk, definitions, exported_snapshot};
 use crate::wait::{boxed, next_turn};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -463,12 +463,7 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
         && exported_snapshot::pending_export(call).is_none()
         && !needs_admission(call)
         && !may_overtake_releases(state, prepared)
-        && state
-            .blocked_table(
-                transaction.map(|own| own.id()),
-                table_admission::uses_of(&prepared.access, &reached),
-            )
-            .is_none()
+        && !state.waits_for_table(transaction.map(|own| own.id()), &prepared.access, &reached)
         && !transaction.is_some_and(|own| {
             own.needs_validation_after(state.own_group()) && depends_on_rows(prepared)
         })

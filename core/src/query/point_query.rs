@@ -18,7 +18,6 @@ use super::attempt::StatementResult;
 use crate::errors::starting;
 use crate::state::State;
 use crate::txn::reached_tables::ReachedTables;
-use crate::txn::table_admission;
 
 impl State {
     /// Executes a primary key lookup without the general executor, and sends the row to `sink`.
@@ -52,13 +51,10 @@ impl State {
         sink: &mut dyn RowSink,
     ) -> bool {
         let Plan::Point(plan) = &prepared.plan else { return false };
-        let reached = ReachedTables::default();
         self.is_shard_leader()
             && !self.is_catalog_behind()
             && !self.is_row_in_doubt(plan, params)
-            && self
-                .blocked_table(None, table_admission::uses_of(&prepared.access, &reached))
-                .is_none()
+            && !self.waits_for_table(None, &prepared.access, &ReachedTables::default())
             && matches!(self.point(plan, params, Timestamp::MAX, sink), Some((Ok(_), None)))
     }
 

@@ -6,20 +6,25 @@ use basalt_base::TableId;
 use basalt_plan::TableAccess;
 
 /// The tables that a statement with [conditional](basalt_plan::UnconditionalTables) partitions has
-/// been found to use. Empty for any other statement.
+/// been found to use, in ascending order. Empty for any other statement.
 #[derive(Clone, Debug, Default)]
 pub struct ReachedTables {
-    pub reads: BTreeSet<TableId>,
+    reads: Vec<TableId>,
     /// The partitions that rows have been routed to, and their index tables.
-    pub writes: BTreeSet<TableId>,
+    pub writes: Vec<TableId>,
 }
 
 impl ReachedTables {
     /// Adds tables, and returns whether any is new.
     pub fn add(&mut self, reads: &BTreeSet<TableId>, writes: &[TableId]) -> bool {
         let count = self.reads.len() + self.writes.len();
-        self.reads.extend(reads);
-        self.writes.extend(writes);
+        let insert = |known: &mut Vec<TableId>, table: &TableId| {
+            if let Err(at) = known.binary_search(table) {
+                known.insert(at, *table);
+            }
+        };
+        reads.iter().for_each(|table| insert(&mut self.reads, table));
+        writes.iter().for_each(|table| insert(&mut self.writes, table));
         self.reads.len() + self.writes.len() > count
     }
 

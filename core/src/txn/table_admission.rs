@@ -37,6 +37,24 @@ pub fn uses_of<'a>(
 }
 
 impl State {
+    /// Returns whether a statement with `access` must wait for one of its tables before it starts.
+    #[inline]
+    pub fn waits_for_table(
+        &self,
+        transaction: Option<TransactionId>,
+        access: &TableAccess,
+        reached: &ReachedTables,
+    ) -> bool {
+        (transaction.is_some() || self.has_table_locks())
+            && self.blocked_table(transaction, uses_of(access, reached)).is_some()
+    }
+
+    #[inline]
+    fn has_table_locks(&self) -> bool {
+        !self.transactions.table_locks.is_empty()
+            || self.shard.as_ref().is_some_and(|shard| !shard.drafts().is_empty())
+    }
+
     /// Returns the first of `uses` for which `transaction` must wait, and the transactions that it
     /// waits for. `None` stands for a statement outside a transaction. There are no blockers if it
     /// waits for a bucket handover.
@@ -50,7 +68,7 @@ impl State {
             return uses.next().map(|used| (used, Vec::new()));
         }
         let (shard, locks) = (self.shard.as_ref()?, &self.transactions.table_locks);
-        if locks.is_empty() && shard.drafts().is_empty() {
+        if !self.has_table_locks() {
             return None;
         }
         uses.find_map(|(table, mode)| {

@@ -1,5 +1,7 @@
 //! A deterministic wrapper around the raft-rs `RawNode`, with detection of lost log entries.
 
+use std::cell::Cell;
+
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -115,6 +117,8 @@ pub struct Node {
     emitted: u64,
     /// A description of the data loss, once acknowledged or committed entries were found missing.
     data_loss: Option<String>,
+    /// The last term of which an entry is known to be committed. It saves each read a log lookup.
+    committed_term: Cell<Option<u64>>,
 }
 
 impl std::fmt::Debug for Node {
@@ -156,6 +160,7 @@ impl Node {
             raw,
             config,
             attempt: 0,
+            committed_term: Cell::new(None),
             timeout: None,
             membership: Membership::default(),
             emitted: applied,
@@ -281,7 +286,11 @@ impl Node {
     /// Returns whether an entry of the current term is committed. Until then, a leader knows
     /// neither the true commit index nor whether it is still the leader.
     pub fn committed_in_term(&self) -> bool {
-        self.raw.raft.commit_to_current_term()
+        let term = Some(self.raw.raft.term);
+        if self.committed_term.get() != term && self.raw.raft.commit_to_current_term() {
+            self.committed_term.set(term);
+        }
+        self.committed_term.get() == term
     }
 
     /// Returns whether the log may contain a membership change after the index `applied`, in which
