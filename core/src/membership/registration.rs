@@ -24,9 +24,9 @@ use crate::wait;
 /// The timeout of a governor step, after which it is planned again.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The message logged when a new cluster has been bootstrapped.
-const BOOTSTRAP_MESSAGE: &str = "bootstrapped a new cluster; once it has other instances, pass one of them as --peer \
-     to this one, which would otherwise bootstrap again if its data directory were lost";
+/// The advice that an instance without peers logs when it has bootstrapped a cluster.
+const PEER_ADVICE: &str = "; once it has other instances, pass one of them as --peer to this one, \
+     which would otherwise bootstrap again if its data directory were lost";
 
 /// Proposes the ring's bootstrap entry if this instance is the ring's first voter, is its leader,
 /// and the entry has not been applied yet.
@@ -55,7 +55,11 @@ pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
         };
         if let Some(proposed) = proposed {
             match proposed.await {
-                Some(ProposalOutcome::Applied(_, Ok(_))) => tracing::info!("{BOOTSTRAP_MESSAGE}"),
+                Some(ProposalOutcome::Applied(_, Ok(_))) => {
+                    let has_peers = instance.borrow().has_configured_peers();
+                    let advice = if has_peers { "" } else { PEER_ADVICE };
+                    tracing::info!("bootstrapped a new cluster{advice}");
+                }
                 Some(ProposalOutcome::Applied(_, Err(error))) => {
                     return instance.borrow_mut().stop(StopReason::Rejected(error.message));
                 }
