@@ -129,6 +129,27 @@ const CONFLICTS: [&str; 5] = [
 ];
 
 #[test]
+fn on_conflict_waits_for_its_arbiter_before_it_fails_on_another_key() {
+    on_both(|cluster| {
+        prepare(cluster);
+        cluster.run("c: create table tag (id int primary key, name int unique, n int) => CREATE");
+        for _ in ["without a trigger", "with a trigger"] {
+            cluster.run(
+                "a: begin; insert into tag values (1, 3, 0) => INSERT
+                 c: begin; insert into tag values (2, 5, 0) => INSERT
+                 b: insert into tag values (1, 5, 0) on conflict (name) do update set n = 9 => ...
+                 a: commit => COMMIT
+                 c: commit => COMMIT
+                 b => INSERT 0 1
+                 c: delete from tag where n = 9 or id = 1 => DELETE 2
+                 c: create or replace trigger pass before insert or update on tag \
+                    for each row execute function pass() => CREATE",
+            );
+        }
+    });
+}
+
+#[test]
 fn on_conflict_waits_and_locks_even_if_it_does_not_write() {
     on_both(|cluster| {
         prepare(cluster);

@@ -13,6 +13,7 @@ use basalt_types::{Datum, RowRef};
 
 use super::change_map::UncheckedKey;
 use super::row_rules::{RowLocation, RowRules};
+use crate::constraint_locks::UNIQUE_VALUES;
 use crate::global_index::IndexTable;
 use crate::key_encoding::{bucket, has_unique_key, prefix_range, unique_prefix};
 use crate::storage_reader::{KeyProbe, ScanPosition, ScanRequest, ScanSource};
@@ -150,6 +151,25 @@ impl<'p> UniqueKey<'p> {
             basalt_plan::RowLock::Instant,
         );
         Err(self.violation(row))
+    }
+
+    /// Reports to the reader that an error is not final while another transaction is adding the
+    /// entry that `row` would have.
+    pub fn lock_entry_before_error(
+        &self,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let Some((bucket, key)) = self.locate(row)? else { return Ok(()) };
+        let (bucket, key) = match self.kind {
+            KeyKind::Local(index) => {
+                (UNIQUE_VALUES, [&index.id.0.to_be_bytes()[..], &key].concat())
+            }
+            KeyKind::Primary | KeyKind::Global(..) => (bucket, key),
+        };
+        let table = self.entry_table().unwrap_or(self.rules.table);
+        context.reader.lock_before_error(table, bucket, &key, basalt_plan::RowLock::Instant);
+        Ok(())
     }
 
     /// Returns the table in which one [`KeyProbe`] should look up all `keys`, or `None` if separate

@@ -329,8 +329,12 @@ impl<'p> WriteSet<'p> {
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Row>> {
         let Some(conflict) = self.conflict(target.arbiter, row, context)? else {
-            self.apply(Change::new(None, Some(row)), KeyCheck::Immediate, context)?;
-            return Ok(None);
+            let inserted = self.apply(Change::new(None, Some(row)), KeyCheck::Immediate, context);
+            if let (Err(_), Some(arbiter)) = (&inserted, target.arbiter) {
+                // If another transaction commits this value, the row is not inserted at all.
+                UniqueKey::new(self.rules, arbiter).lock_entry_before_error(row, context)?;
+            }
+            return inserted.map(|()| None);
         };
         let Conflict { key: found_in, location, row: existing } = conflict;
         if target.arbiter.is_none() && target.lock.is_some() {

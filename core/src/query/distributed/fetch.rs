@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_exec::constraint_locks::is_pseudo_bucket;
 use basalt_exec::{ConstraintLocks, ExecOutcome, KeyProbe};
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::horizon::ReadReport;
@@ -212,6 +213,8 @@ impl RemoteExecutor<'_> {
         let confirmed = async {
             self.lock_selected(cache).await?;
             let mut requests = cache.error_locks.take();
+            // The lock on a value of a local index has no bucket by which to find its replica set.
+            requests.retain(|((_, (bucket, _)), _)| !is_pseudo_bucket(*bucket));
             // The changed rows have the stronger modes, and come before those that they conflict with.
             while let Some(mode) = requests.iter().map(|(_, mode)| *mode).max() {
                 let rows = requests.extract_if(.., |request| request.1 == mode).map(|(row, _)| row);
