@@ -6,12 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_core::base::TierBuckets;
-
 use basalt_core::base::format::{FormatRange, FormatVersion};
-use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
+use basalt_core::base::{BucketId, DatabaseId, GroupId, InstanceId, LogIndex, Term, TransactionId};
 use basalt_core::cluster::placement::voter_count;
-use basalt_core::cluster::tiers::TierDefinition;
+use basalt_core::cluster::tiers::{self, TierDefinition};
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::monitor::outcome_view::TwoPhaseStep;
@@ -193,14 +191,16 @@ impl Basalt {
 
     /// Returns the bucket that `op` needs in a cluster configured like `identity`, or `None` unless
     /// the operation accesses one row and never waits for a transaction.
-    pub fn bucket_of(identity: &NodeConfig, op: Op) -> Option<BucketId> {
+    /// `has_homes` tells whether its table is in the home of the database.
+    pub fn bucket_of(identity: &NodeConfig, has_homes: bool, op: Op) -> Option<BucketId> {
         let (Op::Read { key } | Op::Write { key, .. }) = op else { return None };
         let key = Datum::Int8(key as i64);
-        bucket::bucket_of(
-            &[(SqlType::Int8, &key)],
-            TierBuckets::of_default_tier(limits(identity).buckets),
-        )
-        .ok()
+        let bucket_count = Some(limits(identity).buckets);
+        let definition = TierDefinition { bucket_count, ..TierDefinition::default() };
+        let tiers =
+            tiers::bootstrap("default", &[("default".to_owned(), definition)].into()).ok()?;
+        let home = tiers["default"].home_of(DatabaseId::DEFAULT).filter(|_| has_homes);
+        bucket::bucket_of(&[(SqlType::Int8, &key)], home.unwrap_or(tiers["default"].buckets)).ok()
     }
 }
 

@@ -181,7 +181,7 @@ impl World<'_> {
         // If the bucket migrated after the request was sent, or shortly before, the request may
         // have been routed to the previous owner, which the faults need not have spared.
         let settled_ns = since_ns.saturating_sub(self.settle_ns());
-        let bucket = Basalt::bucket_of(&machine.config, op);
+        let bucket = Basalt::bucket_of(&machine.config, self.plan.has(Feature::Homes), op);
         let owner = bucket.and_then(|bucket| self.monitor.owner_since(bucket, settled_ns));
         owner.is_some_and(|owner| {
             let needed = [self.members_of(machine.replica_set()), self.members_of(Some(owner))];

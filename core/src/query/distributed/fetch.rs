@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
-use basalt_exec::constraint_locks::REMOVED_KEYS;
-use basalt_exec::constraint_locks::is_pseudo_bucket;
+use basalt_exec::constraint_locks::{REMOVED_KEYS, is_pseudo_bucket};
 use basalt_exec::{ConstraintLocks, ExecOutcome, KeyProbe};
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::horizon::ReadReport;
