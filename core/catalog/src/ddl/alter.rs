@@ -22,6 +22,12 @@ use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
     DropOptions, IndexExpression, Resolver, SchemaOp, TableAlteration, TablePart, check_name,
 };
+use crate::catalog::Catalog;
+
+/// Fails with 0A000 if a stored literal refers to `table` by its name.
+fn check_name_may_change(catalog: &Catalog, table: &TableDef) -> SqlResult<()> {
+    check_not_in_literals(catalog, SqlType::Regclass, Some(&table.schema), &table.name)
+}
 
 impl Resolver<'_> {
     pub(super) fn alter_table(
@@ -93,12 +99,7 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         match alteration {
             TableAlteration::RenameTo(to) => {
-                check_not_in_literals(
-                    self.catalog,
-                    SqlType::Regclass,
-                    Some(&table.schema),
-                    &table.name,
-                )?;
+                check_name_may_change(self.catalog, table)?;
                 self.check_create_in(&table.schema)?;
                 check_relation_name(to)?;
                 table.name = NameAllocator::new(&self.catalog.tables, &table.schema).claim(to)?;
@@ -182,12 +183,7 @@ impl Resolver<'_> {
                 self.update_owned_sequences(builder);
             }
             TableAlteration::SetSchema(to) => {
-                check_not_in_literals(
-                    self.catalog,
-                    SqlType::Regclass,
-                    Some(&table.schema),
-                    &table.name,
-                )?;
+                check_name_may_change(self.catalog, table)?;
                 self.move_to_schema(table, to)?;
                 self.rename_in_views(builder)?;
                 self.update_owned_sequences(builder);
