@@ -5,7 +5,7 @@
 //! also compares and replaces one *progress row*, so a batch takes effect exactly once, even if two
 //! appliers run or the outcome of a commit is unknown.
 
-use basalt_base::codec::Reader;
+use basalt_base::codec::{FormatVersion, Reader};
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_catalog::ddl::import::diverged;
 use basalt_exec::key_encoding;
@@ -137,19 +137,20 @@ impl<'a> Applier<'a> {
                     self.flush().await?;
                     Box::pin(ddl::statement::import(self.owners(), request)).await?;
                 }
-                Message::Rows(rows) => self.add_rows(rows).await?,
+                Message::Rows(rows) => self.add_rows(rows, r.format()).await?,
             }
         }
         Ok(())
     }
 
-    async fn add_rows(&mut self, rows: Rows) -> SqlResult<()> {
+    async fn add_rows(&mut self, rows: Rows, format: FormatVersion) -> SqlResult<()> {
         let table = self.table(rows.table)?.ok_or_else(|| diverged("the set of tables"))?;
         if !rows.shape.fits(&table) {
             return Err(diverged(&format!("table \"{}\"", table.name)));
         }
         let (layout, mut arena) = (layout_of(&table), ByteArena::default());
-        let converter = Converter { table: &table, layout: &layout, source: &rows };
+        let keeps_keys = !super::importer::has_outdated_keys(format, &table);
+        let converter = Converter { table: &table, layout: &layout, source: &rows, keeps_keys };
         let mut writes = Vec::with_capacity(rows.rows.len());
         for step in rows.rows.chunks(ROWS_PER_STEP) {
             self.instance.borrow().charge_rows(step.len());
@@ -264,12 +265,20 @@ struct Converter<'a> {
     table: &'a TableDef,
     layout: &'a RowLayout,
     source: &'a Rows,
+    /// Whether the source has encoded the keys as this release does.
+    keeps_keys: bool,
 }
 
 impl Converter<'_> {
     fn convert(&self, row: &Row, arena: &mut ByteArena) -> SqlResult<RowWrite> {
-        key_encoding::check_length(&row.key)?;
-        let (table, bucket, key) = (self.table.id, self.bucket(row)?, row.key.clone());
+        let key = if self.keeps_keys {
+            row.key.clone()
+        } else {
+            let values = RowRef::new(self.layout, &row.values)?.datums()?;
+            key_encoding::primary_key(self.table, &values)?.into()
+        };
+        key_encoding::check_length(&key)?;
+        let (table, bucket) = (self.table.id, self.bucket(row)?);
         if row.is_delete {
             return Ok(RowWrite { table, bucket, key, row: None });
         }
@@ -288,7 +297,7 @@ impl Converter<'_> {
         if self.table.is_global() {
             return Ok(BucketId::GLOBAL);
         }
-        let keeps_number = source.count() == own.count();
+        let keeps_number = self.keeps_keys && source.count() == own.count();
         if let Some(number) =
             source.number(row.bucket).filter(|number| keeps_number && *number <= own.count())
         {
@@ -301,5 +310,41 @@ impl Converter<'_> {
         key_encoding::bucket(self.table, |column| {
             &key[columns.iter().position(|at| *at == column).expect("the column is in the key")]
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_testkit::database::TestDb;
+
+    use super::super::importer::has_outdated_keys;
+    use super::super::stream::Shape;
+    use super::*;
+
+    #[test]
+    fn array_keys_of_release_0_1_are_encoded_again() {
+        let mut db = TestDb::new();
+        db.run("create table tagged (tags int[] primary key)");
+        let table = db.tables.last().unwrap();
+        let (layout, values) = (&layout_of(table), [Datum::Array(vec![Datum::Int4(1)].into())]);
+        let key = key_encoding::primary_key(table, &values).unwrap();
+        let bucket = key_encoding::bucket(table, |_| &values[0]).unwrap();
+        let mut encoded = Vec::new();
+        layout.encode(&values, &mut encoded).unwrap();
+
+        // The old key lacks the final byte, and so has another hash.
+        let buckets = table.buckets();
+        let row = Row {
+            bucket: buckets.id(buckets.number(bucket).unwrap() % buckets.count() + 1),
+            key: Bytes::copy_from_slice(&key[..key.len() - 1]),
+            is_delete: false,
+            values: encoded.into(),
+        };
+        let shape = Shape::of(table);
+        let source = &Rows { table: table.id, shape, buckets, is_fill: false, rows: Vec::new() };
+        let keeps_keys = !has_outdated_keys(FormatVersion::RELEASE_0_1, table);
+        let converter = Converter { table, layout, source, keeps_keys };
+        let write = converter.convert(&row, &mut ByteArena::default()).unwrap();
+        assert_eq!((write.bucket, &write.key[..]), (bucket, &key[..]));
     }
 }

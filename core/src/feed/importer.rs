@@ -6,6 +6,7 @@
 use basalt_backup::protocol::invalid_message;
 use basalt_base::codec::{FormatVersion, Reader};
 use basalt_base::{SqlResult, Wire};
+use basalt_types::schema::TableDef;
 
 use super::stream::Message;
 
@@ -28,4 +29,13 @@ pub fn read_message(
         *previous = own_fingerprint()?;
     }
     Ok(message)
+}
+
+/// Returns whether the keys and buckets of the rows of `table` in a message of `format` must be
+/// computed again. Format 1 encoded the dimensions of arrays differently.
+pub fn has_outdated_keys(format: FormatVersion, table: &TableDef) -> bool {
+    let mut columns = table.primary_key.iter().chain(table.distribution_columns());
+    format == FormatVersion::RELEASE_0_1
+        && columns
+            .any(|at| table.columns[usize::from(*at)].ty.contains(&|ty| ty.element().is_some()))
 }

@@ -87,7 +87,7 @@ impl ArrayDims {
     /// Returns a value that breaks the tie between two arrays with equal elements, as their keys
     /// do.
     pub fn sort_key(self) -> impl Ord {
-        (self.count, self.lengths, !self.starts_at_one(), self.lower_bounds)
+        (self.count, self.lengths, self.lower_bounds)
     }
 
     /// Returns the bounds in the form `[0:1][1:3]`.

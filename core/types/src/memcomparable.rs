@@ -23,9 +23,9 @@
 //! | text with an ICU collation | its sort key as bytea, then the text if the collation is deterministic |
 //! | ranges, multiranges | `01` and both bounds per range, then `00` |
 //! | rows | `00 body` per field or `01` for NULL, then `02`; trailing NULLs are omitted |
-//! | arrays | `01 body` per element or `02` for NULL, then `00` |
-//! | ... multidimensional, or with a lower bound other than 1 | then `03`, the number of dimensions, and each length as 4 big-endian bytes |
-//! | ... with such a bound | then `03`, and each lower bound as an int4 |
+//! | arrays | `01 body` per element or `02` for NULL, then `00` and the dimensions |
+//! | ... one dimension | `01`; or `00` or `02` and the lower bound as an int4, if that is below or above 1 |
+//! | ... several | their number plus 1, each length as 4 big-endian bytes, and each lower bound as an int4 |
 //!
 //! Equal values have identical encodings, so decoding returns an equal value but not necessarily
 //! the original one: -0 becomes 0, `1.50` becomes `1.5`, `char(n)` loses its padding, and 30 days
@@ -68,10 +68,10 @@ const ESCAPED_ZERO: u8 = 0xFF;
 const TEXT_END: u8 = 0x01;
 
 const ARRAY_END: u8 = 0x00;
-/// The marker byte that precedes the dimension lengths or lower bounds at the end of an encoded
-/// array. It is greater than every byte that can start the next key column, so the two cannot be
-/// confused.
-const DIMENSIONS: u8 = 0x03;
+/// The bytes that follow [`ARRAY_END`] if an array has at most one dimension.
+const STARTS_BELOW_ONE: u8 = 0x00;
+const STARTS_AT_ONE: u8 = 0x01;
+const STARTS_ABOVE_ONE: u8 = 0x02;
 
 /// Returns whether the type has a sort order and can therefore be used in keys.
 #[inline]
@@ -145,9 +145,8 @@ pub fn encode_text(ty: SqlType, text: &str, out: &mut Vec<u8>) {
 /// Returns the exclusive upper bound of all keys whose leading columns encode to `columns`.
 #[inline]
 pub fn columns_end(mut columns: Vec<u8>) -> Vec<u8> {
-    // Every following column starts with a smaller byte. A multidimensional array continues with
-    // this byte, but it is a different value and must be excluded.
-    columns.push(DIMENSIONS);
+    // Every following column starts with a smaller byte.
+    columns.push(NULL_LAST + 1);
     columns
 }
 
@@ -248,16 +247,7 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
                 encode(element, value, KeyOrder::ASCENDING, out)?;
             }
             out.push(ARRAY_END);
-            if !array.is_list() {
-                let lengths = array.lengths();
-                out.extend([DIMENSIONS, lengths.len() as u8]);
-                lengths.iter().for_each(|length| out.extend((*length as u32).to_be_bytes()));
-                if !lengths.starts_at_one() {
-                    out.push(DIMENSIONS);
-                    let bounds = lengths.lower_bounds().iter();
-                    bounds.for_each(|bound| out.extend((bound ^ i32::MIN).to_be_bytes()));
-                }
-            }
+            encode_dimensions(&array.lengths(), out);
         }
         _ if !is_orderable(ty) => return Err(not_orderable(ty)),
         _ => {
@@ -266,6 +256,21 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         }
     }
     Ok(())
+}
+
+fn encode_dimensions(dimensions: &ArrayDims, out: &mut Vec<u8>) {
+    match dimensions.lower_bounds() {
+        [] | [1] => return out.push(STARTS_AT_ONE),
+        [i32::MIN..1] => out.push(STARTS_BELOW_ONE),
+        [_] => out.push(STARTS_ABOVE_ONE),
+        bounds => {
+            out.push(bounds.len() as u8 + 1);
+            dimensions.iter().for_each(|length| out.extend((*length as u32).to_be_bytes()));
+        }
+    }
+    for bound in dimensions.lower_bounds() {
+        out.extend((bound ^ i32::MIN).to_be_bytes());
+    }
 }
 
 /// Returns the error (42883) for a type without a sort order.
@@ -345,16 +350,6 @@ impl KeyReader<'_, '_> {
 
     fn byte(&mut self) -> SqlResult<u8> {
         Ok(self.take::<1>()?[0])
-    }
-
-    /// Consumes the next byte if it equals `byte`, and returns whether it did.
-    fn accept(&mut self, byte: u8) -> bool {
-        let expected_byte = if self.inverted { !byte } else { byte };
-        let rest = self.rest.strip_prefix(&[expected_byte]);
-        if let Some(rest) = rest {
-            *self.rest = rest;
-        }
-        rest.is_some()
     }
 
     fn bytes(&mut self) -> SqlResult<Vec<u8>> {
@@ -465,8 +460,7 @@ fn decode_collated(ty: CollatedType, input: &mut KeyReader) -> SqlResult<Datum> 
 /// The byte that precedes a field of a row.
 ///
 /// `RECORD_END` stands for any number of NULL fields, and sorts after `FIELD` and `NULL_FIELD`. A key
-/// therefore stays the same when its type gets another attribute. All three are smaller than
-/// [`DIMENSIONS`], which can continue a preceding array.
+/// therefore stays the same when its type gets another attribute.
 const FIELD: u8 = 0;
 const NULL_FIELD: u8 = 1;
 const RECORD_END: u8 = 2;
@@ -541,18 +535,21 @@ fn decode_ranges(subtype: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
     Ok(range::to_datum(ranges))
 }
 
-/// Decodes the dimension lengths that follow the elements of an array in a key, and checks them
-/// against the element count `elements`. If the key stores none, the array is one-dimensional.
-fn decode_lengths(elements: usize, input: &mut KeyReader) -> SqlResult<ArrayDims> {
-    if !input.accept(DIMENSIONS) {
-        return ArrayDims::new(&[elements]);
-    }
+/// Decodes the dimensions that follow the elements of an array in a key, and checks them against
+/// the element count `elements`.
+fn decode_dimensions(elements: usize, input: &mut KeyReader) -> SqlResult<ArrayDims> {
     let mut lengths = Vec::new();
-    for _ in 0..input.byte()? {
-        lengths.push(u32::from_be_bytes(input.take()?) as usize);
+    match input.byte()? {
+        STARTS_AT_ONE => return ArrayDims::new(&[elements]),
+        STARTS_BELOW_ONE | STARTS_ABOVE_ONE => lengths.push(elements),
+        marker => {
+            for _ in 1..marker {
+                lengths.push(u32::from_be_bytes(input.take()?) as usize);
+            }
+        }
     }
     let mut bounds = Vec::new();
-    for _ in 0..if input.accept(DIMENSIONS) { lengths.len() } else { 0 } {
+    for _ in &lengths {
         bounds.push(i32::from_be_bytes(input.take()?) ^ i32::MIN);
     }
     let lengths = ArrayDims::new(&lengths)?.starting_at(&bounds)?;
@@ -567,7 +564,7 @@ fn decode_array(element: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
     loop {
         match input.byte()? {
             ARRAY_END => {
-                let lengths = decode_lengths(elements.len(), input)?;
+                let lengths = decode_dimensions(elements.len(), input)?;
                 return Ok(Datum::Array(Array::new(lengths, elements)));
             }
             NOT_NULL => elements.push(decode_body(element, input)?),
@@ -886,7 +883,7 @@ mod tests {
             (SqlType::Numeric, "-12.5", "01017ffffffef2ccff"),
             (SqlType::Numeric, "0.0", "0102"),
             (SqlType::Date, "2000-01-02", "0180000001"),
-            (SqlType::Int4Array, "{1,NULL}", "0101800000010200"),
+            (SqlType::Int4Array, "{1,NULL}", "010180000001020001"),
             (SqlType::Int4Range, "[1,)", "01010180000001010200"),
             (SqlType::Int4Multirange, "{}", "0100"),
             (SqlType::Varbit, "00000001", "0107800001"),
