@@ -16,7 +16,7 @@ use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 use super::row_query::RowQueryExec;
 use super::row_rules::RowRules;
 use super::write_set::{Change, KeyCheck, ROUTING_ROWS};
-use super::{StatementWrites, exclusions};
+use super::{StatementEvents, StatementWrites, exclusions};
 use crate::hosted::PendingWrites;
 use crate::memory::row_bytes;
 use crate::operator::Row;
@@ -433,7 +433,12 @@ impl<'p> TableWriter<'p> {
         self.count += 1;
         let Some(table) = self.hosted else { return Ok(()) };
         let group = self.group(table, event_of(change.old, change.new), writes)?;
-        writes.events.triggers.record(group, &self.assigned, change, context)
+        let StatementEvents { triggers, keys } = &mut writes.events;
+        triggers.record(group, &self.assigned, change, context)?;
+        if self.related.is_some() && triggers.groups[group].has_row_triggers {
+            triggers.end_command(keys.end_row());
+        }
+        Ok(())
     }
 }
 

@@ -6,10 +6,10 @@
 //! PostgreSQL enforces foreign keys with row triggers, which take their turn by name. A trigger
 //! whose name sorts before theirs therefore fires before the foreign keys of its table are
 //! enforced. The others fire after the actions that their command has caused directly, and before
-//! the next level of a cascade.
+//! the next level of a cascade. That order is completed for one row before the next begins.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
@@ -27,15 +27,22 @@ use crate::operator::Row;
 const FOREIGN_KEY_TRIGGERS: &str = "RI_ConstraintTrigger_";
 
 /// Returns whether `trigger` is an `AFTER` row trigger that fires before the foreign keys.
-pub(super) fn precedes_foreign_keys(BoundTrigger { def, .. }: &BoundTrigger) -> bool {
-    def.timing == TriggerTiming::After && def.is_per_row && *def.name <= *FOREIGN_KEY_TRIGGERS
+fn precedes_foreign_keys(trigger: &BoundTrigger) -> bool {
+    is_after_row(trigger) && *trigger.def.name <= *FOREIGN_KEY_TRIGGERS
+}
+
+/// Returns whether `trigger` is an `AFTER` row trigger.
+pub(super) fn is_after_row(BoundTrigger { def, .. }: &BoundTrigger) -> bool {
+    def.timing == TriggerTiming::After && def.is_per_row
 }
 
 /// The changes that a statement has made, and the triggers that are to fire for them.
 #[derive(Default)]
 pub struct TriggerQueue {
     pub(super) groups: Vec<Group>,
-    queue: Vec<QueuedTrigger>,
+    queue: VecDeque<QueuedTrigger>,
+    /// The transition tables that row triggers have read, by group, trigger and number of changes.
+    transition_tables: BTreeMap<(usize, usize, usize), Vec<TransitionTable>>,
 }
 
 /// The changes of one kind to one table.
@@ -47,6 +54,8 @@ pub(super) struct Group {
     /// The changes, if an `AFTER` trigger or an exclusion constraint needs them.
     pub changes: Vec<RowChange>,
     keeps_changes: bool,
+    /// Whether an `AFTER` row trigger exists for the event.
+    pub has_row_triggers: bool,
     /// The number of leading `changes` for which the exclusion constraints have been enforced.
     pub checked_changes: usize,
     /// The number of queued triggers that [precede the foreign keys](precedes_foreign_keys).
@@ -110,6 +119,8 @@ impl TriggerQueue {
                 changes: Vec::new(),
                 keeps_changes: !table.exclusions.is_empty()
                     || table.triggers.iter().any(needs_rows),
+                has_row_triggers: (table.triggers.iter())
+                    .any(|trigger| is_after_row(trigger) && trigger.def.events.contains(&event)),
                 checked_changes: 0,
                 early_triggers: 0,
                 transition_limit: None,
@@ -133,7 +144,7 @@ impl TriggerQueue {
         if let Some(at) = earlier {
             self.queue.remove(at);
         }
-        self.queue.push(QueuedTrigger { group, row: None, command: None });
+        self.queue.push_back(QueuedTrigger { group, row: None, command: None });
     }
 
     /// Assigns the triggers that have just been queued to the finished command `number`.
@@ -183,7 +194,7 @@ impl TriggerQueue {
             if group.holds(trigger, old, new, context)? {
                 context.memory.reserve(size_of::<QueuedTrigger>())?;
                 let row = Some((number, group.changes.len()));
-                self.queue.push(QueuedTrigger { group: position, row, command: None });
+                self.queue.push_back(QueuedTrigger { group: position, row, command: None });
                 let is_early = precedes_foreign_keys(trigger);
                 early_triggers += usize::from(is_early);
                 if trigger.def.old_table.is_some() || trigger.def.new_table.is_some() {
@@ -218,35 +229,48 @@ impl TriggerQueue {
     }
 
     /// Removes and returns the queued triggers that [precede the foreign
-    /// keys](precedes_foreign_keys), of the tables that satisfy `is_due`.
-    pub(super) fn take_early(&mut self, is_due: impl Fn(TableId) -> bool) -> Vec<QueuedTrigger> {
-        let take_count = |group: &mut Group| {
-            let has_due = group.early_triggers > 0 && is_due(group.table.table.id);
-            if has_due { std::mem::take(&mut group.early_triggers) } else { 0 }
-        };
-        let counts: Vec<usize> = self.groups.iter_mut().map(take_count).collect();
-        let Some(last) = counts.iter().sum::<usize>().checked_sub(1) else { return Vec::new() };
-        let is_early = |queued: &QueuedTrigger| {
+    /// keys](precedes_foreign_keys), of the tables that satisfy `is_due`. With a `last_command`,
+    /// omits those of later commands.
+    pub(super) fn take_early(
+        &mut self,
+        is_due: impl Fn(TableId) -> bool,
+        last_command: Option<usize>,
+    ) -> Vec<QueuedTrigger> {
+        let has_due = |group: &Group| group.early_triggers > 0 && is_due(group.table.table.id);
+        let due_groups: Vec<bool> = self.groups.iter().map(has_due).collect();
+        if !due_groups.contains(&true) {
+            return Vec::new();
+        }
+        let is_within =
+            |queued: &&QueuedTrigger| last_command.is_none() || queued.command <= last_command;
+        let count = self.queue.iter().take_while(is_within).count();
+        let (due, others): (Vec<_>, _) = self.queue.drain(..count).partition(|queued| {
             let triggers = &self.groups[queued.group].table.triggers;
-            counts[queued.group] > 0
+            due_groups[queued.group]
                 && queued.row.is_some_and(|(number, _)| precedes_foreign_keys(&triggers[number]))
-        };
-        // Search from the end, so that each level of a deep cascade visits only its own entries.
-        let mut positions = (0..self.queue.len()).rev().filter(|at| is_early(&self.queue[*at]));
-        let first = positions.nth(last).expect("the counted triggers are queued");
-        self.queue.extract_if(first.., |queued| is_early(queued)).collect()
+        });
+        for other in others.into_iter().rev() {
+            self.queue.push_front(other);
+        }
+        for queued in &due {
+            self.groups[queued.group].early_triggers -= 1;
+        }
+        due
     }
 
     /// Fires the queued `AFTER` triggers.
-    pub fn fire_queued(&self, context: &ExecContext<'_>) -> SqlResult<()> {
-        self.fire(&self.queue, context)
+    pub fn fire_queued(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        let due = Vec::from(std::mem::take(&mut self.queue));
+        self.fire(&due, context)
     }
 
     /// Fires the `due` triggers, which belong to this queue's groups.
-    pub(super) fn fire(&self, due: &[QueuedTrigger], context: &ExecContext<'_>) -> SqlResult<()> {
+    pub(super) fn fire(
+        &mut self,
+        due: &[QueuedTrigger],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
         let host = context.host()?;
-        // A row trigger gets the same transition tables each time.
-        let mut tables = BTreeMap::new();
         for queued in due {
             let group = &self.groups[queued.group];
             let Some((number, change)) = queued.row else {
@@ -265,10 +289,11 @@ impl TriggerQueue {
                 })?;
                 continue;
             }
-            let transition_tables = match tables.entry((queued.group, number)) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => new.insert(group.transition_tables(trigger, context)?),
-            };
+            let transition_tables =
+                match self.transition_tables.entry((queued.group, number, group.changes.len())) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => new.insert(group.transition_tables(trigger, context)?),
+                };
             let call = group.call(trigger, change.old.as_deref(), change.new.as_deref());
             host.fire(&TriggerCall { transition_tables, ..call })?;
         }

@@ -15,7 +15,7 @@ pub use checks::KeyTaskExec;
 
 use super::foreign_keys::KeyQueue;
 use super::table_writer::{KeyDependence, TableWriter};
-use super::triggers::{QueuedTrigger, precedes_foreign_keys};
+use super::triggers::{QueuedTrigger, is_after_row};
 use super::{StatementWrites, exclusions};
 use crate::operator::Row;
 use crate::{ExecContext, ReturningSink};
@@ -68,12 +68,13 @@ impl<'p> FinalStages<'p> {
     ) -> Poll<SqlResult<()>> {
         loop {
             if self.running.is_empty() {
-                if let Some(cause) = writes.events.keys.next_cause().filter(|_| !self.is_early) {
+                let cause = writes.events.keys.next_cause();
+                if let Some(cause) = cause.filter(|_| !self.is_early) {
                     let due = writes.events.triggers.take_before(cause);
                     fire(&due, writes, context)?;
                 }
                 let tasks = writes.events.keys.next_tasks(plan, context);
-                fire_early_triggers(plan, &tasks, writes, context)?;
+                fire_early_triggers(plan, &tasks, cause, writes, context)?;
                 for task in tasks {
                     self.running.push(KeyStage::begin(plan, Arc::new(task), writes, context)?);
                 }
@@ -94,10 +95,11 @@ impl<'p> FinalStages<'p> {
 }
 
 /// Fires the row triggers that precede `tasks`, on the tables whose changes have caused those
-/// tasks.
+/// tasks. `cause` is the number of their command, if they are actions.
 fn fire_early_triggers(
     plan: &ForeignKeyPlan,
     tasks: &[KeyTask],
+    cause: Option<usize>,
     writes: &mut StatementWrites<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
@@ -112,7 +114,7 @@ fn fire_early_triggers(
             })
         })
     };
-    let due = writes.events.triggers.take_early(is_cause);
+    let due = writes.events.triggers.take_early(is_cause, cause);
     fire(&due, writes, context)
 }
 
@@ -158,7 +160,7 @@ pub(super) fn enforce_keys_early<'p>(
     if may_be_in_cycle
         || writer.mode.keys == KeyDependence::Simultaneous
         || writes.prepared.has_modifying_cte()
-        || tables.flat_map(|table| &table.triggers).any(precedes_foreign_keys)
+        || tables.flat_map(|table| &table.triggers).any(is_after_row)
     {
         return Ok(());
     }

@@ -25,35 +25,40 @@ pub struct KeyQueue {
     /// The state of each foreign key in the plan, by position. Empty until the first change.
     keys: Vec<KeyState>,
     removals: VecDeque<Removal>,
-    /// The number of finished commands.
+    /// The number of finished commands, including the rows that [count as one](KeyQueue::end_row).
     commands: usize,
+    /// Whether a whole command has finished.
+    follows_command: bool,
 }
 
 /// The parent keys of one foreign key that a finished command has either deleted or updated.
 struct Removal {
     key: usize,
     command: usize,
-    removed: RemovedKeys,
+    /// The first key is kept apart, because a map would take ten times its memory.
+    first: (Vec<u8>, RemovedKey),
+    others: RemovedKeys,
 }
 
 impl Removal {
     fn first(&self) -> &RemovedKey {
-        self.removed.values().next().expect("a queued set is not empty")
+        &self.first.1
     }
 
-    /// Returns whether `other` is the same removal for another leaf of a partitioned child.
+    /// Returns whether `other`, which has the same command, is this removal for another leaf of a
+    /// partitioned child.
     fn is_sibling(&self, other: &Removal, plan: &ForeignKeyPlan) -> bool {
         let identity = |removal: &Removal| {
             let key = &plan.keys[removal.key];
             let (root, child) = (key.child_root.as_ref()?, &plan.tables[key.child].table);
             let names = key.columns.iter().map(|at| &child.columns[usize::from(*at)].name);
             let is_update = removal.first().new_values.is_some();
-            Some((root.id, names.collect::<Vec<_>>(), key.parent, removal.command, is_update))
+            Some((root.id, names.collect::<Vec<_>>(), key.parent, is_update))
         };
         identity(self).is_some_and(|own| Some(own) == identity(other))
     }
 
-    fn into_task(self, plan: &ForeignKeyPlan) -> KeyTask {
+    fn into_task(mut self, plan: &ForeignKeyPlan) -> KeyTask {
         let purpose = match plan.keys[self.key].action_for(self.first()) {
             FkAction::Restrict => ChildUse::Restrict,
             FkAction::Cascade if self.first().new_values.is_none() => {
@@ -61,7 +66,8 @@ impl Removal {
             }
             _ => ChildUse::Action(RowLock::NoKeyUpdate),
         };
-        KeyTask::FindChildren { key: self.key, removed: Arc::new(self.removed), purpose }
+        self.others.insert(self.first.0, self.first.1);
+        KeyTask::FindChildren { key: self.key, removed: Arc::new(self.others), purpose }
     }
 }
 
@@ -96,7 +102,7 @@ impl KeyQueue {
                 continue;
             }
             if key.child == table {
-                state.add_child(key, rules, change, self.commands > 0, context)?;
+                state.add_child(key, rules, change, self.follows_command, context)?;
             }
             if let Some(referenced) = key.referenced_in(table) {
                 state.add_parent(key, referenced, change, context)?;
@@ -108,13 +114,21 @@ impl KeyQueue {
     /// Queues the actions for the parent keys that the finished command has removed. Returns the
     /// number of that command.
     pub fn end_command(&mut self) -> usize {
+        self.follows_command = true;
+        self.end_row()
+    }
+
+    /// Like [`KeyQueue::end_command`], for one row whose actions must run apart from those of the
+    /// next.
+    pub fn end_row(&mut self) -> usize {
         self.commands += 1;
         for (key, state) in self.keys.iter_mut().enumerate() {
             for removed in [&mut state.deleted, &mut state.updated] {
-                if !removed.is_empty() {
-                    let (command, removed) = (self.commands, std::mem::take(removed));
-                    self.removals.push_back(Removal { key, command, removed });
-                }
+                let Some(first) = removed.pop_first() else { continue };
+                // An emptied map keeps its node, which the next row can use.
+                let others =
+                    if removed.is_empty() { RemovedKeys::new() } else { std::mem::take(removed) };
+                self.removals.push_back(Removal { key, command: self.commands, first, others });
             }
         }
         self.commands
@@ -136,10 +150,13 @@ impl KeyQueue {
             return Vec::from_iter(self.next_check(context));
         };
         let mut leaves = BTreeSet::from([plan.keys[first.key].child]);
-        let (siblings, others): (VecDeque<_>, _) = self.removals.drain(..).partition(|other| {
+        let count = self.removals.iter().take_while(|other| other.command == first.command).count();
+        let (siblings, others): (Vec<_>, _) = self.removals.drain(..count).partition(|other| {
             first.is_sibling(other, plan) && leaves.insert(plan.keys[other.key].child)
         });
-        self.removals = others;
+        for other in others.into_iter().rev() {
+            self.removals.push_front(other);
+        }
         [first].into_iter().chain(siblings).map(|removal| removal.into_task(plan)).collect()
     }
 
@@ -180,7 +197,11 @@ impl KeyQueue {
                 || state.written_children.pop_first().is_some()
         };
         let has_freed = self.keys.iter_mut().any(free)
-            || self.removals.iter_mut().any(|removal| removal.removed.pop_first().is_some());
+            || self
+                .removals
+                .front_mut()
+                .is_some_and(|removal| removal.others.pop_first().is_some())
+            || self.removals.pop_front().is_some();
         has_freed.then_some(1)
     }
 }
