@@ -85,11 +85,13 @@ impl<'p> ExclusionExec<'p> {
     fn announce(&mut self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
         let Some(values) = self.plan.values(row) else { return Ok(()) };
         if self.action == ExclusionAction::Lock {
-            let Some((bucket, key)) = self.lock_of(row, &values)? else { return Ok(()) };
-            prefetch::announce(context, |context| {
-                context.reader.has_row(&self.plan.table, bucket, &key)
-            });
-            self.locks.insert((bucket, key));
+            let (bucket, keys) = self.locks_of(row, &values)?;
+            for key in keys {
+                prefetch::announce(context, |context| {
+                    context.reader.has_row(&self.plan.table, bucket, &key)
+                });
+                self.locks.insert((bucket, key));
+            }
             return Ok(());
         }
         if self.action != ExclusionAction::Probe {
@@ -103,10 +105,9 @@ impl<'p> ExclusionExec<'p> {
         Ok(())
     }
 
-    /// Returns the [lock](exclusion_locks) for the `values` of `row`, or `None` if they cannot
-    /// conflict. Its bucket depends only on the equal columns, and is the row's own if they
-    /// determine that.
-    fn lock_of(&self, row: &[Datum], values: &[Datum]) -> SqlResult<Option<RowLocation>> {
+    /// Returns the bucket and keys of the [locks](exclusion_locks) for the `values` of `row`. The
+    /// bucket depends only on the equal columns, and is the row's own if they determine that.
+    fn locks_of(&self, row: &[Datum], values: &[Datum]) -> SqlResult<(BucketId, Vec<Vec<u8>>)> {
         let (table, index) = (&self.plan.table, self.plan.definition());
         let count = index.exclusion.as_ref().map_or(0, |exclusion| exclusion.equal_columns());
         let (equal, mut encoded) = (&index.declared_columns()[..count], Vec::new());
@@ -126,16 +127,13 @@ impl<'p> ExclusionExec<'p> {
                 bucket_of(&[(SqlType::Int8, &Datum::Int8(hash.cast_signed()))], table.buckets())?
             }
         };
-        let mut key = exclusion_locks::group(index.id, hash);
         let elements = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements);
-        for element in elements.filter(|element| !element.is_equality()) {
+        let others = elements.filter(|element| !element.is_equality()).map(|element| {
             let at = usize::from(element.position);
             let ty = table.columns[usize::from(index.declared_columns()[at].column)].ty;
-            if !exclusion_locks::push_extent(&element.operator, ty, &values[at], &mut key)? {
-                return Ok(None);
-            }
-        }
-        Ok(Some((bucket, key)))
+            (&*element.operator, ty, &values[at])
+        });
+        Ok((bucket, exclusion_locks::keys(exclusion_locks::group(index.id, hash), others)?))
     }
 
     fn begin_search(&mut self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {

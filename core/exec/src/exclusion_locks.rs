@@ -1,8 +1,8 @@
 //! The locks on the values of an [exclusion constraint](basalt_plan::exclusion).
 //!
 //! A lock has the key of a row that does not exist. The key starts with a *group*, which identifies
-//! the constraint and the values of the columns that it compares with `=`. One *extent* follows for
-//! each other column:
+//! the constraint and the values of the columns that it compares with `=`. The *depth* follows, and
+//! then one *extent* for each other column:
 //!
 //! ```text
 //!   EXCLUDE (room WITH =, during WITH &&)
@@ -14,9 +14,18 @@
 //!
 //! Two locks in one group [conflict](may_conflict) unless some pair of extents shows that their
 //! rows cannot. Extents have a fixed size, so a long value gives one that is wider than necessary.
+//!
+//! The depth is the number of leading bytes that the bounds of the first extent share. An extent
+//! that contains a point starts with the same `depth` bytes as that point, so the locks of one
+//! depth that can overlap a new one are [adjacent](candidates) in key order. This is the idea of
+//! the relational interval tree (Kriegel, Pötke and Seidl, 2000).
+
+use std::net::IpAddr;
+use std::ops::Range;
 
 use basalt_base::{IndexId, SqlResult};
-use basalt_types::range::{self, Bound};
+use basalt_types::inet::Inet;
+use basalt_types::range::{self, Bound, Bounds};
 use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
 
 use crate::key_encoding::group_key;
@@ -51,34 +60,102 @@ pub fn group_of(key: &[u8]) -> &[u8] {
     &key[..key.len().min(GROUP_BYTES)]
 }
 
-/// Appends the extent of a non-null `value` of type `ty` that is compared with `operator`. Returns
-/// `false` if the value cannot conflict with any, because it is an empty range.
-pub(crate) fn push_extent(
+/// Returns the keys for a row in `group`. Each of the `columns` has an operator, a type and a
+/// non-null value. A row with an empty range cannot conflict, and has no key.
+pub(crate) fn keys<'v>(
+    group: Vec<u8>,
+    columns: impl Iterator<Item = (&'v str, SqlType, &'v Datum)>,
+) -> SqlResult<Vec<Vec<u8>>> {
+    let mut keys = vec![group];
+    for (operator, ty, value) in columns {
+        // Dividing a second multirange would multiply the number of keys.
+        let extents = extents(operator, ty, value, keys.len() == 1)?;
+        let extend = |key: &Vec<u8>| {
+            Vec::from_iter(extents.iter().map(|extent| {
+                let depth = (key.len() == GROUP_BYTES).then(|| depth_of(extent));
+                [key, depth.as_slice(), extent].concat()
+            }))
+        };
+        keys = keys.iter().flat_map(extend).collect();
+    }
+    Ok(keys)
+}
+
+/// Returns the extents that cover `value`: one per range if `may_divide` is set, or else one in
+/// all.
+fn extents(
     operator: &str,
     ty: SqlType,
     value: &Datum,
-    key: &mut Vec<u8>,
-) -> SqlResult<bool> {
-    let end = key.len() + EXTENT_BYTES;
+    may_divide: bool,
+) -> SqlResult<Vec<Vec<u8>>> {
+    let mut extent = Vec::new();
     match (operator, value, ty.subtype()) {
         ("&&" | "-|-", Datum::Ranges(ranges), Some(subtype)) => {
-            let Some(hull) = range::hull(ranges) else { return Ok(false) };
-            key.push(if operator == "&&" { OVERLAPS } else { IS_ADJACENT });
-            push_bound(subtype, &hull.lower, Side::Lower, key)?;
-            push_bound(subtype, &hull.upper, Side::Upper, key)?;
+            let tag = if operator == "&&" { OVERLAPS } else { IS_ADJACENT };
+            let range_extent = |bounds: &Bounds| {
+                let mut extent = vec![tag];
+                push_bound(subtype, &bounds.lower, Side::Lower, &mut extent)?;
+                push_bound(subtype, &bounds.upper, Side::Upper, &mut extent)?;
+                Ok(extent)
+            };
+            if may_divide && tag == OVERLAPS {
+                return ranges.iter().map(range_extent).collect();
+            }
+            return range::hull(ranges).iter().map(range_extent).collect();
+        }
+        ("&&", Datum::Bytea(bytes), _) if matches!(ty, SqlType::Inet | SqlType::Cidr) => {
+            let network = Inet::from_bytes(bytes)?;
+            let (first, width) = match network.network() {
+                IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
+                IpAddr::V6(address) => (address.to_bits(), 128),
+            };
+            let host_mask = u128::MAX.unbounded_shr(u32::from(128 - width + network.bits));
+            extent.push(OVERLAPS);
+            for address in [first, first | host_mask] {
+                let end = extent.len() + BOUND_BYTES;
+                extent.push(width);
+                extent.extend(address.to_be_bytes());
+                extent.resize(end, 0);
+            }
         }
         ("<>", _, _) => {
             let mut encoded = Vec::new();
             group_key(ty, value, &mut encoded)?;
             if encoded.len() < 2 * BOUND_BYTES {
-                key.extend([DIFFERS, encoded.len() as u8]);
-                key.extend(encoded);
+                extent.extend([DIFFERS, encoded.len() as u8]);
+                extent.extend(encoded);
             }
         }
         _ => {}
     }
-    key.resize(end, UNKNOWN);
-    Ok(true)
+    extent.resize(EXTENT_BYTES, UNKNOWN);
+    Ok(vec![extent])
+}
+
+fn depth_of(extent: &[u8]) -> u8 {
+    let (lower, upper) = extent[1..].split_at(BOUND_BYTES);
+    let shared = lower.iter().zip(upper).take_while(|(lower, upper)| lower == upper).count();
+    if extent[0] == OVERLAPS { shared as u8 } else { 0 }
+}
+
+/// Returns the depth of `key`, or `None` for the key of a whole group.
+pub fn depth(key: &[u8]) -> Option<u8> {
+    key.get(GROUP_BYTES).copied()
+}
+
+/// Returns the keys with `depth` in the group of `key` among which all that conflict with it are.
+/// If the locks do not overlap each other, fewer than 256 of them are no conflict.
+pub fn candidates(key: &[u8], depth: u8) -> Range<Vec<u8>> {
+    let group = group_of(key);
+    let Some([OVERLAPS, bounds @ ..]) = key.get(GROUP_BYTES + 1..GROUP_BYTES + 1 + EXTENT_BYTES)
+    else {
+        return [group, &[depth]].concat()..[group, &[depth, u8::MAX]].concat();
+    };
+    let ((lower, upper), start) = (bounds.split_at(BOUND_BYTES), [depth, OVERLAPS]);
+    let shared = &lower[..usize::from(depth).min(BOUND_BYTES)];
+    // No upper bound, and so no longer key, is above this many `FF` bytes.
+    [group, &start, shared].concat()..[group, &start, upper, &[u8::MAX; BOUND_BYTES + 1]].concat()
 }
 
 #[derive(Clone, Copy)]
@@ -111,7 +188,8 @@ fn push_bound(subtype: SqlType, bound: &Bound, side: Side, key: &mut Vec<u8>) ->
 /// Returns whether the rows for two keys in one group may violate their constraint together.
 pub fn may_conflict(first: &[u8], second: &[u8]) -> bool {
     let extents = |key| <[u8]>::chunks_exact(key, EXTENT_BYTES);
-    let [first, second] = [first, second].map(|key| extents(&key[group_of(key).len()..]));
+    let [first, second] = [first, second].map(|key| key.get(GROUP_BYTES + 1..).unwrap_or_default());
+    let [first, second] = [first, second].map(extents);
     first.zip(second).all(|(first, second)| {
         let [(first_lower, first_upper), (second_lower, second_upper)] =
             [first, second].map(|extent| extent[1..].split_at(BOUND_BYTES));
@@ -129,7 +207,7 @@ pub fn may_conflict(first: &[u8], second: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use basalt_types::range::{Bounds, RangeRelation};
+    use basalt_types::range::RangeRelation;
     use basalt_types::{Numeric, SqlType};
     use proptest::prelude::*;
 
@@ -153,12 +231,14 @@ mod tests {
 
     fn locks_conflict(operator: &str, pair: [&[Bounds]; 2]) -> bool {
         let [first, second] = pair.map(|ranges| {
-            let (mut key, value) = (group(IndexId(1), 2), range::to_datum(ranges.to_vec()));
-            assert!(push_extent(operator, SqlType::NumRange, &value, &mut key).unwrap());
+            let value = range::to_datum(ranges.to_vec());
+            let column = (operator, SqlType::NumRange, &value);
+            let key = keys(group(IndexId(1), 2), [column].into_iter()).unwrap().remove(0);
             assert!(may_conflict(&key, group_of(&key)));
             key
         });
-        may_conflict(&first, &second)
+        candidates(&first, depth(&second).unwrap()).contains(&second)
+            && may_conflict(&first, &second)
     }
 
     proptest! {

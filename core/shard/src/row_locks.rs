@@ -24,7 +24,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity::RequestedRowLock;
 use basalt_exec::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
-use basalt_exec::exclusion_locks::{group_of, may_conflict};
+use basalt_exec::exclusion_locks::{candidates, depth, group_of, may_conflict};
 use basalt_plan::{RowLock, WaitPolicy};
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::inline_key::Key;
@@ -33,9 +33,9 @@ use basalt_types::RowWrite;
 
 /// The maximum number of an ended transaction's locks that are released in one turn.
 const RELEASES_PER_TURN: usize = 10_000;
-/// The number of locks in one group of an exclusion constraint after which a transaction locks the
-/// whole group. Each request examines all locks of its group.
-const GROUP_LOCKS_MAX: usize = 128;
+/// The number of its own locks that a request for an exclusion constraint examines before it locks
+/// the whole group instead.
+const CANDIDATES_MAX: usize = 1_000;
 
 /// The identity of a lockable row, which need not exist, or of a value in a
 /// [pseudo-bucket](basalt_exec::constraint_locks).
@@ -256,13 +256,24 @@ impl RowLocks {
         })
     }
 
-    /// Returns the locks in the [group](basalt_exec::exclusion_locks) of `key`.
-    fn group_locks(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
-        let group = (key.0, key.1, Key::new(group_of(key.2.as_slice())));
-        self.rows.range(group.clone()..).take_while(move |((table, bucket, other), _)| {
-            (*table, *bucket) == (group.0, group.1)
-                && other.as_slice().starts_with(group.2.as_slice())
-        })
+    /// Returns the locks in the [group](basalt_exec::exclusion_locks) of `key` that can conflict
+    /// with it.
+    fn candidate_locks(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
+        let (wanted, at) = (key.2.as_slice(), |bytes: &[u8]| (key.0, key.1, Key::new(bytes)));
+        let group = group_of(wanted);
+        let next_depth = move |first: u8| {
+            let ((table, bucket, held), _) =
+                self.rows.range(at(&[group, &[first]].concat())..).next()?;
+            let is_in_group = (*table, *bucket, group_of(held.as_slice())) == (key.0, key.1, group);
+            depth(held.as_slice()).filter(|_| is_in_group)
+        };
+        let depths =
+            std::iter::successors(next_depth(0), move |last| next_depth(last.checked_add(1)?));
+        let partial = depths.flat_map(move |depth| {
+            let keys = candidates(wanted, depth);
+            self.rows.range(at(&keys.start)..at(&keys.end))
+        });
+        self.rows.get_key_value(&at(group)).into_iter().chain(partial)
     }
 
     /// Returns the request with which to wait for a lock that keeps `transaction` from taking `key`
@@ -272,18 +283,18 @@ impl RowLocks {
         key: &LockKey,
         transaction: Option<TransactionId>,
     ) -> Option<LockRequest> {
-        let (held, _) = self.group_locks(key).find(|(held, lock)| {
+        let (held, _) = self.candidate_locks(key).find(|(held, lock)| {
             !lock.is_available(transaction, RowLock::Instant)
                 && may_conflict(held.2.as_slice(), key.2.as_slice())
         })?;
         Some(LockRequest::new(held.clone(), RowLock::Instant))
     }
 
-    /// Replaces `key` with that of its group if `transaction` has many locks there. The group's
+    /// Replaces `key` with that of its group if `transaction` has many locks near it. The group's
     /// lock only keeps out later requests, so it need not wait for the other holders.
     fn escalate(&self, key: &mut LockKey, transaction: TransactionId) {
-        let own = self.group_locks(key).filter(|(_, lock)| lock.mode_of(transaction).is_some());
-        if own.count() >= GROUP_LOCKS_MAX {
+        let own = self.candidate_locks(key).filter(|(_, lock)| lock.mode_of(transaction).is_some());
+        if own.count() >= CANDIDATES_MAX {
             key.2 = Key::new(group_of(key.2.as_slice()));
         }
     }
