@@ -109,7 +109,18 @@ pub async fn handle_request(
         }
         ShardRequest::Lock { transaction, waiter, mode, rows } => {
             let rows = lock_requests(&rows, mode);
-            let lock = |state: &mut State| state.try_lock(transaction, &rows);
+            let mut has_waited = false;
+            let lock = |state: &mut State| {
+                let conflict = state.try_lock(transaction, &rows)?;
+                // Restart now, so that a `DELETE` does not go on to wait for the children of a row
+                // that no longer qualifies.
+                if conflict.is_none() && has_waited && mode == RowLock::Update {
+                    let (transactions, shard) = state.transactions_and_shard()?;
+                    transactions.check_locked_rows(shard, transaction)?;
+                }
+                has_waited = true;
+                Ok(conflict)
+            };
             acquirer(transaction, waiter).acquire_waiting(lock).await.map(|()| None)
         }
         ShardRequest::TryLock { transaction, mode, rows } => {

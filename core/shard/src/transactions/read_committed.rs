@@ -82,6 +82,23 @@ impl Transactions {
         Ok(())
     }
 
+    /// Fails with [`SqlError::statement_outdated`] if a statement at READ COMMITTED is already
+    /// certain to run again, because a row that it has locked so far has changed.
+    pub fn check_locked_rows(
+        &self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+    ) -> SqlResult<()> {
+        let has_snapshot = self.open.get(&progress.id).is_some_and(|open| open.gc_pin.is_some());
+        if progress.is_read_committed
+            && has_snapshot
+            && self.locked_rows_changed(shard, progress.id)
+        {
+            return Err(SqlError::statement_outdated());
+        }
+        Ok(())
+    }
+
     /// Returns whether a write that was committed or prepared after the current statement's
     /// snapshot affects the locks of the transaction `id`, or a bucket has migrated. The snapshot
     /// must still be protected from garbage collection.
