@@ -52,7 +52,7 @@ pub struct AttachStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttachAction {
     Attach(BoundClause),
-    Detach,
+    Detach { is_concurrent: bool },
     AttachIndex,
 }
 
@@ -79,8 +79,7 @@ pub fn parse_attach(cursor: &mut Cursor<'_>, source: &Source<'_>) -> SqlResult<O
     let partition = cursor.qualified_name()?;
     let action = if is_detach {
         // Detaching never waits for readers, and leaves nothing to finalize.
-        cursor.consume_keyword("CONCURRENTLY");
-        AttachAction::Detach
+        AttachAction::Detach { is_concurrent: cursor.consume_keyword("CONCURRENTLY") }
     } else if is_index {
         AttachAction::AttachIndex
     } else {

@@ -18,7 +18,7 @@
 
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::function::Body;
 use basalt_expr::{Expr, Function, SessionUse};
 use basalt_plan::hosted::HostedPlan;
@@ -30,7 +30,7 @@ use basalt_types::{Datum, SqlType};
 use crate::context::SessionContext;
 use crate::cursors::ValueRows;
 use crate::deferred_locks::DeferredLocks;
-use crate::engine::Engine;
+use crate::engine::{Engine, Notice};
 use crate::follower_reads::ReadPreference;
 use crate::locking_query::{LockingQuery, compose, part_source, plan_of, use_arguments};
 use crate::runner::Frontend;
@@ -335,6 +335,9 @@ fn add_early(value: Expr, early: &mut Vec<Expr>) -> usize {
     })
 }
 
+const LOCKING_HINT: &str = "Add a LIMIT, or put the locking clause in the outermost query and call \
+                            no volatile function in its conditions.";
+
 /// Work that a query has done for all of its rows, although PostgreSQL does it only for those that
 /// are fetched.
 #[derive(Clone, Copy, Debug)]
@@ -367,7 +370,7 @@ impl EagerWork {
 
     /// Fails with SQLSTATE 0A000 if a function has had side effects, unless the first `fetched`
     /// rows need all of its calls.
-    pub fn check_effects(self, fetched: usize) -> SqlResult<()> {
+    fn check_effects(self, fetched: usize) -> SqlResult<()> {
         // A filter may have called its functions for rows that it has removed.
         if self.is_effect && (self.rows > fetched || fetched == 0) {
             let feature = "a function with side effects outside the select list of a cursor";
@@ -378,15 +381,27 @@ impl EagerWork {
         Ok(())
     }
 
+    /// Tells the client of a new cursor about the work beyond its first `fetched` rows. Locks give
+    /// a warning, because the cursor may still be read to its end.
+    ///
+    /// # Errors
+    /// 0A000 for the side effects of a function.
+    pub fn report(self, fetched: usize, frontend: &mut impl Frontend) -> SqlResult<()> {
+        self.check_effects(fetched)?;
+        if self.rows > fetched.max(1) {
+            let message = format!("cursor has locked all of its {} rows", self.rows);
+            let warning = SqlError::new(SqlState::Warning, message).with_hint(LOCKING_HINT);
+            frontend.notice(Notice::warning(warning));
+        }
+        Ok(())
+    }
+
     /// Fails with SQLSTATE 0A000 if a cursor that ends after `fetched` rows has done too much work.
     pub fn check_at_close(self, fetched: usize) -> SqlResult<()> {
         self.check_effects(fetched)?;
         if self.rows > fetched.max(1) {
             let feature = "fetching only some of the rows that this query locks";
-            return Err(SqlError::unsupported(feature).with_hint(
-                "Add a LIMIT, or put the locking clause in the outermost query and call no \
-                 volatile function in its conditions.",
-            ));
+            return Err(SqlError::unsupported(feature).with_hint(LOCKING_HINT));
         }
         Ok(())
     }

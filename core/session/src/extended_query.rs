@@ -288,7 +288,7 @@ impl<E: Engine> Session<E> {
             let deferred =
                 Box::pin(DeferredRows::open(&mut frontend, &prepared, &params, demand)).await?;
             if let Some(opened) = &deferred {
-                opened.eager_work.map_or(Ok(()), |work| work.check_effects(wanted))?;
+                opened.eager_work.map_or(Ok(()), |work| work.report(wanted, &mut frontend))?;
                 let tag = Tag { command: "SELECT", rows: None };
                 self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };
                 return Ok(());
@@ -299,9 +299,9 @@ impl<E: Engine> Session<E> {
         let to = RowDestination::Portal(&mut rows);
         let execution = execution(&self.context, &self.settings, &prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
-        let frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
+        let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
         let eager_work = EagerWork::of(&frontend, &prepared, effects_before, rows.count() as usize);
-        eager_work.map_or(Ok(()), |work| work.check_effects(wanted))?;
+        eager_work.map_or(Ok(()), |work| work.report(wanted, &mut frontend))?;
         self.client.statement_rows = tag.rows.unwrap_or(0);
         self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred: None, tag };
         self.queue_channel_actions().await

@@ -176,26 +176,35 @@ fn relation_oids(catalog: &Catalog, new: &NewDatabase) -> BTreeMap<u32, u32> {
 
 /// Returns whether a value of type `ty` can name a relation or its row type.
 fn names_relations(ty: SqlType) -> bool {
-    ty.contains(&|ty| matches!(ty.element().unwrap_or(ty), SqlType::Regclass | SqlType::Regtype))
+    ty.contains(&|ty| {
+        matches!(ty.element().unwrap_or(ty), SqlType::Oid | SqlType::Regclass | SqlType::Regtype)
+    })
 }
 
 /// Returns `value`, of type `ty`, with the relations that it names replaced according to `oids`.
-fn relocated(ty: SqlType, value: &Datum, oids: &BTreeMap<u32, u32>) -> Datum {
-    match value {
+///
+/// # Errors
+/// 0A000 for a plain `oid` of such a relation, because it can also be an unrelated number.
+fn relocated(ty: SqlType, value: &Datum, oids: &BTreeMap<u32, u32>) -> SqlResult<Datum> {
+    Ok(match value {
         _ if !names_relations(ty) => value.clone(),
+        Datum::Oid(oid) if oids.contains_key(oid) => {
+            let feature = "copying a value of type oid that names a relation of the template";
+            return Err(SqlError::unsupported(feature).with_hint("Use the type regclass instead."));
+        }
         Datum::Object { oid, name } => {
             Datum::Object { oid: *oids.get(oid).unwrap_or(oid), name: name.clone() }
         }
         Datum::Array(array) => {
             let elements = array.iter().map(|element| relocated(ty, element, oids));
-            Datum::Array(Array::new(array.lengths(), elements.collect()))
+            Datum::Array(Array::new(array.lengths(), elements.collect::<SqlResult<_>>()?))
         }
         Datum::Record(record) => {
             let fields = record.entries().map(|(field, value)| relocated(field.ty, value, oids));
-            Datum::Record(Record::new(record.ty(), fields.collect()))
+            Datum::Record(Record::new(record.ty(), fields.collect::<SqlResult<Vec<_>>>()?))
         }
         _ => value.clone(),
-    }
+    })
 }
 
 async fn copy_table(
@@ -211,7 +220,7 @@ async fn copy_table(
         let (mut values, mut row) = (RowRef::new(&layout, row)?.datums()?, row.clone());
         if has_names {
             for (value, column) in values.iter_mut().zip(&source.columns) {
-                *value = relocated(column.ty, value, oids);
+                *value = relocated(column.ty, value, oids)?;
             }
             let mut encoded = Vec::new();
             layout.encode(&values, &mut encoded)?;

@@ -77,6 +77,7 @@ fn work_that_cannot_wait_for_a_fetch_is_an_error_if_rows_stay_unread() {
             cluster,
             &format!("a: begin; declare c cursor for {locks}; move all c; close c => CLOSE"),
         );
+        run_case(cluster, &format!("a: begin; declare c cursor for {locks} => all of its 12 rows"));
         let alters = "c: do 'declare r record; begin for r in select id from job for update loop \
                       alter table job add if not exists note text; end loop; end' => 55006";
         run_case(cluster, alters);
@@ -110,11 +111,7 @@ fn an_update_does_not_overtake_the_waiter_that_it_must_wait_for() {
 
 #[test]
 fn a_delete_does_not_wait_for_the_children_of_rows_that_no_longer_qualify() {
-    let mut cluster = Cluster::one_replica_set();
-    cluster.run(SETUP);
-    run_case(
-        &mut cluster,
-        "c: create table step (id int primary key, job int references job \
+    let script = "c: create table step (id int primary key, job int references job \
             on delete set null) => CREATE
          c: insert into step select g, g from generate_series(1, 6) g => INSERT
          c: begin isolation level read committed; select from step for update => SELECT 6
@@ -122,8 +119,11 @@ fn a_delete_does_not_wait_for_the_children_of_rows_that_no_longer_qualify() {
          b: delete from job where id <= 6 and v = 0 => ...
          a: commit => COMMIT
          b => DELETE 0
-         c: commit => COMMIT",
-    );
+         c: commit => COMMIT";
+    on_both(|cluster| {
+        cluster.run(SETUP);
+        run_case(cluster, script);
+    });
 }
 
 #[test]

@@ -257,7 +257,11 @@ impl Binder<'_> {
             Some(place) => DdlRequest::AttachPartition { table, place },
             None => DdlRequest::DetachPartition { parent: name_of(&parent), table },
         };
-        Ok(Ddl::new("ALTER TABLE", request))
+        let mut ddl = Ddl::new("ALTER TABLE", request);
+        if *action == (AttachAction::Detach { is_concurrent: true }) {
+            ddl.notices.push("detaching a partition blocks writes until it is complete".to_owned());
+        }
+        Ok(ddl)
     }
 
     fn index_name(&self, name: &QualifiedName) -> SqlResult<ObjectName> {

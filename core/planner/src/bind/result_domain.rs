@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::window::WindowFunction;
 use basalt_parser::identifiers::QualifiedName;
@@ -88,13 +88,22 @@ impl Binder<'_> {
         at: &ExprBinder<'_>,
     ) -> SqlResult<(SqlCall, Option<u32>)> {
         let is_polymorphic =
-            |def: &Arc<FunctionDef>| def.returns.ty.is_some_and(|ty| ty.is_polymorphic());
+            |def: &Arc<FunctionDef>| def.parameters.iter().any(|of| of.ty.is_polymorphic());
         let mut domains = Vec::new();
         if overloads.iter().any(is_polymorphic) && args.len() == arguments.exprs.len() {
             let inputs = arguments.exprs.iter().zip(&args);
             domains.extend(inputs.map(|(written, value)| self.domain_of(written, value, at)));
         }
         let mut call = self.sql_call(name, overloads, args, arguments.notation())?;
+        // The body sees only base types.
+        if call.polymorphic_arguments.iter().any(|at| domains.get(*at).is_some_and(Option::is_some))
+            && call.def.query.to_ascii_lowercase().contains("pg_typeof")
+        {
+            let feature = "passing a domain to a polymorphic function that calls pg_typeof";
+            return Err(
+                SqlError::unsupported(feature).with_hint("Cast the value to its base type.")
+            );
+        }
         let mut sources = call.result_sources.iter().map(|at| domains.get(*at).copied().flatten());
         let domain = sources.next().flatten().filter(|first| sources.all(|of| of == Some(*first)));
         if let Some(def) = domain.and_then(|oid| self.context.catalog.user_type_by_oid(oid)) {

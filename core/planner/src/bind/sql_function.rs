@@ -59,6 +59,8 @@ pub(super) struct SqlCall {
     pub args: Vec<Expr>,
     /// The positions of the written arguments whose common type is that of the result.
     pub result_sources: Vec<usize>,
+    /// The positions of the written arguments whose parameters are polymorphic.
+    pub polymorphic_arguments: Vec<usize>,
     /// The OID of the domain whose `CHECK` constraints the result must satisfy. The host checks
     /// them, so the call is not inlined.
     pub checked_domain: Option<u32>,
@@ -149,6 +151,9 @@ impl Binder<'_> {
                 }
             };
         let result_sources = super::polymorphism::result_sources(&def, &positions, &types);
+        let declared = def.call_parameters();
+        let is_polymorphic = |at: &usize| declared[positions[*at]].ty.is_polymorphic();
+        let polymorphic_arguments = (0..positions.len()).filter(is_polymorphic).collect();
         let def =
             self.specialize(def, &polymorphs, basalt_expr::ExprBuilder::input_collation(&args)?)?;
         let mut all = Vec::with_capacity(args.len());
@@ -183,7 +188,7 @@ impl Binder<'_> {
         self.access.relations.definitions.push(def.version);
         self.access.relations.calls.push(def.oid);
         self.require(Requirement::Execute(def.oid));
-        Ok(SqlCall { def, args: all, result_sources, checked_domain: None })
+        Ok(SqlCall { def, args: all, result_sources, polymorphic_arguments, checked_domain: None })
     }
 
     /// Binds the stored default of a parameter in an empty scope. Subqueries and statement

@@ -91,7 +91,9 @@ pub async fn open_cursor(
         }
     };
     // A loop usually reads all rows, so it fails only if it ends early.
-    eager_work.filter(|_| !demand.is_loop).map_or(Ok(()), |work| work.check_effects(0))?;
+    if let Some(work) = eager_work.filter(|_| !demand.is_loop) {
+        work.report(0, frontend)?;
+    }
     let is_committed = frontend.context().transaction.is_none();
     // A loop fetches at once, and a commit completes a holdable cursor.
     let opening = (!demand.is_loop && !is_committed).then(|| OpeningSettings {
