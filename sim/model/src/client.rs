@@ -10,13 +10,23 @@ use crate::{Key, SetId, TxnId};
 /// A request from a coordinator to a replica set.
 #[derive(Clone, Debug)]
 pub enum Request {
-    Read { range: BTreeSet<Key> },
-    BufferWrite { key: Key },
+    Read {
+        range: BTreeSet<Key>,
+    },
+    BufferWrite {
+        key: Key,
+    },
     Validate,
     CommitOnePhase,
-    Prepare { primary: SetId },
+    /// Unless `writers` is empty, the vote may be final.
+    Prepare {
+        primary: SetId,
+        writers: Vec<SetId>,
+    },
     Decide,
-    End { commit: bool },
+    End {
+        commit: bool,
+    },
 }
 
 /// A replica set's response to a [`Request`].
@@ -24,6 +34,7 @@ pub enum Request {
 pub enum Response {
     Rows { rows: BTreeMap<Key, Vec<TxnId>>, is_doubtful: bool },
     Done,
+    FinalVote,
     Rejected,
 }
 
@@ -49,6 +60,7 @@ pub struct Participant {
     pub has_read: bool,
     pub has_written: bool,
     pub needs_validation: bool,
+    pub has_final_vote: bool,
 }
 
 /// A client together with the coordinator of its single transaction.
@@ -69,6 +81,8 @@ pub struct Client {
     /// Whether the primary prepares after the other writers, as it does when the coordinator runs
     /// on its leader.
     pub defers_primary: bool,
+    /// Whether the coordinator asks for final votes if all participants have written.
+    pub tries_one_round: bool,
     /// Whether the transaction is a single query that followers serve.
     pub reads_from_followers: bool,
 }
@@ -81,6 +95,11 @@ impl Client {
             .filter(|(_, participant)| participant.has_written)
             .map(|(set, _)| *set)
             .collect()
+    }
+
+    /// Returns whether the participants are asked for final votes.
+    pub fn offers_one_round(&self) -> bool {
+        self.tries_one_round && self.participants.values().all(|part| part.has_written)
     }
 
     pub fn readers(&self) -> Vec<SetId> {

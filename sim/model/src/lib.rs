@@ -66,6 +66,13 @@ rules! {
     AskPrimary "an in-doubt participant asks the primary and never decides alone";
     KeepDecisions "the primary keeps a commit decision until all have applied it";
     AbortIsFinal "the primary never prepares a transaction it reported as aborted";
+    OnlyWrittenReads "a vote is final only if the participant has written every row that it read";
+    DurableFinalVotes "the primary too gives a final vote only after its prepare is committed";
+    WaitForLostVotes "a coordinator that has lost a final vote does not abort";
+    AskForVotes "a primary whose vote is final asks for the other votes before it aborts";
+    RefusalIsFinal "a participant never prepares a transaction for which it reported no vote";
+    DurableAnswers "a participant reports its vote only after its log is committed";
+    RememberCommit "a participant remembers a commit that the primary may not have logged";
     DrainPrepared "a bucket is frozen only when no prepared transaction writes to it";
     CatchUp "the writes that follow the copy of a bucket are sent before its release";
     FreezeBucket "a bucket is not served from its last part until its release";
@@ -83,6 +90,8 @@ rules! {
     PinAtHighestClock "the stamp of a snapshot is the highest clock of the replica sets";
     AdvanceToStamp "a replica set advances its clock to the stamp of a snapshot";
     AwaitCommitted "a snapshot waits for the prepared transactions that have committed";
+    AwaitFinalVotes "a snapshot waits for the prepared transactions with final votes up to its stamp";
+    ReportFinalVotes "the clock that a replica set reports to a snapshot covers its final votes";
     LogStamp "a primary logs the stamp of a snapshot before it reports a transaction as undecided";
     PatchLateCommits "a snapshot includes the commits that are applied after its stamp";
 }
@@ -98,8 +107,23 @@ impl Rule {
             Rule::PinAtHighestClock
                 | Rule::AdvanceToStamp
                 | Rule::AwaitCommitted
+                | Rule::AwaitFinalVotes
+                | Rule::ReportFinalVotes
                 | Rule::LogStamp
                 | Rule::PatchLateCommits
+        )
+    }
+
+    fn concerns_final_votes(self) -> bool {
+        matches!(
+            self,
+            Rule::OnlyWrittenReads
+                | Rule::DurableFinalVotes
+                | Rule::WaitForLostVotes
+                | Rule::AskForVotes
+                | Rule::RefusalIsFinal
+                | Rule::DurableAnswers
+                | Rule::RememberCommit
         )
     }
 
@@ -147,13 +171,15 @@ mod tests {
 
     #[test]
     fn with_all_rules_every_history_is_strictly_serializable() {
-        let mut moves = 0;
+        let (mut moves, mut in_one_round) = (0, 0);
         for seed in 0..300 {
             let stats =
                 run(seed, Rules::default()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             moves += stats.moves;
+            in_one_round += stats.in_one_round;
         }
         assert!(moves > 1_000, "{moves} buckets moved");
+        assert!(in_one_round > 300, "{in_one_round} transactions committed in one round");
     }
 
     #[test]

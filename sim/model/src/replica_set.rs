@@ -83,6 +83,8 @@ pub enum MigrationPhase {
 pub struct PreparedTxn {
     pub primary: SetId,
     pub keys: BTreeSet<Key>,
+    /// All participants if the vote is final, and otherwise none.
+    pub writers: Vec<SetId>,
     /// Whether readers disregard the transaction, which only a disabled rule causes.
     pub is_ignored: bool,
 }
@@ -191,7 +193,9 @@ impl ReplicaSet {
                 let Some(prepared) = self.prepared.remove(txn) else { return };
                 if *commit {
                     self.write(index, *txn, &prepared.keys);
-                    if self.rules.is_enabled(Rule::KeepDecisions) {
+                    let is_primary = prepared.primary == self.id;
+                    let rule = if is_primary { Rule::KeepDecisions } else { Rule::RememberCommit };
+                    if self.rules.is_enabled(rule) {
                         self.decided.insert(*txn);
                     }
                 }
@@ -430,19 +434,42 @@ impl ReplicaSet {
     }
 
     /// Validates `txn`, opened in leader term `term`, and logs its writes as prepared. `primary` is
-    /// the participant that will hold the decision. Returns the log length that must be committed
-    /// before responding.
-    pub fn prepare(&mut self, txn: TxnId, term: u32, primary: SetId) -> RequestResult<usize> {
-        let keys = self.open(txn, Some(term))?.writes.clone();
+    /// the participant that will hold the decision, and `writers` are all participants if the vote
+    /// may be final. Returns the log length that must be committed before responding, and whether
+    /// it is final.
+    pub fn prepare(
+        &mut self,
+        txn: TxnId,
+        term: u32,
+        primary: SetId,
+        writers: &[SetId],
+    ) -> RequestResult<(usize, bool)> {
+        let OpenTxn { reads, writes: keys, .. } = self.open(txn, Some(term))?.clone();
         self.validate(txn, term)?;
         self.may_write(txn, &keys)?;
-        let length = self.append(Entry::Prepare {
-            txn,
-            prepared: PreparedTxn { primary, keys, is_ignored: false },
-        });
-        // The primary need not wait, because its decision cannot commit before its prepare does.
-        let waits = primary != self.id && self.rules.is_enabled(Rule::DurableVotes);
-        Ok(if waits { length } else { 0 })
+        let is_final = !writers.is_empty()
+            && (reads.is_subset(&keys) || !self.rules.is_enabled(Rule::OnlyWrittenReads));
+        let writers = if is_final { writers.to_vec() } else { Vec::new() };
+        let prepared = PreparedTxn { primary, keys, writers, is_ignored: false };
+        let length = self.append(Entry::Prepare { txn, prepared });
+        // Otherwise the primary need not wait, because its decision follows in the same log.
+        let waits = match primary == self.id {
+            true => is_final && self.rules.is_enabled(Rule::DurableFinalVotes),
+            false => self.rules.is_enabled(Rule::DurableVotes),
+        };
+        Ok((if waits { length } else { 0 }, is_final))
+    }
+
+    /// Returns whether this participant has given a final vote for `txn`, and the log length that
+    /// must be committed before responding.
+    pub fn report_vote(&mut self, txn: TxnId) -> (bool, usize) {
+        let prepared = self.prepared.get(&txn);
+        let is_final = prepared.is_some_and(|prepared| !prepared.writers.is_empty());
+        if prepared.is_none() && self.rules.is_enabled(Rule::RefusalIsFinal) {
+            self.open.remove(&txn);
+        }
+        let length = if self.rules.is_enabled(Rule::DurableAnswers) { self.log.len() } else { 0 };
+        (is_final || self.decided.contains(&txn), length)
     }
 
     /// Logs the commit decision on the primary participant. Returns the log length that must be

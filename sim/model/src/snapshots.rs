@@ -4,7 +4,7 @@
 //! random. The snapshot must have each transaction on all of its replica sets or on none, and must
 //! have those that were acknowledged before it began.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
@@ -28,7 +28,8 @@ struct ReplicaSet {
     clock: usize,
     /// The highest timestamp in the log, from which the next leader's clock starts.
     logged: usize,
-    prepared: BTreeSet<Txn>,
+    /// The prepared transactions, each with the timestamp in its vote if that is final.
+    prepared: BTreeMap<Txn, Option<usize>>,
     /// The committed transactions, each with the timestamp of its rows.
     applied: Vec<(Txn, usize)>,
     snapshot: Part,
@@ -40,8 +41,8 @@ enum Part {
     #[default]
     Closed,
     Open,
-    /// The prepared transactions whose primaries have yet to be asked, and those that have
-    /// committed.
+    /// The prepared transactions whose primaries have yet to be asked, and those that may
+    /// have committed.
     Pinning {
         unknown: Vec<Txn>,
         committed: Vec<Txn>,
@@ -54,6 +55,8 @@ enum Part {
 struct Transaction {
     /// The participants, the primary first.
     sets: Vec<SetId>,
+    /// Whether the votes are final, so that the highest of their timestamps is the stamp.
+    is_one_round: bool,
     steps_done: usize,
     /// The highest clock in a vote.
     clock: usize,
@@ -105,7 +108,7 @@ impl Cluster {
         let transaction = |_| {
             let (primary, count) = (below(SETS), 1 + below(SETS));
             let sets = (primary..primary + count).map(|set| set % SETS).collect();
-            Transaction { sets, steps_done: 0, clock: 0, stamp: None }
+            Transaction { sets, is_one_round: below(2) == 0, steps_done: 0, clock: 0, stamp: None }
         };
         let transactions = (0..TRANSACTIONS).map(transaction).collect();
         Cluster { rules, sets, transactions, clocks: Vec::new(), acknowledged: Vec::new() }
@@ -121,8 +124,12 @@ impl Cluster {
         transaction.steps_done += 1;
         let set = &mut self.sets[transaction.sets[step % count]];
         if step < count {
-            set.prepared.insert(id);
+            set.clock += usize::from(transaction.is_one_round);
+            set.prepared.insert(id, transaction.is_one_round.then_some(set.clock));
             transaction.clock = transaction.clock.max(set.clock);
+            if transaction.is_one_round && step + 1 == count {
+                transaction.stamp = Some(transaction.clock);
+            }
             return;
         }
         set.clock = set.clock.max(transaction.stamp.unwrap_or(transaction.clock)) + 1;
@@ -154,7 +161,10 @@ impl Cluster {
                     let is_decided = |id: &Txn| self.transactions[*id].stamp.is_some();
                     self.acknowledged = (0..TRANSACTIONS).filter(is_decided).collect();
                 }
-                self.clocks.push(self.sets[at].clock);
+                let set = &self.sets[at];
+                let votes = set.prepared.values().flatten().copied();
+                let votes = votes.filter(|_| self.rules.is_enabled(Rule::ReportFinalVotes));
+                self.clocks.push(votes.fold(set.clock, usize::max));
                 Part::Open
             }
             (Part::Open, Some(stamp)) => {
@@ -162,9 +172,19 @@ impl Cluster {
                 if self.rules.is_enabled(Rule::AdvanceToStamp) {
                     set.clock = set.clock.max(stamp);
                 }
-                let is_remote = |id: &Txn| self.transactions[*id].sets[0] != at;
-                let unknown = set.prepared.iter().copied().filter(is_remote).collect();
-                Part::Pinning { unknown, committed: Vec::new() }
+                let (mut unknown, mut committed) = (Vec::new(), Vec::new());
+                for (id, vote) in &set.prepared {
+                    match vote {
+                        None if self.transactions[*id].sets[0] != at => unknown.push(*id),
+                        Some(vote)
+                            if *vote <= stamp && self.rules.is_enabled(Rule::AwaitFinalVotes) =>
+                        {
+                            committed.push(*id);
+                        }
+                        _ => {}
+                    }
+                }
+                Part::Pinning { unknown, committed }
             }
             (Part::Pinning { mut unknown, mut committed }, Some(stamp)) => match unknown.pop() {
                 Some(id) => {
@@ -172,7 +192,7 @@ impl Cluster {
                     Part::Pinning { unknown, committed }
                 }
                 None if self.rules.is_enabled(Rule::AwaitCommitted)
-                    && committed.iter().any(|id| self.sets[at].prepared.contains(id)) =>
+                    && committed.iter().any(|id| self.sets[at].prepared.contains_key(id)) =>
                 {
                     Part::Pinning { unknown, committed }
                 }

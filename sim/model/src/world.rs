@@ -50,6 +50,8 @@ enum Event {
     Poll(SetId),
     QueryOutcome { primary: SetId, txn: TxnId, from: SetId },
     Outcome { set: SetId, txn: TxnId, commit: bool },
+    QueryVote { set: SetId, txn: TxnId, primary: SetId },
+    Vote { primary: SetId, txn: TxnId, from: SetId, is_final: bool },
     Arrive { to: SetId, part: Part },
     Arrived { to: SetId, index: usize, part: Part },
     Inquire { from: SetId, to: SetId, key: Key, attempt: Attempt },
@@ -73,6 +75,7 @@ struct FollowerCall {
 pub struct RunStats {
     pub committed: usize,
     pub distributed: usize,
+    pub in_one_round: usize,
     pub moves: usize,
     pub elections: usize,
 }
@@ -95,6 +98,8 @@ struct World {
     owners: BTreeMap<Key, SetId>,
     /// The time at which each replica set's leader first saw each prepared transaction.
     prepared_since: BTreeMap<(SetId, TxnId), u64>,
+    /// The final votes that primaries have collected for transactions in doubt.
+    final_votes: BTreeSet<(TxnId, SetId)>,
     history: History,
     stats: RunStats,
     rules: Rules,
@@ -131,6 +136,7 @@ pub fn run(seed: u64, rules: Rules) -> Result<RunStats, String> {
         started: 0,
         owners: (0..KEYS).map(|key| (key, usize::from(key) % SETS)).collect(),
         prepared_since: BTreeMap::new(),
+        final_votes: BTreeSet::new(),
         history: History::new(),
         stats: RunStats::default(),
         rules,
@@ -241,6 +247,8 @@ impl World {
                 let retained = self.below(tail as u64 + 1) as usize;
                 self.sets[set].elect(retained);
                 self.held_responses.retain(|(of, ..)| *of != set);
+                let lost = &self.sets[set].prepared;
+                self.final_votes.retain(|(txn, _)| !lost.contains_key(txn));
                 self.prepared_since.retain(|(of, _), _| *of != set);
                 self.replicate(set);
             }
@@ -267,8 +275,29 @@ impl World {
                 }
                 self.schedule(POLL_INTERVAL, Event::Poll(set));
             }
+            Event::QueryVote { set, txn, primary } => {
+                if self.sets[set].is_serving() {
+                    let (is_final, length) = self.sets[set].report_vote(txn);
+                    self.respond(set, length, Event::Vote { primary, txn, from: set, is_final });
+                }
+            }
+            Event::Vote { primary, txn, from, is_final } => {
+                if !self.sets[primary].is_serving() {
+                    return;
+                }
+                self.final_votes.extend(is_final.then_some((txn, from)));
+                if !is_final || self.missing_votes(primary, txn).is_empty() {
+                    self.sets[primary].end(txn, is_final);
+                    self.replicate(primary);
+                }
+            }
             Event::QueryOutcome { primary, txn, from } => {
-                if self.sets[primary].is_serving() {
+                let missing = self.missing_votes(primary, txn);
+                if !missing.is_empty() && self.rules.is_enabled(Rule::AskForVotes) {
+                    for set in missing {
+                        self.send(Event::QueryVote { set, txn, primary });
+                    }
+                } else if self.sets[primary].is_serving() {
                     let (commit, length) = self.sets[primary].outcome(txn);
                     self.replicate(primary);
                     self.respond(primary, length, Event::Outcome { set: from, txn, commit });
@@ -307,6 +336,14 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Returns the other participants of `txn` whose votes its `primary` lacks, if its own is
+    /// final.
+    fn missing_votes(&self, primary: SetId, txn: TxnId) -> Vec<SetId> {
+        let writers = self.sets[primary].prepared.get(&txn).into_iter().flat_map(|of| &of.writers);
+        let is_missing = |set: &SetId| *set != primary && !self.final_votes.contains(&(txn, *set));
+        writers.copied().filter(is_missing).collect()
     }
 
     fn committed(&mut self, set: SetId, term: u32, length: usize) {
@@ -353,7 +390,11 @@ impl World {
             Request::BufferWrite { key } => set.buffer_write(txn, term, *key).map(|()| done(0)),
             Request::Validate => set.validate(txn, of).map(|()| done(0)),
             Request::CommitOnePhase => set.commit_one_phase(txn, of).map(done),
-            Request::Prepare { primary } => set.prepare(txn, of, *primary).map(done),
+            Request::Prepare { primary, writers } => {
+                set.prepare(txn, of, *primary, writers).map(|(length, is_final)| {
+                    if is_final { (length, Response::FinalVote) } else { done(length) }
+                })
+            }
             Request::Decide => set.decide(txn).map(done),
             Request::End { commit } => {
                 set.end(txn, *commit);
@@ -514,6 +555,9 @@ impl World {
         let steps: Vec<Step<'_>> = read.chain(append).collect();
         let (time, process) = (self.now as i64, atom(txn.into()));
         let operation = self.history.invoke(process, time, Function::Transaction, &steps);
+        // Like the global key, final votes make the races of other rules rarer.
+        let tries_one_round =
+            self.rules.without.map_or(!txn.is_multiple_of(3), Rule::concerns_final_votes);
         let client = Client {
             operation,
             reads,
@@ -524,7 +568,8 @@ impl World {
             participants: BTreeMap::new(),
             rows_read: BTreeMap::new(),
             crash_round,
-            defers_primary: txn.is_multiple_of(2),
+            defers_primary: txn.is_multiple_of(2) && !tries_one_round,
+            tries_one_round,
             reads_from_followers: false,
         };
         self.clients.insert(txn, client);
@@ -576,9 +621,10 @@ impl World {
             }
             TxnPhase::Writing(_) if !writers.is_empty() => {
                 let primary = writers[0];
-                let prepare = |sets: &[SetId]| {
-                    sets.iter().map(|set| (*set, Request::Prepare { primary })).collect()
-                };
+                let offered = if client.offers_one_round() { writers.clone() } else { Vec::new() };
+                let request = Request::Prepare { primary, writers: offered };
+                let prepare =
+                    |sets: &[SetId]| sets.iter().map(|set| (*set, request.clone())).collect();
                 if !self.rules.is_enabled(Rule::ValidateAfterPrepare) {
                     // With the rule disabled, validate before preparing.
                     (
@@ -592,7 +638,12 @@ impl World {
                 }
             }
             TxnPhase::PreparingOthers => {
-                (TxnPhase::Preparing, vec![(writers[0], Request::Prepare { primary: writers[0] })])
+                let request = Request::Prepare { primary: writers[0], writers: Vec::new() };
+                (TxnPhase::Preparing, vec![(writers[0], request)])
+            }
+            TxnPhase::Preparing if client.participants.values().all(|of| of.has_final_vote) => {
+                self.stats.in_one_round += 1;
+                return self.finish(txn, Outcome::Ok);
             }
             TxnPhase::Writing(_) => {
                 let part = client.participants.values().next();
@@ -620,9 +671,8 @@ impl World {
             }
             TxnPhase::Validating if writers.is_empty() => return self.finish(txn, Outcome::Ok),
             TxnPhase::Validating if !self.rules.is_enabled(Rule::ValidateAfterPrepare) => {
-                let primary = writers[0];
-                let prepare =
-                    writers.iter().map(|set| (*set, Request::Prepare { primary })).collect();
+                let request = Request::Prepare { primary: writers[0], writers: Vec::new() };
+                let prepare = writers.iter().map(|set| (*set, request.clone())).collect();
                 (TxnPhase::Preparing, prepare)
             }
             TxnPhase::Preparing | TxnPhase::Validating => {
@@ -653,8 +703,13 @@ impl World {
         {
             return;
         }
-        let unused =
-            Participant { term, has_read: false, has_written: false, needs_validation: false };
+        let unused = Participant {
+            term,
+            has_read: false,
+            has_written: false,
+            needs_validation: false,
+            has_final_vote: false,
+        };
         let part = client.participants.entry(set).or_insert(unused);
         match response {
             Response::Rejected => return self.finish(txn, Outcome::Fail),
@@ -663,6 +718,7 @@ impl World {
                 part.needs_validation = needs_validation;
                 client.rows_read.extend(rows);
             }
+            Response::FinalVote => part.has_final_vote = true,
             Response::Done => part.has_written |= matches!(client.phase, TxnPhase::Writing(_)),
         }
         if !client.awaited.is_empty() {
@@ -695,13 +751,20 @@ impl World {
                 self.send_round(txn, vec![(primary, Request::Decide)]);
             }
             TxnPhase::Deciding | TxnPhase::CommittingOnePhase => self.finish(txn, Outcome::Info),
+            TxnPhase::Preparing
+                if self.clients[&txn].offers_one_round()
+                    && self.rules.is_enabled(Rule::WaitForLostVotes) =>
+            {
+                self.finish(txn, Outcome::Info);
+            }
             _ => self.finish(txn, Outcome::Fail),
         }
     }
 
     fn finish(&mut self, txn: TxnId, outcome: Outcome) {
         let Some(client) = self.clients.get_mut(&txn) else { return };
-        let is_decided = client.phase == TxnPhase::Deciding && outcome == Outcome::Ok;
+        let is_prepared = matches!(client.phase, TxnPhase::Preparing | TxnPhase::Deciding);
+        let is_decided = is_prepared && outcome == Outcome::Ok;
         client.phase = TxnPhase::Ended;
         let none = Vec::new();
         let lists: Vec<(Key, Vec<Atom>)> = client
@@ -725,9 +788,10 @@ impl World {
             return;
         }
         let parts: Vec<SetId> = client.participants.keys().copied().collect();
+        let may_be_committed = outcome == Outcome::Info && client.offers_one_round();
         let round = client.round + 1;
         client.round = round;
-        for set in parts {
+        for set in parts.into_iter().filter(|_| !may_be_committed) {
             let request = Request::End { commit: is_decided };
             self.send(Event::Request { set, txn, round, term: None, request, tries: 0 });
         }
