@@ -168,7 +168,9 @@ impl Basalt {
                     | IngestRows { .. }
                     | TakeOwnership { .. }
             ),
-            Body::Response(response) => matches!(response.kind, ResponseKind::Prepared { .. }),
+            Body::Response(response) => {
+                matches!(response.kind, ResponseKind::Prepared { .. } | ResponseKind::FinalVote(_))
+            }
             _ => false,
         }
     }
@@ -236,7 +238,7 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         Validate { .. } => ProtocolStep::Validate,
         Decide { .. } => ProtocolStep::Decide,
         End { commit: Some(_), .. } => ProtocolStep::End,
-        End { .. } | ResolveOutcome { .. } => ProtocolStep::Resolve,
+        End { .. } | ResolveOutcome { .. } | QueryVote { .. } => ProtocolStep::Resolve,
         OpenSnapshot { .. } | ListCommitted { .. } | Freeze { .. } | Thaw { .. } => {
             ProtocolStep::Snapshot
         }

@@ -49,7 +49,7 @@ use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, ReplacedRowReads, WriteHistory};
 use crate::schema_change::ShardDraft;
-use crate::txn::ledger::{BucketChange, PreparedTransaction};
+use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 use format_history::FormatHistory;
@@ -229,8 +229,12 @@ pub enum PreparedOutcome {
         clock: Timestamp,
         others: Vec<GroupId>,
     },
-    /// On another participant: commits with the stamp that the primary has chosen.
-    Commit(Timestamp),
+    /// Commits with a `stamp` that the primary or the final votes have determined. `others` are the
+    /// participants that must be notified.
+    Commit {
+        stamp: Timestamp,
+        others: Vec<GroupId>,
+    },
 }
 
 impl ShardReplica {
@@ -441,7 +445,7 @@ impl ShardReplica {
 
     /// Proposes the prepare record of a distributed transaction and returns its log index. The
     /// transaction's `writes` stay invisible until the primary participant, `primary`, decides the
-    /// outcome.
+    /// outcome. If all `writers` are given, the vote is [final](FinalVote).
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -450,15 +454,19 @@ impl ShardReplica {
         now: Now,
         transaction: TransactionId,
         primary: GroupId,
+        writers: Option<Vec<GroupId>>,
         writes: Vec<RowWrite>,
         history: WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
-        let entry = ShardEntry::Prepare { transaction, primary, writes, history };
+        let final_vote =
+            writers.map(|writers| FinalVote { writers, timestamp: self.clock.tick(now.wall) });
+        let entry = ShardEntry::Prepare { transaction, primary, final_vote, writes, history };
         let index = self.append(now, entry.encode())?;
         self.read_index_min = index;
-        let ShardEntry::Prepare { writes, .. } = entry else { return Ok(index) };
+        let ShardEntry::Prepare { writes, final_vote, .. } = entry else { return Ok(index) };
         self.load.record_writes(&writes);
-        let prepared = PreparedTransaction { primary, writes, intents: BTreeSet::new() };
+        let prepared =
+            PreparedTransaction { primary, writes, intents: BTreeSet::new(), final_vote };
         self.ledger.prepare(index, transaction, prepared);
         Ok(index)
     }
@@ -486,7 +494,7 @@ impl ShardReplica {
         self.ledger.prepare(
             index,
             id,
-            PreparedTransaction { primary, writes: Vec::new(), intents },
+            PreparedTransaction { primary, writes: Vec::new(), intents, final_vote: None },
         );
     }
 
@@ -511,7 +519,7 @@ impl ShardReplica {
                 let stamp = tick_after(clock);
                 (Some(stamp), stamp, others)
             }
-            PreparedOutcome::Commit(stamp) => (Some(tick_after(stamp)), stamp, Vec::new()),
+            PreparedOutcome::Commit { stamp, others } => (Some(tick_after(stamp)), stamp, others),
         };
         let entry = ShardEntry::End { commit, transaction, others, stamp };
         let index = self.append(now, entry.encode())?;

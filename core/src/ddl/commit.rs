@@ -207,7 +207,7 @@ async fn announce_commit(instance: &InstanceHandle, transaction: &Transaction, i
     let stamp_in = |ring: &RingReplica| ring.state.drafts.stamp_of(transaction.id());
     let stamp = instance.borrow().ring.as_ref().and_then(stamp_in);
     if let Some(stamp) = stamp {
-        let decision = CommitDecision { primary: GroupId::RING, stamp };
+        let decision = CommitDecision { primary: GroupId::RING, stamp, is_logged: true };
         coordinator::broadcast_outcome(instance, transaction, Some(decision));
     }
 }

@@ -42,7 +42,7 @@ impl State {
         }
         for (id, commit) in decided_transactions(shard, &ring.state) {
             // If leadership is lost, the next leader applies the outcome.
-            let _ = self.apply_outcome(id, commit);
+            let _ = self.apply_outcome(id, commit, false);
         }
         let (now, has_buckets) = (self.now, self.has_buckets());
         let (Some(ring), Some(shard)) = (&self.ring, &mut self.shard) else { return };

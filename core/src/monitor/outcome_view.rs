@@ -13,9 +13,19 @@ const REPLIES_MAX: usize = 1_000;
 /// The part that one entry of a replica set's log has in two-phase commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TwoPhaseStep {
-    Prepare { transaction: TransactionId, primary: GroupId },
-    End { transaction: TransactionId, is_committed: bool },
-    Forget { transactions: Vec<TransactionId> },
+    /// `writers` has all participants if the vote is final, and is otherwise empty.
+    Prepare {
+        transaction: TransactionId,
+        primary: GroupId,
+        writers: Vec<GroupId>,
+    },
+    End {
+        transaction: TransactionId,
+        is_committed: bool,
+    },
+    Forget {
+        transactions: Vec<TransactionId>,
+    },
 }
 
 impl State {
@@ -38,9 +48,12 @@ impl Instance {
         let entry = state.group(group)?.node().entry(index);
         let entry = entry.filter(|entry| entry.kind == EntryKind::Normal)?;
         match ShardEntry::decode(entry.data).ok()? {
+            ShardEntry::Prepare { transaction, primary, final_vote: Some(vote), .. } => {
+                Some(TwoPhaseStep::Prepare { transaction, primary, writers: vote.writers })
+            }
             ShardEntry::Prepare { transaction, primary, .. }
             | ShardEntry::PrepareIntents { transaction, primary } => {
-                Some(TwoPhaseStep::Prepare { transaction, primary })
+                Some(TwoPhaseStep::Prepare { transaction, primary, writers: Vec::new() })
             }
             ShardEntry::End { commit, transaction, .. } => {
                 Some(TwoPhaseStep::End { transaction, is_committed: commit.is_some() })

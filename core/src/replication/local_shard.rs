@@ -222,8 +222,8 @@ impl State {
         }
     }
 
-    /// Returns whether this replica set, as the primary participant of transaction `id`, has a
-    /// commit decision for it.
+    /// Returns whether this replica set has a record of the commit of transaction `id`, as its
+    /// primary participant always does at first.
     pub fn has_committed(&self, id: TransactionId) -> bool {
         let record = self.shard.as_ref().and_then(|shard| shard.ledger.transaction(id));
         matches!(record, Some(TwoPhaseRecord::Committed { .. }))

@@ -546,6 +546,8 @@ pub enum ResponseKind {
         has_read: bool,
         clock: Timestamp,
     },
+    /// The transaction is prepared, and the vote with this timestamp is final.
+    FinalVote(Timestamp),
     /// The stamp of a committed transaction, or the clock of a replica set.
     Stamp(Timestamp),
     FeedPage(FeedPage),
@@ -676,6 +678,10 @@ impl ResponseKind {
                 w.bool(*has_read);
                 clock.write(w);
             }
+            ResponseKind::FinalVote(timestamp) => {
+                w.u8(213);
+                timestamp.write(w);
+            }
             ResponseKind::Stamp(stamp) => {
                 w.u8(210);
                 stamp.write(w);
@@ -762,6 +768,7 @@ impl ResponseKind {
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
             10 => ResponseKind::LookupResults(Wire::read(r)?, Wire::read(r)?),
             11 => ResponseKind::Prepared { has_read: r.bool()?, clock: Wire::read(r)? },
+            213 => ResponseKind::FinalVote(Wire::read(r)?),
             210 => ResponseKind::Stamp(Wire::read(r)?),
             211 => ResponseKind::FeedPage(Wire::read(r)?),
             212 => ResponseKind::CopiedRows(Wire::read(r)?),

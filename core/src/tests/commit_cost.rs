@@ -23,6 +23,7 @@ fn record(body: &Body) -> bool {
             ShardRequest::Apply { .. } => "apply",
             ShardRequest::Decide { .. } => "decide",
             ShardRequest::End { .. } => "end",
+            ShardRequest::Delivered { .. } => "delivered",
             _ => "other",
         },
         _ => return false,
@@ -50,7 +51,7 @@ fn transfer_with_a_log_row_sends_the_minimum_of_requests() {
         assert_eq!(requests(&mut world, "insert into history values (1)", "INSERT 0 1"), [""; 0]);
         assert_eq!(requests(&mut world, &update(1), "UPDATE 1"), ["execute"]);
         assert_eq!(requests(&mut world, "insert into history values (2)", "INSERT 0 1"), [""; 0]);
-        assert_eq!(requests(&mut world, "commit", "COMMIT"), ["prepare", "end"]);
+        assert_eq!(requests(&mut world, "commit", "COMMIT"), ["prepare", "end", "delivered"]);
     }
 }
 

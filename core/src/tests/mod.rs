@@ -56,6 +56,7 @@ mod missed_notifications;
 mod motions;
 mod name_resolution;
 mod notifications;
+mod one_round_commit;
 mod online_migration;
 mod optimizer;
 mod other_dialects;

@@ -123,7 +123,7 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
         let table = shard.store.tables().next().unwrap().id;
         let write = RowWrite { table, bucket: BucketId(1), key: Bytes::new(), row: None };
         let id = TransactionId { instance: InstanceId(2), number: 1 };
-        shard.prepare(now, id, GroupId(2), vec![write], Default::default()).unwrap();
+        shard.prepare(now, id, GroupId(2), None, vec![write], Default::default()).unwrap();
     });
     world.run(Duration::from_millis(100));
     assert!(has_prepared(&world, 0));
@@ -380,7 +380,7 @@ fn commit_decisions_are_processed_in_bounded_batches() {
             shard.ledger.prepare(
                 index,
                 id,
-                PreparedTransaction { primary, writes: Vec::new(), intents },
+                PreparedTransaction { primary, writes: Vec::new(), intents, final_vote: None },
             );
             shard.ledger.end(index, id, Some(basalt_base::Timestamp(1)), &[]);
         }

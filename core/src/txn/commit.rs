@@ -142,7 +142,7 @@ async fn route_commit(
     if let Some(outcome) = done {
         return outcome;
     }
-    let check = |state: &State| state.validate_definitions(transaction).map(drop);
+    let check = |state: &State| state.validate_definitions(transaction);
     let done =
         coordinator::commit(instance, transaction, &UnsentWrites::default(), &check, interrupt)
             .await;

@@ -16,7 +16,8 @@
 //!
 //! The primary votes without waiting for its `Prepare` to commit, because its decision follows in
 //! the same log. If the coordinator leads the primary, it prepares it after the other writers. That
-//! prepare then also validates the primary's reads, and shares one WAL write with the decision.
+//! prepare then also validates the primary's reads, and shares one WAL write with the decision. A
+//! transaction that has written all rows that it has read needs only [one round](super::one_round).
 //!
 //! # Strict serializability without synchronized clocks
 //!
@@ -50,12 +51,14 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlResult, Timestamp};
+use basalt_base::{CatalogVersion, GroupId, SqlResult, Timestamp};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
+use super::message::OneRoundOffer;
+use super::one_round::{self, Votes};
 use super::unsent_writes::UnsentWrites;
 use crate::errors::outcome_unknown;
 use crate::follower::client::call_participant;
@@ -70,7 +73,8 @@ use crate::wait::{self, unless_interrupted};
 pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A check that the [definitions](super::definitions) that a transaction has used are unchanged.
-pub type DefinitionCheck<'a> = &'a dyn Fn(&State) -> SqlResult<()>;
+/// It returns the catalog version in which they hold, or `None` if the commit depends on none.
+pub type DefinitionCheck<'a> = &'a dyn Fn(&State) -> SqlResult<Option<CatalogVersion>>;
 
 /// Commits a transaction in two phases, the first of which also delivers its `unsent` writes.
 /// `check` runs after its reads have been validated.
@@ -120,14 +124,42 @@ async fn prepare_and_decide(
         true => writers.last().copied(),
         false => writers.iter().find(|group| **group == own).or(writers.first()).copied(),
     };
+    let offer = instance.borrow().one_round_offer(transaction, &writers, unsent, check);
+    let mut unvalidated = None;
+    if let Some((offer, primary)) = offer.zip(primary).filter(|_| interrupt.reason().is_none()) {
+        // An interrupt cannot stop this step, because it may already have committed.
+        match one_round::prepare(instance, transaction, primary, &offer, unsent, deadline).await {
+            Votes::Final(stamp) => {
+                basalt_runtime::sometimes!("transaction: commits in one round");
+                let decision = CommitDecision { primary, stamp, is_logged: false };
+                broadcast_outcome(instance, transaction, Some(decision));
+                return Ok(());
+            }
+            Votes::Refused(error) => {
+                broadcast_outcome(instance, transaction, None);
+                return Err(error);
+            }
+            Votes::Incomplete => {
+                // The primary keeps its decision for twice this timeout.
+                let deadline = deadline + instance.borrow().config.times.leader_wait_timeout / 2;
+                let request = ShardRequest::ResolveOutcome { transaction: transaction.id() };
+                return ask_primary(instance, transaction, primary, request, deadline).await;
+            }
+            Votes::Conditional(readers) => unvalidated = Some(readers),
+        }
+    }
     let ready = async {
-        if has_to_prepare {
+        if let Some(readers) = unvalidated {
+            let readers: Vec<_> = readers.into_iter().map(|group| (group, true)).collect();
+            let valid = validate_prepared(instance, transaction, &readers, unsent, deadline);
+            unless_interrupted(interrupt, valid).await.unwrap_or_else(|| interrupt.check())?;
+        } else if has_to_prepare {
             prepare(instance, transaction, &writers, primary, unsent, interrupt).await?;
         }
         assert!(unsent.is_empty(), "a participant has not received its writes or locks");
         // The responses have reported the schema changes that precede this transaction.
         wait_for_known_catalog(instance, interrupt).await?;
-        check(&instance.borrow())
+        check(&instance.borrow()).map(drop)
     };
     let ready = ready.await;
     let (Ok(()), Some(primary)) = (&ready, primary) else {
@@ -139,13 +171,24 @@ async fn prepare_and_decide(
         return ready;
     };
     let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != primary).collect();
-    let deadline = phase_deadline();
+    let request =
+        ShardRequest::Decide { transaction: transaction.id(), others, clock: transaction.clock() };
+    ask_primary(instance, transaction, primary, request, phase_deadline()).await
+}
+
+/// Sends `request`, to which `primary` responds with its decision, and broadcasts that.
+async fn ask_primary(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    primary: GroupId,
+    request: ShardRequest,
+    deadline: Mono,
+) -> SqlResult<()> {
     loop {
-        let (others, clock) = (others.clone(), transaction.clock());
-        let request = ShardRequest::Decide { transaction: transaction.id(), others, clock };
-        match call_shard(instance, primary, request, deadline).await {
+        match call_shard(instance, primary, request.clone(), deadline).await {
             RpcOutcome::Response(ResponseKind::Stamp(stamp)) => {
-                broadcast_outcome(instance, transaction, Some(CommitDecision { primary, stamp }));
+                let decision = CommitDecision { primary, stamp, is_logged: true };
+                broadcast_outcome(instance, transaction, Some(decision));
                 return Ok(());
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) => {
@@ -181,21 +224,23 @@ pub async fn prepare(
         // A large transaction gets the full timeout for each phase.
         let is_large = instance.borrow().may_be_large(transaction);
         let deadline = if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
-        // Validate only after all prepares, because the reads must still hold while all writes are
-        // locked.
-        let valid = validate(instance, transaction, &readers, unsent, deadline).await;
-        valid.map_err(|error| {
-            if error.is_statement_outdated() {
-                with_conflict_of(read_conflict(), error)
-            } else {
-                error
-            }
-        })
+        validate_prepared(instance, transaction, &readers, unsent, deadline).await
     };
-    match unless_interrupted(interrupt, ready).await {
-        Some(ready) => ready,
-        None => interrupt.check(),
-    }
+    unless_interrupted(interrupt, ready).await.unwrap_or_else(|| interrupt.check())
+}
+
+/// Validates the reads on `readers`. That must follow all prepares, because the reads must still
+/// hold while all writes are locked.
+async fn validate_prepared(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    readers: &[(GroupId, bool)],
+    unsent: &UnsentWrites,
+    deadline: Mono,
+) -> SqlResult<()> {
+    validate(instance, transaction, readers, unsent, deadline).await.map_err(|error| {
+        if error.is_statement_outdated() { with_conflict_of(read_conflict(), error) } else { error }
+    })
 }
 
 /// Prepares the transaction on `writers`, and returns those whose reads remain to be validated.
@@ -208,7 +253,11 @@ async fn prepare_writers(
 ) -> SqlResult<Vec<GroupId>> {
     // Returns the replica set if it has read or locked rows that it did not write.
     let prepare = async |group: GroupId, deadline: Mono| {
-        let request = ShardRequest::Prepare { transaction: transaction.progress(group), primary };
+        let request = ShardRequest::Prepare {
+            transaction: transaction.progress(group),
+            primary,
+            offer: None,
+        };
         match call_shard(instance, group, unsent.attach_to(group, request), deadline).await {
             RpcOutcome::Response(ResponseKind::Prepared { has_read, clock }) => {
                 transaction.observe_clock(clock);
@@ -256,7 +305,12 @@ async fn send_keepalives(
         let deadline = instance.borrow().now.mono + timeout / 2;
         let keepalive = |group: &GroupId| {
             let transaction = transaction.progress(*group);
-            call_shard(instance, *group, ShardRequest::Prepare { transaction, primary }, deadline)
+            call_shard(
+                instance,
+                *group,
+                ShardRequest::Prepare { transaction, primary, offer: None },
+                deadline,
+            )
         };
         wait::join(prepared.iter().map(keepalive)).await;
     }
@@ -361,16 +415,18 @@ async fn validate(
     Ok(())
 }
 
-/// A primary participant's decision to commit a transaction.
+/// The outcome of a transaction that has committed.
 #[derive(Clone, Copy, Debug)]
 pub struct CommitDecision {
     pub primary: GroupId,
     pub stamp: Timestamp,
+    /// Whether the primary has logged it. Otherwise it follows from the final votes.
+    pub is_logged: bool,
 }
 
 /// Sends the outcome to all participants in the background: a commit if there is a `decision`, and
-/// otherwise an abort. The primary is notified last, once all others have
-/// acknowledged, so that it can forget the decision.
+/// otherwise an abort. Once all have acknowledged a commit, the participants that keep a record
+/// of it are told that they can forget it.
 pub fn broadcast_outcome(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -378,18 +434,24 @@ pub fn broadcast_outcome(
 ) {
     let deadline = instance.borrow().now.mono + IN_DOUBT_TIMEOUT;
     let state = instance.borrow();
-    let (instance, transaction, involved) =
-        (instance.clone(), transaction.id(), transaction.involved());
-    let (committed_by, commit) = decision.map(|of| (of.primary, of.stamp)).unzip();
+    let is_early = decision.is_some_and(|decision| !decision.is_logged);
+    let (mut receivers, mut keepers) = (transaction.involved(), Vec::new());
+    match decision {
+        Some(_) if is_early => keepers.extend(transaction.participants().iter().map(|of| of.0)),
+        Some(CommitDecision { primary, .. }) => {
+            receivers.retain(|group| *group != primary);
+            keepers.extend(Some(primary).filter(|primary| *primary != GroupId::RING));
+        }
+        None => {}
+    }
+    let (instance, transaction) = (instance.clone(), transaction.id());
+    let commit = decision.map(|decision| decision.stamp);
     state.spawn_release(async move {
-        let end = |group| {
-            call_shard(&instance, group, ShardRequest::End { transaction, commit }, deadline)
-        };
-        let others = involved.into_iter().filter(|group| Some(*group) != committed_by);
-        let ended = wait::join(others.map(end)).await;
-        let primary = committed_by.filter(|primary| *primary != GroupId::RING);
-        if let Some(primary) = primary.filter(|_| ended.iter().all(is_done)) {
-            call_shard(&instance, primary, ShardRequest::Delivered { transaction }, deadline).await;
+        let call = |group, request| call_shard(&instance, group, request, deadline);
+        let end = |group| call(group, ShardRequest::End { transaction, commit, is_early });
+        if wait::join(receivers.into_iter().map(end)).await.iter().all(is_done) {
+            let report = |group| call(group, ShardRequest::Delivered { transaction });
+            wait::join(keepers.into_iter().map(report)).await;
         }
     });
 }
@@ -430,6 +492,31 @@ impl State {
     /// be overtaken by a `NOWAIT` or `SKIP LOCKED` request, which would then find the locks held.
     pub fn has_unsent_releases(&self) -> bool {
         Rc::strong_count(&self.rpc.unsent_releases) > 1
+    }
+
+    /// Returns the request for final votes if `transaction` can commit in [one round](one_round).
+    fn one_round_offer(
+        &self,
+        transaction: &Transaction,
+        writers: &[GroupId],
+        unsent: &UnsentWrites,
+        check: DefinitionCheck<'_>,
+    ) -> Option<OneRoundOffer> {
+        // A leader that has no state of the transaction yet could not refuse it in advance.
+        if writers.len() < transaction.participants().len().max(2)
+            || unsent.has_first_request()
+            || self.may_be_large(transaction)
+            || transaction.has_deferred_checks()
+        {
+            return None;
+        }
+        // A local primary that needs a decision is better prepared last.
+        let is_local = writers.iter().any(|group| self.serves_group(*group));
+        if is_local && !self.expects_final_vote(transaction.id(), unsent) {
+            return None;
+        }
+        let catalog = check(self).ok().filter(|catalog| !self.has_newer_catalog(*catalog))?;
+        Some(OneRoundOffer { writers: writers.to_vec(), catalog })
     }
 
     /// Returns whether the transaction may be large enough for some participant to prepare it in

@@ -19,7 +19,7 @@ use crate::wait;
 /// The maximum duration of a freeze, and of the pause after it.
 pub const FREEZE_MAX: Duration = Duration::from_millis(500);
 /// The ratio of the pause after a freeze to its duration, if it has delayed a writer.
-const PAUSES_PER_FREEZE: u32 = 15;
+const PAUSES_PER_FREEZE: u32 = 20;
 
 /// Waits until the freezes in progress and the pause after them are over. That time differs between
 /// replica sets, so a reader waits for all of them before it freezes any.
@@ -49,14 +49,25 @@ pub async fn begin(
     transaction: TransactionId,
     coverage: SnapshotCoverage,
 ) {
-    let since = instance.borrow().now.mono;
-    let until = since + FREEZE_MAX;
+    let now = instance.borrow().now.mono;
+    let until = now + FREEZE_MAX;
     let undecided = {
         let state = &mut *instance.borrow_mut();
+        let (mut undecided, mut in_doubt) = (Vec::new(), Vec::new());
+        for (id, prepared) in state.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
+            match prepared.decider_in(&coverage.omitted) {
+                _ if prepared.primary != state.own_group() => {}
+                None => undecided.push(id),
+                Some(_) => in_doubt.push(id),
+            }
+        }
         let Some(leader) = state.current_leader_state_mut() else { return };
-        let freeze = Freeze { coverage, since, until, has_delayed_writer: false };
+        // Writers wait from the first of overlapping freezes to the last.
+        let overlapping = leader.freezes.by_transaction.values().filter(|other| other.until > now);
+        let since = overlapping.map(|other| other.since).fold(now, Mono::min);
+        let freeze = Freeze { coverage, since, until, has_delayed_writer: false, in_doubt };
         leader.freezes.by_transaction.insert(transaction, freeze);
-        state.prepared_by_primary().remove(&state.own_group()).unwrap_or_default()
+        undecided
     };
     let is_draining = |state: &State| {
         state.now.mono < until && undecided.iter().any(|id| state.has_prepared(*id))
@@ -89,6 +100,8 @@ impl State {
         let pauses = if freeze.has_delayed_writer { PAUSES_PER_FREEZE } else { 1 };
         let pause = FREEZE_MAX.min(pauses * freeze.until.min(now).since(freeze.since));
         freezes.not_before = freezes.not_before.max(now + pause);
-        if freeze.until > now { Ok(()) } else { Err(transaction_lost()) }
+        let has_held =
+            freeze.until > now && !freeze.in_doubt.iter().any(|id| self.has_committed(*id));
+        if has_held { Ok(()) } else { Err(transaction_lost()) }
     }
 }

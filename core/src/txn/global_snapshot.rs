@@ -16,7 +16,8 @@
 //! that were acknowledged before it, and all whose writes they have read or replaced. A transaction
 //! that is prepared after step 2 gets a higher stamp. So does one that its primary reports as
 //! undecided, because the primary first logs the snapshot's stamp, which binds its next leader too.
-//! Of two unrelated commits during the two steps, the snapshot can have only the later.
+//! The outcome of a transaction with a [final vote](super::one_round) up to the stamp is awaited
+//! instead. Of two unrelated commits during the two steps, the snapshot can have only the later.
 //!
 //! # Strict
 //!
@@ -41,9 +42,9 @@
 //! the serial order when its last participant prepares, and once its reads are validated, others can
 //! overwrite them. A snapshot that has such a later write must also have the transaction.
 //!
-//! A replica set that is left out may still be deciding transactions. The others therefore prepare
-//! none for it during the freeze, and the snapshot fails if one that they have prepared earlier
-//! writes to its tables.
+//! A replica set that is left out may still be deciding or voting on transactions. The others
+//! therefore prepare none with it during the freeze, and the snapshot fails if one that they have
+//! prepared earlier writes to its tables.
 //!
 //! A replica set thaws by itself after [`FREEZE_MAX`], and a new leader does not know of the
 //! freeze. In either case step 3 fails, and so does the attempt.
@@ -293,7 +294,11 @@ pub async fn pin_buckets(
             || Memory::new(state.config.limits.statement_memory, &state.query.resources.memory);
         state.transactions.open_for_stamp(shard, progress, state.now.mono, memory)?;
     }
-    Ok(ResponseKind::BucketsPinned { ring_index, clock: shard.clock.last() })
+    // A commit in one round is acknowledged while it is still prepared, possibly by an earlier
+    // leader.
+    let votes = shard.ledger.prepared().filter_map(|(_, prepared)| prepared.final_vote.as_ref());
+    let clock = votes.map(|vote| vote.timestamp).fold(shard.clock.last(), Timestamp::max);
+    Ok(ResponseKind::BucketsPinned { ring_index, clock })
 }
 
 /// Pins the transaction's snapshot on this replica set at `stamp`, or else at the current time,
@@ -306,19 +311,13 @@ pub async fn pin_snapshot(
     stamp: Option<Timestamp>,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<LogIndex>> {
-    let (mut by_primary, deadline) = {
+    let (InDoubt { by_primary, awaited }, deadline) = {
         let state = &mut *instance.borrow_mut();
-        let mut by_primary = state.prepared_by_primary();
-        match (stamp, &mut state.shard) {
-            (Some(stamp), Some(shard)) => {
-                shard.clock.observe(stamp);
-                by_primary.remove(&state.own_group());
-            }
-            _ => state.check_omitted_primaries(coverage)?,
+        if let Some((stamp, shard)) = stamp.zip(state.shard.as_mut()) {
+            shard.clock.observe(stamp);
         }
-        (by_primary, state.now.mono + FREEZE_MAX)
+        (state.in_doubt_for_snapshot(coverage, stamp)?, state.now.mono + FREEZE_MAX)
     };
-    by_primary.retain(|primary, _| !coverage.omitted.contains(primary));
     if by_primary.contains_key(&GroupId::RING) {
         // The ring is not frozen, so it could commit the schema change between two snapshots.
         basalt_runtime::sometimes!("statement: global snapshot meets a prepared schema change");
@@ -333,7 +332,7 @@ pub async fn pin_snapshot(
     });
     let committed = wait::join(committed).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
     let deadline = instance.borrow().leader_wait_deadline();
-    for id in committed.into_iter().flatten() {
+    for id in committed.into_iter().flatten().chain(awaited) {
         while instance.borrow().has_prepared(id) {
             interrupt.check()?;
             wait_for_resolution(instance, id, deadline, interrupt).await?;
@@ -359,6 +358,12 @@ pub async fn list_committed(
     let index = {
         let state = &mut *instance.borrow_mut();
         let (asked, now, is_leader) = (transactions.len(), state.now, state.is_shard_leader());
+        let has_final_vote = |id: &TransactionId| state.final_vote(*id).is_some();
+        if stamp.is_none() && transactions.iter().any(has_final_vote) {
+            // The freeze has not waited for it, so later writes to its reads may be in the
+            // snapshot.
+            return ResponseKind::Failed(transaction_lost());
+        }
         transactions.retain(|id| state.has_committed(*id));
         match stamp.filter(|_| transactions.len() < asked) {
             Some(stamp) => {
@@ -386,32 +391,42 @@ async fn wait_for_schema_changes(instance: &InstanceHandle) {
     }
 }
 
+/// The transactions that are prepared on a replica set and may belong to a snapshot.
+#[derive(Default)]
+struct InDoubt {
+    /// The transactions whose primary participants must be asked.
+    by_primary: BTreeMap<GroupId, Vec<TransactionId>>,
+    /// The transactions that must end first, because their final votes may have committed them.
+    awaited: Vec<TransactionId>,
+}
+
 impl State {
-    /// Checks that no transaction that is prepared here writes to a table of `coverage` and has a
-    /// primary participant that it omits.
+    /// Lists the prepared transactions for a snapshot of `coverage`, which is strict unless it has
+    /// a `stamp`.
     ///
     /// # Errors
-    /// `57P03` otherwise, because the transaction may already be visible on another replica set.
-    fn check_omitted_primaries(&self, coverage: &SnapshotCoverage) -> SqlResult<()> {
-        for (_, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
-            let written = prepared.writes.iter().map(|write| write.table);
-            let mut tables = written.chain(prepared.intents.iter().copied());
-            if coverage.omitted.contains(&prepared.primary)
-                && tables.any(|id| coverage.has_table(id))
-            {
-                return Err(no_leader(prepared.primary));
+    /// `57P03` if the outcome of one that writes to the tables of a strict snapshot depends on an
+    /// omitted replica set, because it may already be visible elsewhere.
+    fn in_doubt_for_snapshot(
+        &self,
+        coverage: &SnapshotCoverage,
+        stamp: Option<Timestamp>,
+    ) -> SqlResult<InDoubt> {
+        let mut found = InDoubt::default();
+        for (id, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
+            let is_covered = prepared.tables().any(|table| coverage.has_table(table));
+            match (stamp, prepared.decider_in(&coverage.omitted), &prepared.final_vote) {
+                (None, Some(omitted), _) if is_covered => return Err(no_leader(omitted)),
+                // A snapshot by stamp fails only the reads of these tables.
+                (_, Some(_), _) => {}
+                (None, ..) if !is_covered && prepared.primary != GroupId::RING => {}
+                (Some(stamp), _, Some(vote)) => {
+                    found.awaited.extend((vote.timestamp <= stamp).then_some(id));
+                }
+                (Some(_), ..) if prepared.primary == self.own_group() => {}
+                _ => found.by_primary.entry(prepared.primary).or_default().push(id),
             }
         }
-        Ok(())
-    }
-
-    /// Returns the transactions that are prepared on this replica set, grouped by their primary
-    /// participant.
-    pub(super) fn prepared_by_primary(&self) -> BTreeMap<GroupId, Vec<TransactionId>> {
-        let mut by_primary: BTreeMap<GroupId, Vec<TransactionId>> = BTreeMap::new();
-        for (id, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
-            by_primary.entry(prepared.primary).or_default().push(id);
-        }
-        by_primary
+        Ok(found)
     }
 }

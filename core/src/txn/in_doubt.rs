@@ -83,7 +83,7 @@ pub fn advance(instance: &InstanceHandle) {
 struct Undelivered {
     transaction: TransactionId,
     stamp: Timestamp,
-    /// The participants other than this primary.
+    /// The participants to notify.
     others: Vec<GroupId>,
 }
 
@@ -183,7 +183,7 @@ async fn query_primary(
     let Some(leader) = state.leader_state_in(term) else { return };
     leader.two_phase.resolving.remove(&transaction);
     if let Some(commit) = outcome.filter(|_| state.is_shard_leader()) {
-        let _ = state.apply_outcome(transaction, commit);
+        let _ = state.apply_outcome(transaction, commit, false);
     }
 }
 
@@ -241,7 +241,7 @@ async fn redeliver_decision(instance: InstanceHandle, term: Term, decision: Unde
         call_shard(
             &instance,
             *group,
-            ShardRequest::End { transaction, commit: Some(stamp) },
+            ShardRequest::End { transaction, commit: Some(stamp), is_early: false },
             deadline,
         )
     };

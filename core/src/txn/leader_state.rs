@@ -34,8 +34,8 @@ pub struct TwoPhaseState {
     pub next_poll: Mono,
 }
 
-/// The commit decisions that this replica set holds as a primary participant. There can be very
-/// many, so they are kept in queues ordered by due time.
+/// The commits that this replica set remembers until other participants have them. There can be
+/// very many, so they are kept in queues ordered by due time.
 ///
 /// ```text
 ///   decided in this term ─┬─► undelivered ─► redelivered if necessary ─► retained for retries ─► forgotten
@@ -112,6 +112,9 @@ pub struct Freeze {
     pub since: Mono,
     pub until: Mono,
     pub has_delayed_writer: bool,
+    /// The transactions of this primary that the freeze has not waited for, because they need the
+    /// vote of an omitted replica set. None of them may commit during the freeze.
+    pub in_doubt: Vec<TransactionId>,
 }
 
 /// The tables locked by the large transaction that is committing, of which there is at most one.

@@ -91,8 +91,8 @@ pub enum ShardRequest {
     /// `wait`.
     AbortWaiter { transaction: TransactionId, wait: u64 },
     /// Prepares a transaction (phase one of two-phase commit). The primary participant `primary`
-    /// decides the outcome.
-    Prepare { transaction: TransactionProgress, primary: GroupId },
+    /// decides the outcome. With an `offer`, the vote may be [final](super::one_round).
+    Prepare { transaction: TransactionProgress, primary: GroupId, offer: Option<OneRoundOffer> },
     /// Checks that the transaction's read set on this replica set is unchanged. At READ COMMITTED,
     /// this covers only the current statement, whose snapshot is then released.
     Validate { transaction: TransactionProgress },
@@ -103,15 +103,19 @@ pub enum ShardRequest {
     /// To the primary participant: logs the commit decision, and returns a stamp above `clock`.
     /// `others` are the other prepared participants.
     Decide { transaction: TransactionId, others: Vec<GroupId>, clock: Timestamp },
-    /// Commits the transaction with the stamp `commit` (phase two). `None` aborts it, or discards its
-    /// state if it is not prepared.
-    End { transaction: TransactionId, commit: Option<Timestamp> },
+    /// Commits the transaction with the stamp `commit` (phase two). `None` aborts it, or discards
+    /// its state if it is not prepared. `is_early` means that the primary may not have logged the
+    /// commit.
+    End { transaction: TransactionId, commit: Option<Timestamp>, is_early: bool },
+    /// From the primary participant: returns the final vote, or the stamp if the transaction has
+    /// committed. Fails if there is no such vote, and then there never will be.
+    QueryVote { transaction: TransactionId },
     /// Discards the state of a transaction that has neither written nor locked anything.
     Release { transaction: TransactionId },
-    /// To the primary participant: reports that all others have durably applied its decision.
+    /// Reports that all participants have durably committed.
     Delivered { transaction: TransactionId },
-    /// To the primary participant: returns the transaction's stamp if it committed, aborting it if it is
-    /// undecided (presumed abort).
+    /// To the primary participant: returns the transaction's stamp if it committed. An undecided
+    /// transaction is aborted (presumed abort), unless all votes are final.
     ResolveOutcome { transaction: TransactionId },
     /// Makes bucket handovers wait until the transaction ends. Responds with `BucketsPinned` once
     /// none is in progress and writers have had their share of time since the last `Freeze`.
@@ -170,6 +174,17 @@ pub struct StatementShare {
 }
 
 wire_struct!(StatementShare { transaction, parents, writes });
+
+/// A coordinator's request for [final votes](super::one_round).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OneRoundOffer {
+    /// All participants, each of which has writes.
+    pub writers: Vec<GroupId>,
+    /// The catalog version in which the transaction's definitions hold, if it depends on any.
+    pub catalog: Option<CatalogVersion>,
+}
+
+wire_struct!(OneRoundOffer { writers, catalog });
 
 /// The part of the cluster that a global snapshot includes. The default is all of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -433,14 +448,19 @@ impl Wire for ShardRequest {
             }
             ShardRequest::ImportSnapshot { transaction } => put!(w, 40, transaction),
             ShardRequest::Thaw { transaction } => put!(w, 15, transaction),
-            ShardRequest::Prepare { transaction, primary } => put!(w, 3, transaction, primary),
+            ShardRequest::Prepare { transaction, primary, offer } => {
+                put!(w, 3, transaction, primary, offer)
+            }
+            ShardRequest::QueryVote { transaction } => put!(w, 28, transaction),
             ShardRequest::Validate { transaction } => put!(w, 4, transaction),
             ShardRequest::Draft(request) => put!(w, 22, request),
             ShardRequest::Decide { transaction, others, clock } => {
                 put!(w, 5, transaction, others, clock)
             }
             ShardRequest::Feed(request) => put!(w, 210, request),
-            ShardRequest::End { transaction, commit } => put!(w, 6, transaction, commit),
+            ShardRequest::End { transaction, commit, is_early } => {
+                put!(w, 6, transaction, commit, is_early)
+            }
             ShardRequest::ResolveOutcome { transaction } => put!(w, 7, transaction),
             ShardRequest::MigrateBuckets { buckets, to } => put!(w, 8, buckets, to),
             ShardRequest::IngestRows { schema, versions, arrival } => {
@@ -491,7 +511,12 @@ impl Wire for ShardRequest {
                 mode: Wire::read(r)?,
                 rows: Wire::read(r)?,
             },
-            3 => ShardRequest::Prepare { transaction: Wire::read(r)?, primary: Wire::read(r)? },
+            3 => ShardRequest::Prepare {
+                transaction: Wire::read(r)?,
+                primary: Wire::read(r)?,
+                offer: Wire::read(r)?,
+            },
+            28 => ShardRequest::QueryVote { transaction: Wire::read(r)? },
             4 => ShardRequest::Validate { transaction: Wire::read(r)? },
             22 => ShardRequest::Draft(Wire::read(r)?),
             5 => ShardRequest::Decide {
@@ -500,7 +525,11 @@ impl Wire for ShardRequest {
                 clock: Wire::read(r)?,
             },
             210 => ShardRequest::Feed(Wire::read(r)?),
-            6 => ShardRequest::End { transaction: Wire::read(r)?, commit: Wire::read(r)? },
+            6 => ShardRequest::End {
+                transaction: Wire::read(r)?,
+                commit: Wire::read(r)?,
+                is_early: r.bool()?,
+            },
             7 => ShardRequest::ResolveOutcome { transaction: Wire::read(r)? },
             8 => ShardRequest::MigrateBuckets { buckets: Wire::read(r)?, to: Wire::read(r)? },
             9 => ShardRequest::IngestRows {
@@ -606,7 +635,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::ReadUnchecked { transaction, waiter, mode: RowLock::NoKeyUpdate, lookups },
         ShardRequest::Apply {
             share: StatementShare { transaction, parents: rows.clone(), writes: writes.clone() },
-            then: Box::new(ShardRequest::Prepare { transaction, primary: other }),
+            then: Box::new(ShardRequest::Prepare { transaction, primary: other, offer: None }),
         },
         ShardRequest::Release { transaction: id },
         ShardRequest::Delivered { transaction: id },
@@ -618,11 +647,16 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::DropGlobalTables,
         ShardRequest::ListWaits,
         ShardRequest::AbortWaiter { transaction: id, wait: 3 },
-        ShardRequest::Prepare { transaction, primary: other },
+        ShardRequest::Prepare {
+            transaction,
+            primary: other,
+            offer: Some(OneRoundOffer { writers: vec![other], catalog: Some(CatalogVersion(4)) }),
+        },
+        ShardRequest::QueryVote { transaction: id },
         ShardRequest::Validate { transaction },
         ShardRequest::Draft(DraftRequest::Fill { transaction, writes: arrival.rows.clone() }),
         ShardRequest::Decide { transaction: id, others: vec![other], clock },
-        ShardRequest::End { transaction: id, commit: Some(clock) },
+        ShardRequest::End { transaction: id, commit: Some(clock), is_early: true },
         ShardRequest::Feed(FeedRequest::Advance { to: clock }),
         ShardRequest::ResolveOutcome { transaction: id },
         ShardRequest::RunFragment { transaction, waiter, request: Box::default() },

@@ -3,7 +3,7 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
+//! | the session's instance | [`commit`], [`coordinator`], [`one_round`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
 //! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`large_commit`] |
 //! | waiting | [`write_admission`], [`table_admission`], `freeze`, [`lock_wait`], [`deadlocks`] |
 //! | recovery | [`in_doubt`], [`forwarded_write`] |
@@ -27,6 +27,7 @@ pub mod large_commit;
 pub mod leader_state;
 pub mod lock_wait;
 pub mod message;
+pub mod one_round;
 pub mod open_transactions;
 pub mod participant;
 pub mod reached_tables;

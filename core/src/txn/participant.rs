@@ -23,11 +23,12 @@ use bytes::Bytes;
 
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
-use super::message::StatementShare;
+use super::message::{OneRoundOffer, StatementShare};
 use super::remote_read::{ReadMode, read};
 use super::write_admission::{self, WriteDelay};
-use super::{freeze, global_snapshot};
+use super::{freeze, global_snapshot, one_round};
 use crate::cold::spill::wait_until_spilled;
+use crate::errors::outcome_unknown;
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
 use crate::rebalance::{destination, migration};
@@ -164,8 +165,11 @@ pub async fn handle_request(
             transactions.table_locks.abort_waiter(transaction, wait);
             Ok(None)
         }
-        ShardRequest::Prepare { transaction, primary } => {
-            return prepare(instance, transaction, primary, interrupt).await;
+        ShardRequest::Prepare { transaction, primary, offer } => {
+            return prepare(instance, transaction, primary, offer.as_ref(), interrupt).await;
+        }
+        ShardRequest::QueryVote { transaction } => {
+            return one_round::report_vote(instance, transaction).await;
         }
         ShardRequest::Validate { transaction } => {
             if let Err(error) = instance.borrow_mut().validate(transaction) {
@@ -225,8 +229,8 @@ pub async fn handle_request(
         ShardRequest::Thaw { transaction } => {
             instance.borrow_mut().thaw(transaction).map(|()| None)
         }
-        ShardRequest::End { transaction, commit } => {
-            instance.borrow_mut().apply_outcome(transaction, commit)
+        ShardRequest::End { transaction, commit, is_early } => {
+            instance.borrow_mut().apply_outcome(transaction, commit, is_early)
         }
         ShardRequest::Release { transaction } => {
             instance.borrow_mut().transactions.close(transaction);
@@ -237,7 +241,7 @@ pub async fn handle_request(
             Ok(None)
         }
         ShardRequest::ResolveOutcome { transaction } => {
-            return resolve_outcome(instance, transaction).await;
+            return Box::pin(resolve_outcome(instance, transaction)).await;
         }
         ShardRequest::MigrateBuckets { buckets, to } => {
             return Box::pin(migration::migrate(instance, buckets, to)).await;
@@ -270,17 +274,18 @@ fn lock_requests(rows: &[(TableId, (BucketId, Bytes))], mode: RowLock) -> Vec<Lo
     keys.map(|key| LockRequest::new(key, mode)).collect()
 }
 
-/// Prepares a transaction and responds with a yes vote. Except on the primary participant, the vote
-/// waits until the prepare entry is committed.
+/// Prepares a transaction and responds with a yes vote. The vote waits until the prepare entry is
+/// committed, unless this primary participant has yet to decide.
 async fn prepare(
     instance: &InstanceHandle,
     progress: TransactionProgress,
     primary: GroupId,
+    offer: Option<&OneRoundOffer>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     if instance.borrow_mut().touch_prepared(progress.id) {
         let index = instance.borrow().last_uncommitted_index();
-        return vote(instance, index, true).await;
+        return vote(instance, progress.id, index, true).await;
     }
     if let Err(error) = Box::pin(lock_deferred_parents(instance, progress, interrupt)).await {
         return ResponseKind::Failed(error);
@@ -290,17 +295,17 @@ async fn prepare(
     }
     let mut waited = false;
     loop {
-        if let Err(error) = wait_until_may_prepare(instance, progress.id, primary, interrupt).await
-        {
+        let waiting = wait_until_may_prepare(instance, progress.id, primary, offer, interrupt);
+        if let Err(error) = waiting.await {
             return ResponseKind::Failed(error);
         }
-        let prepared = instance.borrow_mut().try_prepare(progress, primary);
+        let prepared = instance.borrow_mut().try_prepare(progress, primary, offer);
         let error = match prepared {
             Ok((index, has_read)) => {
                 // The primary's decision cannot commit before its prepare entry does.
-                let is_primary = primary == instance.borrow().own_group();
-                let index = index.filter(|_| !is_primary);
-                return vote(instance, index, has_read).await;
+                let will_decide = primary == instance.borrow().own_group()
+                    && instance.borrow().final_vote(progress.id).is_none();
+                return vote(instance, progress.id, index.filter(|_| !will_decide), has_read).await;
             }
             Err(error) => error,
         };
@@ -324,10 +329,23 @@ async fn prepare(
     }
 }
 
-/// Returns a yes vote once the log is committed up to `index`.
-async fn vote(instance: &InstanceHandle, index: Option<LogIndex>, has_read: bool) -> ResponseKind {
-    let clock = instance.borrow().current_stamp();
-    respond_when_committed(instance, index, ResponseKind::Prepared { has_read, clock }).await
+/// Returns the yes vote for the prepared transaction `id` once the log is committed up to `index`.
+async fn vote(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    index: Option<LogIndex>,
+    has_read: bool,
+) -> ResponseKind {
+    let timestamp = instance.borrow().final_vote(id).map(|vote| vote.timestamp);
+    let Some(timestamp) = timestamp else {
+        let vote = ResponseKind::Prepared { has_read, clock: instance.borrow().current_stamp() };
+        return respond_when_committed(instance, index, vote).await;
+    };
+    match respond_when_committed(instance, index, ResponseKind::FinalVote(timestamp)).await {
+        // The caller would take that for a request that was never executed, and might abort.
+        ResponseKind::NotLeader(_) => ResponseKind::Failed(outcome_unknown()),
+        vote => vote,
+    }
 }
 
 /// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,
@@ -340,11 +358,15 @@ async fn wait_until_may_prepare(
     instance: &InstanceHandle,
     id: TransactionId,
     primary: GroupId,
+    offer: Option<&OneRoundOffer>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().now.mono + PREPARE_WAIT_TIMEOUT;
+    let deciders = offer.map_or(std::slice::from_ref(&primary), |offer| &offer.writers);
     let has_to_wait = |state: &State| {
-        state.is_commit_locked_out(id) || state.is_log_full() || state.has_freeze_without(primary)
+        state.is_commit_locked_out(id)
+            || state.is_log_full()
+            || deciders.iter().any(|group| state.has_freeze_without(*group))
     };
     let is_primary = primary == instance.borrow().own_group();
     loop {
@@ -373,15 +395,27 @@ async fn prepare_large(
         Err(end) => Err(end),
     };
     match prepared {
-        Ok(index) => vote(instance, Some(index), true).await,
+        Ok(index) => vote(instance, progress.id, Some(index), true).await,
         Err(LargeCommitError::Failed(error)) => ResponseKind::Failed(error),
         Err(_) => ResponseKind::NotLeader(None),
     }
 }
 
 /// Reports, as the primary participant, whether the transaction `id` committed: its stamp if it
-/// did, and an error otherwise. An undecided transaction is aborted first (presumed abort).
+/// did, and an error otherwise. An undecided transaction is aborted first (presumed abort), unless
+/// all of its votes are final.
 async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
+    let own_vote = instance.borrow().final_vote(id).cloned();
+    if let Some(own_vote) = own_vote.filter(|_| !instance.borrow().is_recovered_commit(id)) {
+        let outcome = one_round::recover(instance, id, own_vote).await;
+        let state = &mut *instance.borrow_mut();
+        let is_known = outcome.is_some_and(|commit| {
+            commit.is_none() || state.apply_outcome(id, commit, false).is_ok()
+        });
+        if !is_known || !state.is_shard_leader() {
+            return ResponseKind::NotLeader(state.presumed_leader(state.own_group()));
+        }
+    }
     let resolved = {
         let state = &mut *instance.borrow_mut();
         let record = state.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
@@ -473,7 +507,7 @@ impl State {
         Ok(())
     }
 
-    /// Records that all other participants have applied this primary's decision on `id`.
+    /// Records that all other participants have committed the transaction `id`.
     fn record_delivery(&mut self, id: TransactionId) {
         let now = self.now.mono;
         if self.has_committed(id)
@@ -698,6 +732,7 @@ impl State {
         &mut self,
         progress: TransactionProgress,
         primary: GroupId,
+        offer: Option<&OneRoundOffer>,
     ) -> SqlResult<(Option<LogIndex>, bool)> {
         let id = progress.id;
         if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some()) {
@@ -716,11 +751,9 @@ impl State {
         transactions.check_writes(shard, &writes, id)?;
         self.admit(Store::memory_for(&writes))?;
         self.check_disk_space(&writes)?;
-        let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
-        let is_written = |table, key: &[u8]| written.contains(&(table, key));
-        // The prepare entry protects only the written rows from a leader change.
-        let has_read = self.transactions.has_other_locks(id, is_written)
-            || !self.transactions.reads_of(id).all(|(reads, _)| reads.reads_only_keys(is_written));
+        let has_read = self.depends_on_other_rows(id, &writes);
+        let offer = offer.filter(|offer| !has_read && !self.has_newer_catalog(offer.catalog));
+        let writers = offer.map(|offer| offer.writers.clone());
         let now = self.now;
         let shard = self
             .shard
@@ -728,7 +761,7 @@ impl State {
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
         basalt_runtime::sometimes!("transaction: prepared in one of several replica sets");
-        let index = shard.prepare(now, id, primary, writes, history);
+        let index = shard.prepare(now, id, primary, writers, writes, history);
         Ok((Some(index.map_err(|_| transaction_lost())?), has_read))
     }
 
@@ -746,7 +779,7 @@ impl State {
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
         let late = match (&outcome, shard.ledger.transaction(id)) {
-            (PreparedOutcome::Commit(stamp), Some(TwoPhaseRecord::Prepared(prepared))) => {
+            (PreparedOutcome::Commit { stamp, .. }, Some(TwoPhaseRecord::Prepared(prepared))) => {
                 Some((prepared.clone(), *stamp))
             }
             _ => None,
@@ -786,18 +819,28 @@ impl State {
     }
 
     /// Commits the transaction `id` with the stamp `commit`, or aborts it for `None` (phase two).
-    /// Returns the log index to wait for.
+    /// `is_early` means that the primary may not have logged the commit. Returns the log index to
+    /// wait for.
     pub fn apply_outcome(
         &mut self,
         id: TransactionId,
         commit: Option<Timestamp>,
+        is_early: bool,
     ) -> SqlResult<Option<LogIndex>> {
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
-            Some(TwoPhaseRecord::Prepared(_)) => self.end_transaction(
-                id,
-                commit.map_or(PreparedOutcome::Abort, PreparedOutcome::Commit),
-            ),
+            Some(TwoPhaseRecord::Prepared(prepared)) => {
+                let mut others = Vec::new();
+                if prepared.primary == self.own_group() {
+                    others.extend(prepared.deciders().iter().filter(|of| **of != prepared.primary));
+                } else if is_early {
+                    others.push(prepared.primary);
+                }
+                let outcome = commit.map_or(PreparedOutcome::Abort, |stamp| {
+                    PreparedOutcome::Commit { stamp, others }
+                });
+                self.end_transaction(id, outcome)
+            }
             _ => {
                 self.transactions.close(id);
                 Ok(self.last_uncommitted_index())

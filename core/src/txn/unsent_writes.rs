@@ -16,6 +16,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use basalt_base::GroupId;
+use basalt_types::RowWrite;
 
 use super::message::{ShardRequest, StatementShare};
 
@@ -33,6 +34,19 @@ impl UnsentWrites {
         match self.0.borrow_mut().remove(&group) {
             Some(share) => ShardRequest::Apply { share, then: Box::new(request) },
             None => request,
+        }
+    }
+
+    /// Returns whether a share is the first request that its replica set gets for the transaction.
+    pub fn has_first_request(&self) -> bool {
+        self.0.borrow().values().any(|share| share.transaction.first_answered.is_none())
+    }
+
+    /// Returns the writes in the share of `group`, or `None` if it also locks other rows.
+    pub fn only_writes(&self, group: GroupId) -> Option<Vec<RowWrite>> {
+        match self.0.borrow().get(&group) {
+            Some(share) => share.parents.is_empty().then(|| share.writes.clone()),
+            None => Some(Vec::new()),
         }
     }
 

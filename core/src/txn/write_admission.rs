@@ -154,12 +154,12 @@ impl State {
             .is_some_and(|leader| leader.freezes.active(self.now.mono).next().is_some())
     }
 
-    /// Returns whether a global snapshot is being taken that cannot keep `primary` from deciding a
-    /// transaction. The other participants then hold back their votes instead.
-    pub fn has_freeze_without(&self, primary: GroupId) -> bool {
+    /// Returns whether a global snapshot is being taken that cannot wait for `decider` to settle
+    /// the outcome of a transaction. The other participants then hold back their votes instead.
+    pub fn has_freeze_without(&self, decider: GroupId) -> bool {
         let Some(leader) = self.current_leader_state() else { return false };
         let mut freezes = leader.freezes.active(self.now.mono);
-        freezes.any(|coverage| primary == GroupId::RING || coverage.omitted.contains(&primary))
+        freezes.any(|coverage| decider == GroupId::RING || coverage.omitted.contains(&decider))
     }
 
     /// Returns whether a large prepared transaction is in doubt and its primary is being queried.
@@ -241,7 +241,7 @@ pub async fn wait_until_thawed(instance: &InstanceHandle) {
 /// interval.
 ///
 /// # Errors
-/// `57P03` if `deadline` has passed and the transaction's primary is not responding.
+/// `57P03` if `deadline` has passed and a replica set that knows the outcome is not responding.
 pub async fn wait_for_resolution(
     instance: &InstanceHandle,
     id: TransactionId,
@@ -253,7 +253,8 @@ pub async fn wait_for_resolution(
         let Some(primary) = state.primary_of(id) else { return Ok(()) };
         if state.now.mono >= deadline && state.is_resolving(id) {
             basalt_runtime::sometimes!("transaction: timed out waiting for an in-doubt outcome");
-            return Err(no_leader(primary));
+            let mut voters = state.final_vote(id).into_iter().flat_map(|vote| &vote.writers);
+            return Err(no_leader(*voters.find(|of| state.is_down(**of)).unwrap_or(&primary)));
         }
         let spawner = state.spawner.clone();
         let ended = state.current_leader_state_mut().map(|leader| {

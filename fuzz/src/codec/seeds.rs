@@ -137,6 +137,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("transfer", request(RequestKind::TransferLeadership { group, to: id })),
         ("ring-index", request(RequestKind::RingIndex)),
         ("finish", request(RequestKind::Commit { group, transaction: progress, catalog: None })),
+        ("final-vote", response(ResponseKind::FinalVote(basalt_core::base::Timestamp(70)))),
         ("needs-prepare", response(ResponseKind::NeedsPrepare)),
         ("roll-back", request(RequestKind::RollBack { group, transaction: progress.id })),
         ("activity", request(RequestKind::Activity)),

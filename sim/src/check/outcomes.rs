@@ -5,8 +5,10 @@
 //! so it does not depend on a client that later reads the affected rows. Two rules of the protocol
 //! are checked as well, because they are broken more often than that leads to disagreement:
 //!
-//! - No party commits before the primary has.
-//! - The primary keeps its decision while any participant is still prepared.
+//! - No party commits before the primary has, unless all participants have logged final votes. No
+//!   party aborts in that case.
+//! - The primary keeps its decision while any participant is still prepared, and another participant
+//!   keeps its record while the primary is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +21,7 @@ use crate::node::{GroupView, Inspectable};
 enum Party {
     Group(GroupId),
     Client,
+    FinalVotes,
 }
 
 /// The observed state of one transaction.
@@ -27,6 +30,8 @@ struct Commit {
     primary: Option<GroupId>,
     /// The replica sets that are prepared and have not logged an outcome.
     in_doubt: BTreeSet<GroupId>,
+    /// The participants whose final votes are missing, or `None` until one has been logged.
+    missing_votes: Option<BTreeSet<GroupId>>,
     /// The first party that had an outcome, and whether that was a commit.
     outcome: Option<(Party, bool)>,
 }
@@ -70,10 +75,17 @@ impl OutcomeCheck {
 
     fn record_step(&mut self, group: GroupId, step: TwoPhaseStep) -> Result<(), String> {
         match step {
-            TwoPhaseStep::Prepare { transaction, primary } => {
+            TwoPhaseStep::Prepare { transaction, primary, writers } => {
                 let commit = self.commits.entry(transaction).or_default();
                 commit.primary = Some(primary);
                 commit.in_doubt.insert(group);
+                if !writers.is_empty() {
+                    let missing = commit.missing_votes.get_or_insert(writers.into_iter().collect());
+                    missing.remove(&group);
+                    if missing.is_empty() {
+                        self.record_outcome(transaction, Party::FinalVotes, true)?;
+                    }
+                }
             }
             TwoPhaseStep::End { transaction, is_committed } => {
                 if self.commits.entry(transaction).or_default().in_doubt.remove(&group) {
@@ -82,7 +94,11 @@ impl OutcomeCheck {
             }
             TwoPhaseStep::Forget { transactions } => {
                 for id in transactions {
-                    if let Some(other) = self.commits.get(&id).and_then(|c| c.in_doubt.first()) {
+                    let Some(Commit { primary, in_doubt, .. }) = self.commits.get(&id) else {
+                        continue;
+                    };
+                    let may_ask = |other: &&GroupId| [Some(group), Some(**other)].contains(primary);
+                    if let Some(other) = in_doubt.iter().find(may_ask) {
                         return Err(format!(
                             "group {group} forgets the commit of {id:?}, which is in doubt in group {other}"
                         ));
@@ -107,9 +123,13 @@ impl OutcomeCheck {
                 name(known),
                 name(is_committed)
             )),
-            (None, Some(primary)) if is_committed && party != Party::Group(primary) => Err(
-                format!("{id:?} is committed for {party:?} before its primary, group {primary}"),
-            ),
+            (None, Some(primary))
+                if is_committed && ![Party::Group(primary), Party::FinalVotes].contains(&party) =>
+            {
+                Err(format!(
+                    "{id:?} is committed for {party:?} before its primary, group {primary}"
+                ))
+            }
             _ => {
                 commit.outcome.get_or_insert((party, is_committed));
                 Ok(())
@@ -130,10 +150,16 @@ mod tests {
 
     /// Returns the state after both groups have prepared and then logged `ends`.
     fn after(ends: &[(GroupId, bool)]) -> Result<OutcomeCheck, String> {
+        after_votes(&[], ends)
+    }
+
+    /// Like [`after`], if the groups in `finals` have given final votes.
+    fn after_votes(finals: &[GroupId], ends: &[(GroupId, bool)]) -> Result<OutcomeCheck, String> {
         let mut check = OutcomeCheck::default();
         for group in [PRIMARY, OTHER] {
-            check
-                .record_step(group, TwoPhaseStep::Prepare { transaction: ID, primary: PRIMARY })?;
+            let writers = if finals.contains(&group) { vec![PRIMARY, OTHER] } else { Vec::new() };
+            let step = TwoPhaseStep::Prepare { transaction: ID, primary: PRIMARY, writers };
+            check.record_step(group, step)?;
         }
         for (group, is_committed) in ends.iter().copied() {
             check.record_step(group, TwoPhaseStep::End { transaction: ID, is_committed })?;
@@ -148,6 +174,13 @@ mod tests {
         assert!(after(&[(PRIMARY, true), (OTHER, false)]).is_err());
         assert!(after(&[(OTHER, false), (PRIMARY, true)]).is_err());
         assert!(after(&[(OTHER, true)]).is_err());
+    }
+
+    #[test]
+    fn final_votes_of_all_participants_commit() {
+        assert!(after_votes(&[PRIMARY, OTHER], &[(OTHER, true)]).is_ok());
+        assert!(after_votes(&[PRIMARY, OTHER], &[(PRIMARY, false)]).is_err());
+        assert!(after_votes(&[OTHER], &[(OTHER, true)]).is_err());
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! A replica set's part of the change feed: the committed row changes, ordered by stamp.
 //!
 //! A *stamp* is a transaction's position in the feed. It is the commit timestamp on the
-//! transaction's only or primary participant, so all of its replica sets record it under the same
-//! stamp. Transactions that conflict have stamps in commit order.
+//! transaction's only or primary participant, or else the highest timestamp in its final votes. All
+//! of its replica sets record it under the same stamp. Transactions that conflict have stamps in
+//! commit order.
 //!
 //! While a replication slot exists, each replica stores one [record](FeedRecord) per committed
 //! transaction in hidden cold tables, the *segments*. They are part of the replicated state, so

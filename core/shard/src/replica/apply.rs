@@ -239,9 +239,9 @@ impl ShardReplica {
                 self.store.decide_intents(index, commit);
                 1
             }
-            Ok(ShardEntry::Prepare { transaction, primary, writes, .. }) => {
-                let rows = writes.len();
-                let prepared = PreparedTransaction { primary, writes, intents: BTreeSet::new() };
+            Ok(ShardEntry::Prepare { transaction, primary, final_vote, writes, .. }) => {
+                let (rows, intents) = (writes.len(), BTreeSet::new());
+                let prepared = PreparedTransaction { primary, writes, intents, final_vote };
                 self.ledger.prepare(index, transaction, prepared);
                 rows
             }

@@ -1,9 +1,9 @@
 //! A leader's part of a snapshot *by stamp*, which has exactly the transactions whose
 //! [stamps](crate::feed) do not exceed a given one.
 //!
-//! A local commit has its stamp as its timestamp. A participant other than the primary applies a
-//! distributed transaction later, and at a higher timestamp. The snapshot therefore consists of the
-//! rows at its stamp and a *patch* of the commits that have crossed it:
+//! A local commit has its stamp as its timestamp. A participant that has not chosen the stamp of a
+//! distributed transaction applies it later, and at a higher timestamp. The snapshot therefore
+//! consists of the rows at its stamp and a *patch* of the commits that have crossed it:
 //!
 //! ```text
 //!   log     Write 70   Prepare A   Write 90   End A at 95, stamp 80   Write 99
@@ -69,7 +69,7 @@ impl Transactions {
 
     /// Fixes the snapshot of the transaction `id` at `stamp`. The clock of `shard` must have
     /// reached it, and no transaction that is still prepared may get a stamp up to it, unless its
-    /// primary is among the `omitted` replica sets.
+    /// outcome depends on one of the `omitted` replica sets.
     ///
     /// # Errors
     /// SQLSTATE `40001` if the snapshot must be taken again, because the leader, a table or the
@@ -92,9 +92,8 @@ impl Transactions {
         let later = commits.iter().filter(|of| of.stamp > stamp).map(|of| &*of.prepared);
         let undecided = shard.ledger.prepared().map(|(_, prepared)| prepared);
         let mut unreadable = BTreeSet::new();
-        for prepared in later.chain(undecided).filter(|of| omitted.contains(&of.primary)) {
-            unreadable.extend(prepared.writes.iter().map(|write| write.table));
-            unreadable.extend(&prepared.intents);
+        for prepared in later.chain(undecided).filter(|of| of.decider_in(omitted).is_some()) {
+            unreadable.extend(prepared.tables());
         }
         commits.retain(|of| of.stamp <= stamp && stamp < of.applied_at);
         let rows: usize = commits.iter().map(|of| of.prepared.writes.len().max(1)).sum();

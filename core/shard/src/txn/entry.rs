@@ -9,7 +9,7 @@
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents    writes
 //! decision  option<timestamp u64>
-//! prepare   transaction, primary participant varint, writes, history
+//! prepare   transaction, primary participant varint, option<[`FinalVote`]>, writes, history
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
 //! forget    list<transaction>
 //! prepare intents    transaction, primary participant varint
@@ -38,7 +38,7 @@ use basalt_base::{CatalogVersion, GroupId, Timestamp, TransactionId, Wire};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::ledger::BucketChange;
+use super::ledger::{BucketChange, FinalVote};
 use super::receipts::Receipt;
 use crate::feed::{FeedChange, WriteHistory};
 
@@ -79,12 +79,13 @@ pub enum ShardEntry {
     Prepare {
         transaction: TransactionId,
         primary: GroupId,
+        final_vote: Option<FinalVote>,
         writes: Vec<RowWrite>,
         history: WriteHistory,
     },
     /// Commits a prepared transaction at the timestamp `commit`, or aborts it if that is `None`. On
-    /// the primary participant this is the decision, and `others` are the participants to notify.
-    /// `stamp` is the commit timestamp on the primary participant, or 0 after an abort.
+    /// the primary participant this is the decision. `others` are the participants to notify, and
+    /// `stamp` is the transaction's [stamp](crate::feed), or 0 after an abort.
     End {
         commit: Option<Timestamp>,
         transaction: TransactionId,
@@ -252,10 +253,11 @@ impl ShardEntry {
                 w.option(*commit, |w, commit| w.u64(commit.0));
                 w.into_bytes()
             }
-            ShardEntry::Prepare { transaction, primary, writes, history } => {
-                let mut w = write_header(5, encoded_capacity(writes) + 32);
+            ShardEntry::Prepare { transaction, primary, final_vote, writes, history } => {
+                let mut w = write_header(5, encoded_capacity(writes) + 64);
                 transaction.write(&mut w);
                 primary.write(&mut w);
+                final_vote.write(&mut w);
                 writes.write(&mut w);
                 with_history(w, history)
             }
@@ -325,6 +327,7 @@ impl ShardEntry {
                 ShardEntry::Prepare {
                     transaction,
                     primary,
+                    final_vote: Wire::read(&mut r)?,
                     writes: Wire::read(&mut r)?,
                     history: read_history(&mut r)?,
                 }
@@ -417,10 +420,11 @@ mod tests {
                 ShardEntry::Prepare {
                     transaction,
                     primary: GroupId(2),
+                    final_vote: None,
                     writes: vec![write],
                     history: WriteHistory::default(),
                 },
-                "0205030201000000000000020109010 16b00",
+                "020503020100000000000002 00 0109010 16b00",
             ),
             (
                 ShardEntry::End {

@@ -18,6 +18,10 @@
 //! all participants know it, but keeps no record of an abort: a later inquiry finds no decision,
 //! and none can follow, because the transaction is no longer prepared on the primary.
 //!
+//! If every participant has logged a [`FinalVote`], the transaction has committed before any `End`.
+//! The primary then asks for the votes instead of presuming an abort, and a participant that
+//! commits first keeps a record of its own until the primary has committed.
+//!
 //! # Bucket ownership
 //!
 //! A replica set's log is authoritative for the buckets that it owns, and the ring's bucket map is
@@ -61,9 +65,9 @@ const CHANGE_HISTORY_MAX: usize = 100_000;
 pub enum TwoPhaseRecord {
     /// The transaction is prepared and waits for the decision.
     Prepared(Rc<PreparedTransaction>),
-    /// This replica set is the primary participant and has decided to commit. The participants in
-    /// `others` may not know the decision yet. `stamp` is the transaction's position in the
-    /// change feed.
+    /// This replica set has committed, either as the primary participant or possibly before it. The
+    /// participants in `others` may not know the outcome yet. `stamp` is the transaction's position
+    /// in the change feed.
     Committed { others: Vec<GroupId>, stamp: Timestamp },
 }
 
@@ -76,6 +80,36 @@ pub struct PreparedTransaction {
     /// The tables that hold the transaction's intents, if it is too large for one entry. `writes`
     /// is then empty.
     pub intents: BTreeSet<TableId>,
+    /// `None` if only a decision of the primary can commit the transaction.
+    pub final_vote: Option<FinalVote>,
+}
+
+/// A participant's vote that depends on no further validation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FinalVote {
+    /// All participants. The transaction has committed if each has durably logged a final vote.
+    pub writers: Vec<GroupId>,
+    /// A new timestamp of the participant. The highest in those votes is then the stamp.
+    pub timestamp: Timestamp,
+}
+
+wire_struct!(FinalVote { writers, timestamp });
+
+impl PreparedTransaction {
+    /// Returns the replica sets without which the outcome may remain unknown.
+    pub fn deciders(&self) -> &[GroupId] {
+        self.final_vote.as_ref().map_or(std::slice::from_ref(&self.primary), |vote| &vote.writers)
+    }
+
+    /// Returns one of the [deciders](PreparedTransaction::deciders) that is among `groups`.
+    pub fn decider_in(&self, groups: &[GroupId]) -> Option<GroupId> {
+        self.deciders().iter().copied().find(|group| groups.contains(group))
+    }
+
+    /// Returns the tables that the transaction writes, possibly with duplicates.
+    pub fn tables(&self) -> impl Iterator<Item = TableId> {
+        self.writes.iter().map(|write| write.table).chain(self.intents.iter().copied())
+    }
 }
 
 /// A replica set's ownership state of one bucket.
@@ -221,8 +255,8 @@ impl Ledger {
 
     /// Applies the entry at `index` that commits a prepared transaction with the stamp `commit`,
     /// or aborts it for `None`. Returns its
-    /// prepared writes, or `None` if it is not prepared. The primary participant records a commit
-    /// decision, together with the `others` that it must notify.
+    /// prepared writes, or `None` if it is not prepared. A commit is recorded on the primary
+    /// participant, and on any that has `others` to notify.
     pub fn end(
         &mut self,
         index: LogIndex,
@@ -234,12 +268,13 @@ impl Ledger {
             return None;
         };
         let prepared = prepared.clone();
-        let keeps_decision = prepared.primary == self.group;
+        let is_primary = prepared.primary == self.group;
+        let keeps_decision = is_primary || !others.is_empty();
         let decision = |stamp| TwoPhaseRecord::Committed { others: others.to_vec(), stamp };
         self.record(index, transaction, commit.filter(|_| keeps_decision).map(decision));
         if commit.is_some() {
             let primary = std::slice::from_ref(&prepared.primary);
-            self.history.add(index, transaction, if keeps_decision { others } else { primary });
+            self.history.add(index, transaction, if is_primary { others } else { primary });
         }
         Some(prepared)
     }
@@ -763,7 +798,7 @@ impl Wire for TwoPhaseRecord {
     }
 }
 
-wire_struct!(PreparedTransaction { primary, writes, intents });
+wire_struct!(PreparedTransaction { primary, writes, intents, final_vote });
 
 impl Wire for BucketOwnership {
     fn write(&self, w: &mut Writer) {
@@ -964,7 +999,7 @@ mod tests {
                     match operation {
                         0 | 1 if ledger.transaction(id).is_none() => {
                             let (primary, writes) = (GroupId(1), vec![write(number)]);
-                            ledger.prepare(index, id, PreparedTransaction { primary, writes, intents: BTreeSet::new() });
+                            ledger.prepare(index, id, PreparedTransaction { primary, writes, intents: BTreeSet::new(), final_vote: None });
                         }
                         2 => drop(ledger.end(index, id, Some(Timestamp(7)), &[GroupId(2)])),
                         3 => drop(ledger.end(index, id, None, &[])),

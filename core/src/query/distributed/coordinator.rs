@@ -133,8 +133,10 @@ pub async fn run(
                 if !is_query {
                     transaction.record_row_locks();
                 }
-                let check =
-                    |state: &State| state.check_definitions(statement.prepared, statement.context);
+                let check = |state: &State| {
+                    state.check_definitions(statement.prepared, statement.context)?;
+                    Ok(Some(state.catalog_version()))
+                };
                 let done =
                     coordinator::commit(instance, &transaction, &unsent, &check, interrupt).await;
                 done.map(|()| outcome.tag)

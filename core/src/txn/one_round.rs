@@ -1,0 +1,228 @@
+//! The commit of a distributed transaction in one round of replication.
+//!
+//! Two-phase commit needs its second round because reads are validated after the prepares. If a
+//! participant has written every row that it has read or locked, its prepare record already
+//! protects them, and its vote is [final](basalt_shard::txn::ledger::FinalVote). A transaction has
+//! committed as soon as the final votes of all participants are durable:
+//!
+//! ```text
+//!   client      coordinator         primary               other writer
+//!   COMMIT ───► prepare ──────────► Prepare, final ──┐    Prepare, final ──┐
+//!   ◄── done ───────────◄────────────────────────────┴─────────────────────┘
+//!               end ──────────────► End, commit           End, commit
+//! ```
+//!
+//! The stamp is the highest timestamp in the votes, so recovery computes the same one. If a vote is
+//! not final, the commit continues with the validation and the primary's decision.
+//!
+//! Nobody may abort a transaction whose votes can all be final. A coordinator that has lost a vote
+//! asks the primary, and so does a participant that times out. The primary asks for the other
+//! votes. A participant without one discards its state of the transaction, and so can never prepare
+//! it. One that commits before the primary remembers that until the primary has committed too.
+//!
+//! This resembles the parallel commits of CockroachDB (Taft et al., SIGMOD 2020, section 3.1.2).
+//! Its price is that rows in doubt wait for any participant that is down, not only for the primary.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use basalt_base::{GroupId, SqlError, SqlState, Timestamp, TransactionId};
+use basalt_runtime::Mono;
+use basalt_session::Transaction;
+use basalt_shard::transactions::transaction_lost;
+use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
+use basalt_types::RowWrite;
+
+use super::message::OneRoundOffer;
+use super::unsent_writes::UnsentWrites;
+use crate::rpc::client::{call_shard, outcome_to_error};
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, respond_when_committed};
+
+/// How long a primary waits for the other votes before it lets its caller ask again.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The result of asking all participants for final votes.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Votes {
+    /// The transaction has committed with this stamp.
+    Final(Timestamp),
+    /// All have prepared, but the primary must decide. The reads on these participants must be
+    /// validated first.
+    Conditional(Vec<GroupId>),
+    /// The transaction cannot have committed, and must abort.
+    Refused(SqlError),
+    /// The missing votes may be final too.
+    Incomplete,
+}
+
+/// Prepares `transaction` on all writers of `offer` at once.
+pub async fn prepare(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    primary: GroupId,
+    offer: &OneRoundOffer,
+    unsent: &UnsentWrites,
+    deadline: Mono,
+) -> Votes {
+    let prepare = async |group: &GroupId| {
+        let (progress, offer) = (transaction.progress(*group), Some(offer.clone()));
+        let request = ShardRequest::Prepare { transaction: progress, primary, offer };
+        let vote = call_shard(instance, *group, unsent.attach_to(*group, request), deadline).await;
+        if let RpcOutcome::Response(
+            ResponseKind::FinalVote(clock) | ResponseKind::Prepared { clock, .. },
+        ) = vote
+        {
+            transaction.observe_clock(clock);
+        }
+        (*group, vote)
+    };
+    count_votes(wait::join(offer.writers.iter().map(prepare)).await)
+}
+
+fn count_votes(votes: Vec<(GroupId, RpcOutcome)>) -> Votes {
+    let (mut stamp, mut readers) = (Timestamp(0), Vec::new());
+    let (mut is_final, mut is_complete) = (true, true);
+    for (group, vote) in votes {
+        match vote {
+            RpcOutcome::Response(ResponseKind::FinalVote(timestamp)) => {
+                stamp = stamp.max(timestamp)
+            }
+            RpcOutcome::Response(ResponseKind::Prepared { has_read, .. }) => {
+                is_final = false;
+                readers.extend(has_read.then_some(group));
+            }
+            RpcOutcome::Response(ResponseKind::Failed(error))
+                if error.state != SqlState::TransactionResolutionUnknown =>
+            {
+                return Votes::Refused(error);
+            }
+            RpcOutcome::NotExecuted => return Votes::Refused(outcome_to_error(vote)),
+            _ => is_complete = false,
+        }
+    }
+    match (is_final, is_complete) {
+        (true, true) => Votes::Final(stamp),
+        (true, false) => Votes::Incomplete,
+        (false, true) => Votes::Conditional(readers),
+        (false, false) => Votes::Refused(transaction_lost()),
+    }
+}
+
+/// Asks the other participants of the transaction `id` for their votes, on the primary that has
+/// given the final vote `own`. Returns the stamp if it has committed and `Some(None)` if it cannot,
+/// or `None` if a participant does not answer.
+pub async fn recover(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    own: FinalVote,
+) -> Option<Option<Timestamp>> {
+    basalt_runtime::sometimes!("transaction: the primary asks for final votes");
+    let (primary, deadline) = {
+        let state = instance.borrow();
+        (state.own_group(), state.now.mono + QUERY_TIMEOUT)
+    };
+    let query = async |group: &GroupId| {
+        // A replica set is not removed while it has a vote, unless it has lost its data.
+        if instance.borrow().is_group_removed(*group) {
+            return RpcOutcome::Response(ResponseKind::Failed(transaction_lost()));
+        }
+        call_shard(instance, *group, ShardRequest::QueryVote { transaction: id }, deadline).await
+    };
+    let others = own.writers.iter().filter(|group| **group != primary);
+    let (mut stamp, mut is_refused, mut is_complete) = (own.timestamp, false, true);
+    for answer in wait::join(others.map(query)).await {
+        match answer {
+            // This outweighs the refusal of a replica set that has lost its vote with its data.
+            RpcOutcome::Response(ResponseKind::Stamp(stamp)) => return Some(Some(stamp)),
+            RpcOutcome::Response(ResponseKind::FinalVote(timestamp)) => {
+                stamp = stamp.max(timestamp)
+            }
+            RpcOutcome::Response(ResponseKind::Failed(_)) => is_refused = true,
+            _ => is_complete = false,
+        }
+    }
+    if is_refused { Some(None) } else { is_complete.then_some(Some(stamp)) }
+}
+
+/// Responds to [`ShardRequest::QueryVote`] for the transaction `id`.
+pub async fn report_vote(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
+    let (response, index) = {
+        let state = &mut *instance.borrow_mut();
+        let Some(shard) = state.shard.as_ref().filter(|_| state.is_shard_leader()) else {
+            return ResponseKind::NotLeader(None);
+        };
+        let refusal = || ResponseKind::Failed(transaction_lost());
+        let response = match shard.ledger.transaction(id) {
+            Some(TwoPhaseRecord::Committed { stamp, .. }) => ResponseKind::Stamp(*stamp),
+            Some(TwoPhaseRecord::Prepared(prepared)) => (prepared.final_vote.as_ref())
+                .map_or_else(refusal, |vote| ResponseKind::FinalVote(vote.timestamp)),
+            None => {
+                // A prepare that is still on its way must find no state.
+                state.transactions.close(id);
+                refusal()
+            }
+        };
+        (response, state.last_uncommitted_index())
+    };
+    respond_when_committed(instance, index, response).await
+}
+
+impl State {
+    /// Returns the final vote of this replica set for the transaction `id`, while that is prepared.
+    pub fn final_vote(&self, id: TransactionId) -> Option<&FinalVote> {
+        match self.shard.as_ref()?.ledger.transaction(id)? {
+            TwoPhaseRecord::Prepared(prepared) => prepared.final_vote.as_ref(),
+            TwoPhaseRecord::Committed { .. } => None,
+        }
+    }
+
+    /// Returns whether the transaction `id` has read or locked rows on this leader other than those
+    /// of `writes`. Its prepare entry protects only the written rows from a leader change.
+    pub fn depends_on_other_rows(&self, id: TransactionId, writes: &[RowWrite]) -> bool {
+        let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
+        let is_written = |table, key: &[u8]| written.contains(&(table, key));
+        self.transactions.has_other_locks(id, is_written)
+            || !self.transactions.reads_of(id).all(|(reads, _)| reads.reads_only_keys(is_written))
+    }
+
+    /// Returns whether the vote of this leader for the transaction `id` is likely to be final.
+    pub fn expects_final_vote(&self, id: TransactionId, unsent: &UnsentWrites) -> bool {
+        unsent.only_writes(self.own_group()).is_some_and(|mut writes| {
+            writes.extend(
+                self.transactions.writes_of(id).into_iter().flat_map(|of| of.newest_writes()),
+            );
+            !self.depends_on_other_rows(id, &writes)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::errors::outcome_unknown;
+
+    #[test]
+    fn a_lost_vote_leaves_the_outcome_open_only_if_the_others_are_final() {
+        use RpcOutcome::{NotExecuted, Response, Unknown};
+        let vote = |timestamp| Response(ResponseKind::FinalVote(Timestamp(timestamp)));
+        let prepared =
+            |has_read| Response(ResponseKind::Prepared { has_read, clock: Timestamp(1) });
+        let failed = |error| Response(ResponseKind::Failed(error));
+        let refused = || Votes::Refused(transaction_lost());
+        for (votes, expected) in [
+            ([vote(7), vote(5)], Votes::Final(Timestamp(7))),
+            ([vote(7), prepared(true)], Votes::Conditional(vec![GroupId(2)])),
+            ([vote(7), prepared(false)], Votes::Conditional(Vec::new())),
+            ([vote(7), Unknown], Votes::Incomplete),
+            ([vote(7), failed(outcome_unknown())], Votes::Incomplete),
+            ([Unknown, prepared(false)], refused()),
+            ([Unknown, failed(transaction_lost())], refused()),
+            ([Unknown, NotExecuted], refused()),
+        ] {
+            assert_eq!(count_votes((1..).map(GroupId).zip(votes).collect()), expected);
+        }
+    }
+}
