@@ -211,7 +211,10 @@ impl World {
         let (term, length) = (self.sets[set].term, self.sets[set].log.len());
         // One slow log lets whole transactions on other replica sets overtake its prepare entries.
         let is_slow = self.has_follower_queries && set == 0;
-        let delay = 3 + self.below(40) + if is_slow { 120 } else { 0 };
+        // A primary can ask for an uncommitted vote only if that log is slower than its timeout.
+        let is_stalled = self.rules.without == Some(Rule::DurableAnswers) && set == SETS - 1;
+        let lag = if is_stalled { IN_DOUBT_TIMEOUT + 50 } else { 0 };
+        let delay = 3 + self.below(40) + if is_slow { 120 } else { lag };
         self.schedule(delay, Event::Committed { set, term, length });
     }
 
@@ -279,6 +282,10 @@ impl World {
                 if self.sets[set].is_serving() {
                     let (is_final, length) = self.sets[set].report_vote(txn);
                     self.respond(set, length, Event::Vote { primary, txn, from: set, is_final });
+                    let is_aimed = self.rules.without.is_none_or(|of| of == Rule::DurableAnswers);
+                    if is_aimed && self.now < HEALED_AT && self.below(3) == 0 {
+                        self.schedule(1, Event::Elect(set));
+                    }
                 }
             }
             Event::Vote { primary, txn, from, is_final } => {
