@@ -214,6 +214,7 @@ impl Instance {
             destination::advance(&self.state);
             crate::governor::driver::advance(&self.state);
             crate::disk_space::advance(&self.state);
+            crate::verify::scrub::advance(&self.state);
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);
             upgrade::advance(&self.state);
@@ -268,6 +269,7 @@ impl Instance {
                 | Body::ExpelReplicaset { .. }
                 | Body::Recover { .. }
                 | Body::FinalizeUpgrade { .. }
+                | Body::Verify { .. }
                 | Body::UnknownPeer { .. }
         );
         if msg.cluster != own && !is_cluster_agnostic {
@@ -350,6 +352,11 @@ impl Instance {
             }
             Body::FinalizeUpgrade { request } => {
                 state.spawner.spawn(upgrade::handle_finalize(shared.clone(), from, request));
+            }
+            Body::Verify { request } => {
+                let task =
+                    crate::verify::coordinator::handle_command(shared.clone(), from, request);
+                state.spawner.spawn(task);
             }
             Body::Unsupported { request } => {
                 tracing::debug!(from = %from.0, "received a message of a newer release");

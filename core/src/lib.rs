@@ -28,6 +28,7 @@
 //! | `rebalance` | the bucket map, bucket migration and the copies of global tables |
 //! | `membership` | startup, recovery, joining, status reports and shutdown |
 //! | `quorum_loss` | recovery of a group that has permanently lost its quorum |
+//! | `verify` | the comparison of replicas, and checks of their indexes and files |
 //! | `governor` | execution of the governor's steps on the ring leader |
 //! | [`rpc`] | messages, requests and relaying between instances |
 //! | [`monitor`] | status, metrics, session activity and the simulator's view |
@@ -88,6 +89,7 @@ mod tests;
 mod timers;
 mod turn;
 mod txn;
+mod verify;
 mod wait;
 
 pub use basalt_backup as backup;

@@ -53,6 +53,7 @@ use crate::security::state::SecurityState;
 use crate::term_scoped::TermScoped;
 use crate::timers::Timers;
 use crate::txn::leader_state::LeaderState;
+use crate::verify::state::VerifyState;
 
 /// A task's shared handle to the instance's [`State`].
 pub type InstanceHandle = Rc<RefCell<State>>;
@@ -109,6 +110,7 @@ pub struct State {
     pub followers: FollowerState,
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
+    pub verify: VerifyState,
     pub plugins: PluginState,
     pub logical: LogicalState,
     pub transactions: Transactions,
@@ -184,6 +186,7 @@ impl State {
             followers: FollowerState::default(),
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),
+            verify: VerifyState::default(),
             plugins: PluginState::default(),
             logical: LogicalState::default(),
             transactions,

@@ -40,6 +40,8 @@ pub enum Command {
     Expel(ExpelArguments),
     /// Recover a cluster after a replica set or the ring has permanently lost its quorum
     Recover(RecoverArguments),
+    /// Compare the rows of all replicas, and check their indexes and files
+    Verify(ClusterArguments),
     /// Complete a rolling upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
@@ -403,9 +405,10 @@ pub struct RunArguments {
 impl RunArguments {
     /// Combines the command line with the environment and the configuration file. Fails if the file
     /// cannot be read.
-    pub fn sources(self) -> Result<Sources> {
+    pub fn sources(&self) -> Result<Sources> {
         let environment = Values::from_environment(|name| std::env::var(name).ok());
-        let config = self.config.or_else(|| std::env::var_os("BASALT_CONFIG").map(PathBuf::from));
+        let config =
+            self.config.clone().or_else(|| std::env::var_os("BASALT_CONFIG").map(PathBuf::from));
         let file = match config {
             Some(path) => {
                 let name = path.display().to_string();
@@ -415,7 +418,12 @@ impl RunArguments {
             }
             None => None,
         };
-        Ok(Sources { flags: self.flags, overrides: self.overrides, environment, file })
+        Ok(Sources {
+            flags: self.flags.clone(),
+            overrides: self.overrides.clone(),
+            environment,
+            file,
+        })
     }
 }
 

@@ -4,28 +4,34 @@
 //! stop the database.
 
 use anyhow::{Context, Result, ensure};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, reload};
 
 use crate::settings::LogFormat;
 
 /// Silences the libraries that log SQL text and parameters, which can contain secrets.
 const SILENCED_LIBRARIES: &str = "sqlparser=off,tokio_postgres=off";
 
+/// A function that changes the log level. It fails, and changes nothing, if the level is invalid.
+pub type SetLevel = Box<dyn Fn(&str) -> Result<()>>;
+
 /// Starts logging to stderr in `format`, for the whole process. Fails if `level` is neither a log
 /// level nor a valid filter.
-pub fn start(level: &str, format: LogFormat) -> Result<()> {
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter(level)?)
+pub fn start(level: &str, format: LogFormat) -> Result<SetLevel> {
+    let (reloadable, handle) = reload::Layer::new(filter(level)?);
+    let output = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         // Internal errors would be printed to stderr, which panics if stderr is the writer that
         // failed.
         .log_internal_errors(false);
+    let subscriber = tracing_subscriber::registry().with(reloadable);
     match format {
-        LogFormat::Plain => builder.with_ansi(false).init(),
-        LogFormat::Json => builder.json().init(),
+        LogFormat::Plain => subscriber.with(output.with_ansi(false)).init(),
+        LogFormat::Json => subscriber.with(output.json()).init(),
     }
-    Ok(())
+    Ok(Box::new(move |level| Ok(handle.reload(filter(level)?)?)))
 }
 
 /// Starts logging to the file at `path`, appending if it exists. Fails if the file cannot be

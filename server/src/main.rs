@@ -65,12 +65,13 @@ fn main() -> ExitCode {
 
 fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Run(arguments) => run::run(&arguments.sources()?.resolve()?),
+        Command::Run(arguments) => run::run(|| arguments.sources()?.resolve()),
         Command::Sql(arguments) => shell::run_sql(&arguments),
         Command::Admin(arguments) => shell::run_admin(&arguments),
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => membership::expel(&arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
+        Command::Verify(cluster) => membership::verify(&cluster),
         Command::Upgrade(command) => upgrade::run(&command),
         Command::Backup(arguments) => backup::run_backup(arguments),
         Command::Restore(arguments) => backup::run_restore(arguments),

@@ -1,4 +1,4 @@
-//! The commands that change a cluster's membership: `basalt expel` and `basalt recover`.
+//! The commands that maintain a cluster's members: `basalt expel`, `recover` and `verify`.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,6 +13,9 @@ use crate::{peer_failover, print_stdout, secret, tls};
 /// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
 /// ring leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Timeout for the response to `basalt verify`, which reads all data.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Runs `basalt expel`, which removes an instance or a replica set.
 pub fn expel(arguments: &ExpelArguments) -> Result<ExitCode> {
@@ -29,6 +32,11 @@ pub fn recover(arguments: &RecoverArguments) -> Result<ExitCode> {
     send_command(&arguments.cluster, Body::Recover { request: 1, plan: arguments.apply.clone() })
 }
 
+/// Runs `basalt verify`, which fails unless all data was read and no damage was found.
+pub fn verify(cluster: &ClusterArguments) -> Result<ExitCode> {
+    send_command(cluster, Body::Verify { request: 1 })
+}
+
 /// Sends `body` to the first peer that accepts a connection, prints the response and returns the
 /// process's exit status. Once sent, the request is not retried on another peer.
 pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> {
@@ -37,8 +45,10 @@ pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> 
     let (mut client, peer) = peer_failover::try_each(&cluster.peer, |peer| {
         Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets, tls.as_ref())?, peer.to_owned()))
     })?;
+    let timeout =
+        if matches!(body, Body::Verify { .. }) { VERIFY_TIMEOUT } else { REQUEST_TIMEOUT };
     client.send(&Msg::new(0, body))?;
-    match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
+    match client.receive::<Msg>(timeout)?.body {
         Body::CommandReply { outcome: Ok(text), .. } => {
             print_stdout(&format!("{text}\n"));
             Ok(ExitCode::SUCCESS)

@@ -16,9 +16,11 @@ use crate::{instance_options, logging, tls};
 const INTERRUPTED: i32 = 130;
 
 /// Runs `basalt run`: starts the server's instances, waits until SIGINT or SIGTERM arrives or an
-/// instance stops, and then shuts down the rest. Returns the process's exit status.
-pub fn run(options: &ServerOptions) -> Result<ExitCode> {
-    logging::start(&options.log_level, options.log_format)?;
+/// instance stops, and then shuts down the rest. Returns the process's exit status. `read_options` runs again
+/// on SIGHUP, which applies a changed log level.
+pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode> {
+    let options = &read_options()?;
+    let set_log_level = logging::start(&options.log_level, options.log_format)?;
     let runtime = runtime()?;
     let signals = Signals::listen(&runtime)?;
     let mut sighup = runtime.block_on(async { SighupListener::listen() })?;
@@ -45,6 +47,11 @@ pub fn run(options: &ServerOptions) -> Result<ExitCode> {
             biased;
             outcome = serve(process, signals) => outcome,
             never = sighup.run(|force| {
+                if force
+                    && let Err(error) = read_options().and_then(|new| set_log_level(&new.log_level))
+                {
+                    tracing::error!("cannot reload the log level, keeping the old value: {error:#}");
+                }
                 secrets.refresh(force);
                 tls.iter_mut().for_each(|tls| tls.refresh(force));
                 audit.iter().filter(|_| force).for_each(AuditFile::reopen);

@@ -55,6 +55,8 @@ pub const DEGRADED_WRITES: &str = "degraded_writes";
 pub const SLOT_KEEP_SIZE_MAX: &str = "max_slot_wal_keep_size";
 /// Whether clients are prevented from writing, so that only subscriptions do.
 pub const READ_ONLY: &str = "read_only";
+/// The number of seconds between background verifications of a replica set. 0 disables them.
+pub const SCRUB_INTERVAL: &str = "scrub_interval";
 /// The duration from which a statement is logged, unless its session has its own value.
 pub const LOG_MIN_DURATION: &str = "log_min_duration_statement";
 /// The number of wrong passwords for one role from one address that start a lockout. 0 disables it.
@@ -77,7 +79,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 19] = [
+pub static PARAMETERS: [Parameter; 20] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -191,6 +193,12 @@ pub static PARAMETERS: [Parameter; 19] = [
         ValueKind::Bool,
         "false",
         "Rejects the writes and schema changes of clients. Subscriptions still apply changes.",
+    ),
+    parameter(
+        SCRUB_INTERVAL,
+        ValueKind::Number(0, 31_536_000),
+        "604800",
+        "Seconds between background verifications of each replica set; 0 disables them.",
     ),
 ];
 

@@ -17,6 +17,7 @@ pub mod compaction;
 pub mod flush;
 pub mod maintenance;
 pub mod message;
+pub mod page_scan;
 pub mod read;
 pub mod repair;
 pub mod snapshot_files;

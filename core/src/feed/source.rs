@@ -9,17 +9,13 @@ use basalt_base::{
 };
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
+use basalt_shard::ShardReplica;
 use basalt_shard::feed::{FeedChange, FeedRetention, RecordKey};
 use basalt_shard::transactions::transaction_lost;
-use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
-use basalt_storage::Store;
-use basalt_storage::cold::{ColdWait, ScanPlan};
-use basalt_storage::lsm::{Access, Pins};
 use basalt_types::RowWrite;
-use bytes::Bytes;
 
 use super::message::{CopiedRows, CopyPosition, FeedPage, FeedRequest};
-use crate::cold;
+use crate::cold::page_scan::{PageScan, read_page};
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, respond_when_committed};
@@ -27,10 +23,6 @@ use crate::wait::{self, INTERRUPT_POLL_INTERVAL, respond_when_committed};
 /// How long a request waits for a new record, or for a stamp to be resolved. An idle feed advances
 /// at this interval.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// The number of blocks that are read at once.
-const READ_AHEAD_BLOCKS: usize = 32;
-/// The maximum number of keys that one response examines.
-const PAGE_KEYS: usize = 2 * TURN_ROWS;
 
 /// Executes `request` as the leader of this instance's replica set. After `NotLeader`, it can be
 /// repeated.
@@ -169,10 +161,10 @@ impl Leader<'_> {
         tables: impl Fn(&ShardReplica) -> Option<Vec<TableId>>,
     ) -> SqlResult<ResponseKind> {
         let read = |shard: &ShardReplica| {
-            let mut page = PageScan::default();
+            let mut page = PageScan::at(Timestamp::MAX);
             for table in tables(shard).ok_or_else(changes_missing)? {
                 let end = Bound::Included(range.1.as_slice());
-                if !page.scan(&shard.store, table, BucketId::GLOBAL, &range.0, end) {
+                if !page.scan(&shard.store, table, BucketId::GLOBAL, &range.0, end)? {
                     return Ok((page, false));
                 }
             }
@@ -189,16 +181,7 @@ impl Leader<'_> {
         self,
         read: impl Fn(&ShardReplica) -> SqlResult<(PageScan, T)>,
     ) -> SqlResult<(PageScan, T)> {
-        let mut pins = Pins::default();
-        loop {
-            wait::yield_if_slice_spent(self.instance).await;
-            let (mut page, result) = self.with_shard(&read)??;
-            self.instance.borrow().charge_rows(page.examined);
-            match page.wait.take().filter(|_| page.examined == 0) {
-                Some(wait) => pins.absorb(cold::read::load(self.instance, wait).await?),
-                None => return Ok((page, result)),
-            }
-        }
+        read_page(self.instance, || self.with_shard(&read)?).await
     }
 
     /// Reads the rows of `table` from `from` on, up to the bucket `last` or one that is not owned.
@@ -216,13 +199,13 @@ impl Leader<'_> {
                 return Err(SqlError::bucket_not_owned());
             }
             let later = buckets.ids().filter(|bucket| *bucket > from.bucket && *bucket <= last);
-            let (mut page, mut after) = (PageScan::default(), from.after.clone());
+            let (mut page, mut after) = (PageScan::at(Timestamp::MAX), from.after.clone());
             for bucket in std::iter::once(from.bucket).chain(later) {
                 if !shard.ledger.owns(bucket) {
                     return Ok((page, Some(CopyPosition { bucket, after })));
                 }
                 page.last_key = None;
-                if !page.scan(&shard.store, table, bucket, &after, Bound::Unbounded) {
+                if !page.scan(&shard.store, table, bucket, &after, Bound::Unbounded)? {
                     let after = page.last_key.take().unwrap_or(after);
                     return Ok((page, Some(CopyPosition { bucket, after })));
                 }
@@ -234,62 +217,6 @@ impl Leader<'_> {
         let clock = self.instance.borrow().current_stamp();
         let rows = ResponseKind::CopiedRows(Box::new(CopiedRows { rows, next, clock }));
         Ok(self.when_committed(rows).await)
-    }
-}
-
-/// The rows of one response.
-#[derive(Default)]
-struct PageScan {
-    rows: Vec<RowWrite>,
-    bytes: usize,
-    examined: usize,
-    /// The key at which the scan has stopped because the page is full or needs the disk.
-    last_key: Option<Bytes>,
-    wait: Option<ColdWait>,
-}
-
-impl PageScan {
-    /// Adds the newest rows of a bucket whose keys follow `after`, up to `end`. Returns `false` if it
-    /// has stopped early.
-    fn scan(
-        &mut self,
-        store: &Store,
-        table: TableId,
-        bucket: BucketId,
-        after: &[u8],
-        end: Bound<&[u8]>,
-    ) -> bool {
-        let range = (Bound::Excluded(after), end);
-        let Some(reader) = store.cold_reader(table, Timestamp::MAX, Access::Background) else {
-            return store.scan(table, bucket, range, Timestamp::MAX).all(|(key, seen)| {
-                let row = seen.row.map(Bytes::copy_from_slice);
-                self.add(RowWrite { table, bucket, key: key.to_vec().into(), row })
-            });
-        };
-        let reader = reader.expect("the newest rows are never too old");
-        let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
-        reader.scan(bucket, range, plan).all(|entry| match entry {
-            Ok(entry) => {
-                let key = Bytes::copy_from_slice(entry.key.as_slice());
-                self.add(RowWrite { table, bucket, key, row: entry.seen.row })
-            }
-            Err(wait) => {
-                self.wait = Some(wait);
-                false
-            }
-        })
-    }
-
-    /// Examines one key, which has no row if it is deleted. Returns whether another one fits.
-    fn add(&mut self, found: RowWrite) -> bool {
-        self.examined += 1;
-        self.last_key = Some(found.key.clone());
-        if let Some(row) = &found.row {
-            self.bytes += found.key.len() + row.len();
-            self.rows.push(found);
-        }
-        let keys = if basalt_runtime::buggify!("feed: tiny pages") { 3 } else { PAGE_KEYS };
-        self.examined < keys && self.bytes < TURN_BYTES
     }
 }
 

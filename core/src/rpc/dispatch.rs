@@ -221,6 +221,9 @@ pub async fn dispatch(
         RequestKind::Cold(request) => {
             Box::pin(crate::cold::transfer::handle_request(instance, request)).await
         }
+        RequestKind::Verify(request) => {
+            Box::pin(crate::verify::replica::handle_request(instance, request, interrupt)).await
+        }
         RequestKind::Notify(notifications) => {
             instance.borrow().clients.notify(&notifications);
             ResponseKind::Done

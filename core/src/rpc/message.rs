@@ -21,6 +21,7 @@ pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinRep
 pub use crate::txn::message::{
     Lookup, LookupKind, LookupResult, ShardRequest, SnapshotCoverage, WaitingSession,
 };
+pub use crate::verify::message::{VerifyRequest, VerifyResponse};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
@@ -87,6 +88,10 @@ pub enum Body {
     },
     /// An operator's request to switch the cluster to the format of its instances' release.
     FinalizeUpgrade {
+        request: u64,
+    },
+    /// An operator's request to verify the data of all replicas.
+    Verify {
         request: u64,
     },
     /// A message that this release cannot decode, with its ID if it is an RPC request. It is only
@@ -281,6 +286,10 @@ impl Msg {
                 w.u8(19);
                 w.varint(*request);
             }
+            Body::Verify { request } => {
+                w.u8(91);
+                w.varint(*request);
+            }
             Body::Unsupported { request } => {
                 w.u8(20);
                 request.write(w);
@@ -357,6 +366,7 @@ impl Msg {
                 Body::CommandReply { request, outcome }
             }
             90 => Body::Recover { request: r.varint()?, plan: Wire::read(&mut r)? },
+            91 => Body::Verify { request: r.varint()? },
             19 => Body::FinalizeUpgrade { request: r.varint()? },
             20 => Body::Unsupported { request: Wire::read(&mut r)? },
             15 => Body::Expelled(InstanceId(r.varint()?)),

@@ -27,6 +27,7 @@ use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, Snapsh
 use crate::membership::message::{read_pair, write_pair};
 use crate::txn::fragment_message::FragmentResponse;
 use crate::txn::message::{LookupResult, ShardRequest};
+use crate::verify::message::{VerifyRequest, VerifyResponse};
 
 /// An RPC request to another instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,6 +153,8 @@ pub enum RequestKind {
     Stream(StreamRequest),
     /// Asks another replica for the files of cold tables.
     Cold(ColdRequest),
+    /// Examines the recipient's replica, which need not be a leader.
+    Verify(VerifyRequest),
     /// Like `Activity`, but adds the recipient's hot buckets and up to this many of its statements.
     Statistics {
         statements: u32,
@@ -268,6 +271,10 @@ impl RequestKind {
                 w.u8(139);
                 inner.write(w);
             }
+            RequestKind::Verify(inner) => {
+                w.u8(153);
+                inner.write(w);
+            }
             RequestKind::Stream(inner) => {
                 w.u8(62);
                 inner.write(w);
@@ -358,6 +365,7 @@ impl RequestKind {
             }
             61 => RequestKind::Follower { group: Wire::read(r)?, request: Wire::read(r)? },
             62 => RequestKind::Stream(Wire::read(r)?),
+            153 => RequestKind::Verify(Wire::read(r)?),
             139 => RequestKind::Cold(Wire::read(r)?),
             150 => RequestKind::Statistics { statements: Wire::read(r)? },
             151 => RequestKind::ResetStatements(Wire::read(r)?),
@@ -548,6 +556,7 @@ pub enum ResponseKind {
     },
     /// The transaction is prepared, and the vote with this timestamp is final.
     FinalVote(Timestamp),
+    Verify(Box<VerifyResponse>),
     /// The stamp of a committed transaction, or the clock of a replica set.
     Stamp(Timestamp),
     FeedPage(FeedPage),
@@ -678,6 +687,10 @@ impl ResponseKind {
                 w.bool(*has_read);
                 clock.write(w);
             }
+            ResponseKind::Verify(response) => {
+                w.u8(214);
+                response.write(w);
+            }
             ResponseKind::FinalVote(timestamp) => {
                 w.u8(213);
                 timestamp.write(w);
@@ -768,6 +781,7 @@ impl ResponseKind {
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
             10 => ResponseKind::LookupResults(Wire::read(r)?, Wire::read(r)?),
             11 => ResponseKind::Prepared { has_read: r.bool()?, clock: Wire::read(r)? },
+            214 => ResponseKind::Verify(Box::new(Wire::read(r)?)),
             213 => ResponseKind::FinalVote(Wire::read(r)?),
             210 => ResponseKind::Stamp(Wire::read(r)?),
             211 => ResponseKind::FeedPage(Wire::read(r)?),

@@ -21,7 +21,7 @@ pub(super) fn cold_paths(world: &World, at: usize) -> Vec<String> {
 }
 
 /// Flips the first byte of a data block in every cold file of node `at`.
-fn damage_files(world: &mut World, at: usize) {
+pub(super) fn damage_files(world: &mut World, at: usize) {
     for path in cold_paths(world, at) {
         world.nodes[at].disk.file(&path)[6] ^= 1;
     }

@@ -93,6 +93,7 @@ mod transactional_ddl;
 mod transactions;
 mod trigger_effects;
 mod upgrades;
+mod verify;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

@@ -18,11 +18,16 @@ fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
 }
 
 /// Delivers `body` from an operator's command to node `at`, and returns the reply.
-fn command(world: &mut World, at: usize, body: Body) -> Body {
+pub(super) fn command(world: &mut World, at: usize, body: Body) -> Body {
     let msg = Msg::new(world.state(at, State::cluster_tag), body);
     let event = Event::Peer { from: PeerAddr::new("operator"), msg };
     world.push(at, 0, NodeInput::Event(Box::new(event)));
-    world.run(Duration::from_secs(1));
+    for _ in 0..30 {
+        world.run(Duration::from_secs(1));
+        if !world.operator_replies.is_empty() {
+            break;
+        }
+    }
     world.operator_replies.pop().expect("a reply")
 }
 

@@ -19,7 +19,7 @@ use crate::wait;
 /// The maximum duration of a freeze, and of the pause after it.
 pub const FREEZE_MAX: Duration = Duration::from_millis(500);
 /// The ratio of the pause after a freeze to its duration, if it has delayed a writer.
-const PAUSES_PER_FREEZE: u32 = 20;
+const PAUSES_PER_FREEZE: u32 = 15;
 
 /// Waits until the freezes in progress and the pause after them are over. That time differs between
 /// replica sets, so a reader waits for all of them before it freezes any.

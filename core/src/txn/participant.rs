@@ -655,6 +655,9 @@ impl State {
         }
         let tables: Vec<TableId> = tables.iter().copied().collect();
         let delay = self.write_delay_for_tables(&tables);
+        if delay == Some(WriteDelay::GlobalSnapshot) {
+            self.note_delayed_writer();
+        }
         // A transaction that holds row locks bypasses exclusive statements, because they may be
         // waiting for it.
         let holds_locks =

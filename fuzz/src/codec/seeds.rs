@@ -138,6 +138,12 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("ring-index", request(RequestKind::RingIndex)),
         ("finish", request(RequestKind::Commit { group, transaction: progress, catalog: None })),
         ("final-vote", response(ResponseKind::FinalVote(basalt_core::base::Timestamp(70)))),
+        (
+            "damaged-files",
+            response(ResponseKind::Verify(Box::new(
+                basalt_core::rpc::message::VerifyResponse::DamagedFiles(vec!["cold/1".into()]),
+            ))),
+        ),
         ("needs-prepare", response(ResponseKind::NeedsPrepare)),
         ("roll-back", request(RequestKind::RollBack { group, transaction: progress.id })),
         ("activity", request(RequestKind::Activity)),

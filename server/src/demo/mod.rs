@@ -85,7 +85,7 @@ pub fn run_topology(
     let mode = Mode::of(arguments);
     let directory = Directory::open(arguments.data_dir.as_deref())?;
     if mode == Mode::Serve {
-        logging::start(&arguments.log_level, LogFormat::Plain)?;
+        drop(logging::start(&arguments.log_level, LogFormat::Plain)?);
     } else {
         // Log lines on stderr would be interleaved with the prompt and the results.
         logging::start_in_file(&arguments.log_level, &directory.path.join(LOG_FILE))?;

@@ -71,7 +71,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("plugin-listen", "NAME=HOST:PORT[,...]", "TCP ports for the services of plugins that have a protocol of their own. NAME is PLUGIN.SERVICE. None by default"),
     setting("audit", "FILE", "File to which logins, schema changes and privilege changes are appended as JSON lines. Reopened on SIGHUP. Disabled by default"),
     setting("record", "DIR", "Directory in which to record all input of each instance for `basalt-sim replay`, in a new file per start. Recordings contain rows, statements and passwords, and grow without limit. Disabled by default"),
-    Setting { default: Some("info"), ..setting("log-level", "LEVEL", "Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt=debug") },
+    Setting { default: Some("info"), ..setting("log-level", "LEVEL", "Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt=debug. Read from the configuration file again on SIGHUP") },
     Setting { default: Some("plain"), ..setting("log-format", "FORMAT", "Format of the log on stderr: plain or json") },
 ];
 

@@ -66,6 +66,8 @@ pub struct Metrics {
     pub wal_sync_time: Histogram,
     pub snapshots_written: u64,
     pub snapshots_unreadable: u64,
+    /// The number of problems that the scrubs of this instance have found.
+    pub scrub_problems: u64,
     pub cold: ColdStatistics,
 
     pub messages_sent: u64,
@@ -168,7 +170,7 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 42] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 43] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge(
@@ -220,6 +222,11 @@ static UNLABELED_METRICS: [UnlabeledMetric; 42] = [
     counter("wal_batches_total", "Batches written to the WAL.", |m| m.wal_batches),
     counter("wal_bytes_total", "Bytes written to the WAL.", |m| m.wal_bytes),
     counter("snapshots_written_total", "Snapshots written.", |m| m.snapshots_written),
+    counter(
+        "scrub_problems_total",
+        "Damaged tables, indexes and files that scrubs have found.",
+        |m| m.scrub_problems,
+    ),
     counter("snapshots_unreadable_total", "Snapshots found to be corrupt.", |m| {
         m.snapshots_unreadable
     }),

@@ -1,0 +1,105 @@
+//! Background scans of a table of either engine, one bounded page at a time.
+
+use std::ops::Bound;
+
+use basalt_base::{BucketId, SqlResult, TableId, Timestamp};
+use basalt_shard::transactions::read_conflict;
+use basalt_shard::{TURN_BYTES, TURN_ROWS};
+use basalt_storage::Store;
+use basalt_storage::cold::{ColdWait, ScanPlan};
+use basalt_storage::lsm::{Access, Pins};
+use basalt_types::RowWrite;
+use bytes::Bytes;
+
+use crate::state::InstanceHandle;
+use crate::wait;
+
+/// The number of blocks that are read at once.
+const READ_AHEAD_BLOCKS: usize = 32;
+/// The maximum number of keys that one page examines.
+const PAGE_KEYS: usize = 2 * TURN_ROWS;
+
+/// The rows of one page.
+#[derive(Default)]
+pub struct PageScan {
+    at: Timestamp,
+    pub rows: Vec<RowWrite>,
+    bytes: usize,
+    examined: usize,
+    /// The key at which the scan has stopped because the page is full or needs the disk.
+    pub last_key: Option<Bytes>,
+    wait: Option<ColdWait>,
+}
+
+/// Calls `read` until its page has made progress, and loads the blocks that it needs in between.
+///
+/// # Errors
+/// Those of `read` and of [`load`](super::read::load).
+pub async fn read_page<T>(
+    instance: &InstanceHandle,
+    read: impl Fn() -> SqlResult<(PageScan, T)>,
+) -> SqlResult<(PageScan, T)> {
+    let mut pins = Pins::default();
+    loop {
+        wait::yield_if_slice_spent(instance).await;
+        let (mut page, result) = read()?;
+        instance.borrow().charge_rows(page.examined);
+        match page.wait.take().filter(|_| page.examined == 0) {
+            Some(wait) => pins.absorb(super::read::load(instance, wait).await?),
+            None => return Ok((page, result)),
+        }
+    }
+}
+
+impl PageScan {
+    /// Returns an empty page for the rows as of the timestamp `at`.
+    pub fn at(at: Timestamp) -> PageScan {
+        PageScan { at, ..PageScan::default() }
+    }
+
+    /// Adds the rows of a bucket whose keys follow `after`, up to `end`. Returns `false` if it has
+    /// stopped early.
+    ///
+    /// # Errors
+    /// `40001` if a cold table no longer has the rows as of the page's timestamp.
+    pub fn scan(
+        &mut self,
+        store: &Store,
+        table: TableId,
+        bucket: BucketId,
+        after: &[u8],
+        end: Bound<&[u8]>,
+    ) -> SqlResult<bool> {
+        let range = (Bound::Excluded(after), end);
+        let Some(reader) = store.cold_reader(table, self.at, Access::Background) else {
+            return Ok(store.scan(table, bucket, range, self.at).all(|(key, seen)| {
+                let row = seen.row.map(Bytes::copy_from_slice);
+                self.add(RowWrite { table, bucket, key: key.to_vec().into(), row })
+            }));
+        };
+        let reader = reader.map_err(|_| read_conflict())?;
+        let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
+        Ok(reader.scan(bucket, range, plan).all(|entry| match entry {
+            Ok(entry) => {
+                let key = Bytes::copy_from_slice(entry.key.as_slice());
+                self.add(RowWrite { table, bucket, key, row: entry.seen.row })
+            }
+            Err(wait) => {
+                self.wait = Some(wait);
+                false
+            }
+        }))
+    }
+
+    /// Examines one key, which has no row if it is deleted. Returns whether another one fits.
+    fn add(&mut self, found: RowWrite) -> bool {
+        self.examined += 1;
+        self.last_key = Some(found.key.clone());
+        if let Some(row) = &found.row {
+            self.bytes += found.key.len() + row.len();
+            self.rows.push(found);
+        }
+        let keys = if basalt_runtime::buggify!("feed: tiny pages") { 3 } else { PAGE_KEYS };
+        self.examined < keys && self.bytes < TURN_BYTES
+    }
+}

@@ -1,0 +1,18 @@
+//! The verification of stored data, on demand with `basalt verify` and periodically as a *scrub*.
+//!
+//! A [`coordinator`] compares the replicas of a replica set, a range of one table's buckets at a
+//! time. Writes continue meanwhile, because each [`replica`] reads the same MVCC snapshot:
+//!
+//! ```text
+//!   1  pin     each replica keeps its row versions, and reports the last entry that it has applied
+//!   2  digest  each waits for the latest of those entries, and hashes each bucket as of that entry
+//! ```
+//! The second step also looks up each row in the indexes in memory. A range that migrates, or whose
+//! table is altered, between the steps is compared again. Finally, each replica reads all files of its
+//! cold tables, which checks their checksums.
+
+pub mod coordinator;
+pub mod message;
+pub mod replica;
+pub mod scrub;
+pub mod state;

@@ -1,0 +1,24 @@
+//! An instance's state of verification.
+
+use std::collections::BTreeMap;
+
+use basalt_base::TransactionId;
+use basalt_runtime::Mono;
+use basalt_storage::GcPin;
+
+/// The snapshots that await their second request, and the progress of the scrub.
+#[derive(Default)]
+pub struct VerifyState {
+    pub pins: BTreeMap<TransactionId, Pin>,
+    /// The scrub interval in seconds, and the number of such intervals since 1970, at the last check.
+    pub period: Option<(u64, u64)>,
+    pub is_scrubbing: bool,
+}
+
+/// The row versions that a replica keeps between the two steps of a comparison.
+pub struct Pin {
+    pub versions: GcPin,
+    /// The number of bucket ownership changes when it was taken.
+    pub bucket_changes: u64,
+    pub expires: Mono,
+}
