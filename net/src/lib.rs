@@ -69,3 +69,9 @@ pub use secret::Secrets;
 pub use state_machine::{Machine, Wire};
 pub use tokio_platform::{PeerTls, Tls};
 pub use wakeup::Doorbell;
+
+/// Returns the cryptography that all TLS connections use.
+#[expect(deprecated, reason = "the provider with post-quantum key exchange takes minutes to build")]
+pub fn tls_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
+}

@@ -679,11 +679,28 @@ fn a_client_over_the_limit_gets_a_postgres_error() {
 fn get(address: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.lines().next().unwrap().to_owned(), body.to_owned())
+}
+
+#[test]
+fn an_http_connection_serves_several_requests_until_one_is_too_large() {
+    let dir = tempfile::tempdir().unwrap();
+    let toy = start(dir.path(), config(dir.path()));
+    let mut stream = TcpStream::connect(toy.bound.http.as_ref().unwrap()).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let requests = "GET /health/live HTTP/1.1\r\n\r\n\
+        POST /health/live HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n\
+        POST / HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n";
+    stream.write_all(requests.as_bytes()).unwrap();
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).unwrap();
+    let statuses: Vec<_> = responses.split("HTTP/1.1 ").skip(1).map(|rest| &rest[..3]).collect();
+    assert_eq!(statuses, ["200", "405", "413"]);
+    toy.stop();
 }
 
 #[test]

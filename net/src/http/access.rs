@@ -109,7 +109,6 @@ fn credentials(request: &HttpRequest) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::parse_request;
     use super::*;
 
     const LOCAL: &str = "127.0.0.1:1";
@@ -119,9 +118,15 @@ mod tests {
     /// Returns the decision for a request from `peer` for `url`, a scheme followed by a path.
     fn decide(policy: Policy, peer: &str, url: &str, header: &str) -> String {
         let (scheme, target) = url.split_once(':').unwrap();
-        let text = format!("GET {target} HTTP/1.1\r\n{header}\r\n\r\n");
-        let request = parse_request(text.as_bytes()).ok().flatten().unwrap().request;
-        match policy.decide(&HttpRequest { peer: peer.to_owned(), ..request }, scheme == "https") {
+        let pairs = header.lines().filter_map(|line| line.split_once(": "));
+        let request = HttpRequest {
+            method: "GET".to_owned(),
+            target: target.to_owned(),
+            headers: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            body: Vec::new(),
+            peer: peer.to_owned(),
+        };
+        match policy.decide(&request, scheme == "https") {
             Decision::Serve => "serve".to_owned(),
             Decision::Check(credentials) => String::from_utf8(credentials).unwrap(),
             Decision::Refuse(response) => response.status.to_string(),

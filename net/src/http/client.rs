@@ -1,20 +1,21 @@
-//! The HTTP/1.1 client for the requests of plugins.
+//! The HTTP client for the requests of plugins.
 //!
-//! Each request has a thread and a connection of its own, so that name resolution and TLS handshakes
-//! take no time from the instance.
+//! All requests run on one background thread, so that name resolution and TLS handshakes take no time
+//! from the instances. They share its connections.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::error::Error;
+use std::io;
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::time::Duration;
 
-use basalt_core::plugin::abi::protocol::{HttpFetch, HttpRequest, HttpResponse};
+use basalt_core::plugin::abi::protocol::{HttpFetch, HttpResponse};
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use tokio::sync::oneshot;
+use rustls::{ClientConfig, RootCertStore};
+use tokio::runtime::Handle;
 
-use super::message::{content_length, header, header_lines, is_token, to_pairs};
+use super::message::{to_headers, to_pairs};
 
 /// The maximum number of requests in progress, per instance.
 const REQUESTS_MAX: usize = 64;
@@ -24,261 +25,129 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 pub const ROOT_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// The TLS configuration, which trusts the certificates in `SSL_CERT_FILE` or else the system's.
-static TLS: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> = LazyLock::new(|| {
+/// The runtime of the background thread, which starts with the first request.
+static RUNTIME: LazyLock<io::Result<Handle>> = LazyLock::new(|| {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let run = move || runtime.block_on(std::future::pending::<()>());
+    std::thread::Builder::new().name("http-client".to_owned()).spawn(run)?;
+    Ok(handle)
+});
+
+/// The client, which trusts the certificates in `SSL_CERT_FILE` or else the system's. It follows no
+/// redirect and uses no proxy.
+static CLIENT: LazyLock<io::Result<reqwest::Client>> = LazyLock::new(|| {
     let chosen = std::env::var("SSL_CERT_FILE").ok();
     let mut files = chosen.as_deref().into_iter().chain(ROOT_FILES);
     let certificates = files.find_map(|file| CertificateDer::pem_file_iter(file).ok());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates.into_iter().flatten().flatten());
-    #[expect(deprecated, reason = "the provider with post-quantum key exchange is slow to build")]
-    let builder =
-        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-    Ok(builder
-        .with_safe_default_protocol_versions()?
+    let tls = ClientConfig::builder_with_provider(crate::tls_provider())
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
         .with_root_certificates(roots)
-        .with_no_client_auth()
-        .into())
+        .with_no_client_auth();
+    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy();
+    builder.redirect(reqwest::redirect::Policy::none()).build().map_err(describe)
 });
 
 /// The sender of one instance's outbound requests.
 #[derive(Default)]
 pub struct Client {
     /// A token of which each request in progress holds a clone.
-    in_progress: Arc<()>,
+    in_progress: Rc<()>,
 }
 
 impl Client {
     /// Sends `request` and returns its response.
     pub async fn send(&self, request: HttpFetch) -> io::Result<HttpResponse> {
-        let (sender, receiver) = oneshot::channel();
         let token = self.in_progress.clone();
-        if Arc::strong_count(&token) > REQUESTS_MAX + 1 {
+        if Rc::strong_count(&token) > REQUESTS_MAX + 1 {
             return Err(io::Error::other("too many requests are in progress"));
         }
-        std::thread::Builder::new().name("http-client".to_owned()).spawn(move || {
-            let _ = sender.send(fetch(&request));
-            drop(token);
-        })?;
-        receiver.await.map_err(io::Error::other)?
+        initialized(&RUNTIME)?.spawn(fetch(request)).await?
     }
 }
 
-/// The parts of a URL.
-#[derive(Debug, PartialEq, Eq)]
-struct Url<'a> {
-    is_tls: bool,
-    /// The host and any port, as written.
-    authority: &'a str,
-    host: &'a str,
-    port: u16,
-    /// The path and query, which may be empty.
-    path: &'a str,
+fn initialized<T>(result: &io::Result<T>) -> io::Result<&T> {
+    result.as_ref().map_err(|error| io::Error::other(error.to_string()))
 }
 
-impl Url<'_> {
-    fn parse(text: &str) -> Option<Url<'_>> {
-        let (scheme, rest) = text.split('#').next()?.split_once("://")?;
-        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let is_tls = scheme == "https";
-        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().ok()?),
-            None => (authority, if is_tls { 443 } else { 80 }),
-        };
-        let is_valid = (is_tls || scheme == "http")
-            && !authority.contains('@')
-            && text.bytes().all(|byte| byte.is_ascii_graphic());
-        is_valid.then(|| Url { is_tls, authority, host: host.trim_matches(['[', ']']), port, path })
-    }
-}
-
-/// A connection whose operations fail at a deadline.
-struct TimedStream {
-    stream: TcpStream,
-    deadline: Instant,
-}
-
-fn time_left(deadline: Instant) -> io::Result<Duration> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    if left.is_zero() { Err(ErrorKind::TimedOut.into()) } else { Ok(left) }
-}
-
-impl Read for TimedStream {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(Some(time_left(self.deadline)?))?;
-        self.stream.read(buffer)
-    }
-}
-
-impl Write for TimedStream {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(Some(time_left(self.deadline)?))?;
-        self.stream.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-fn fetch(fetch: &HttpFetch) -> io::Result<HttpResponse> {
-    let deadline = Instant::now() + TIMEOUT_MAX.min(Duration::from_micros(fetch.timeout_us));
-    // The URL may contain secrets, so errors do not quote it.
-    let url = Url::parse(&fetch.request.target).ok_or_else(|| io::Error::other("invalid URL"))?;
-    let message = encode_request(&fetch.request, &url)
+async fn fetch(fetch: HttpFetch) -> io::Result<HttpResponse> {
+    let HttpFetch { request, timeout_us, response_bytes_max } = fetch;
+    let (method, headers) = (request.method.parse().ok().zip(to_headers(&request.headers)))
         .ok_or_else(|| io::Error::other("invalid method or header"))?;
-    let mut connected = Err(ErrorKind::AddrNotAvailable.into());
-    for address in (url.host, url.port).to_socket_addrs()? {
-        connected =
-            connected.or_else(|_| TcpStream::connect_timeout(&address, time_left(deadline)?));
+    let mut builder = initialized(&CLIENT)?
+        .request(method, &request.target)
+        .headers(headers)
+        .timeout(TIMEOUT_MAX.min(Duration::from_micros(timeout_us)));
+    if !request.body.is_empty() || !["GET", "HEAD"].contains(&request.method.as_str()) {
+        builder = builder.header("content-length", request.body.len()).body(request.body);
     }
-    let mut stream = TimedStream { stream: connected?, deadline };
-    if !url.is_tls {
-        return exchange(&mut stream, &message, fetch);
-    }
-    let name = ServerName::try_from(url.host.to_owned()).map_err(io::Error::other)?;
-    let connection = TLS.clone().and_then(|config| ClientConnection::new(config, name));
-    exchange(&mut StreamOwned::new(connection.map_err(io::Error::other)?, stream), &message, fetch)
-}
-
-fn encode_request(request: &HttpRequest, url: &Url<'_>) -> Option<Vec<u8>> {
-    let HttpRequest { method, headers, body, .. } = request;
-    let mut lines = header_lines(headers).filter(|_| is_token(method))?;
-    if header(headers, "host").is_none() {
-        lines.insert_str(0, &format!("Host: {}\r\n", url.authority));
-    }
-    if !body.is_empty() || !["GET", "HEAD"].contains(&method.as_str()) {
-        lines += &format!("Content-Length: {}\r\n", body.len());
-    }
-    let slash = if url.path.starts_with('/') { "" } else { "/" };
-    let head = format!("{method} {slash}{} HTTP/1.1\r\n{lines}Connection: close\r\n\r\n", url.path);
-    Some([head.as_bytes(), body].concat())
-}
-
-/// The bytes of a response that have been received and not yet parsed.
-struct Incoming<'a> {
-    stream: io::Take<&'a mut dyn Read>,
-    buffer: Vec<u8>,
-}
-
-impl Incoming<'_> {
-    /// Reads more bytes. Returns `false` at the end of the stream.
-    fn read_more(&mut self) -> io::Result<bool> {
-        let mut bytes = [0; 16 << 10];
-        let len = self.stream.read(&mut bytes)?;
-        self.buffer.extend_from_slice(&bytes[..len]);
-        if self.stream.limit() == 0 {
-            Err(io::Error::other("the response is too large"))
-        } else {
-            Ok(len > 0)
+    let (mut response, mut body) = (builder.send().await.map_err(describe)?, Vec::new());
+    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+        if (body.len() + chunk.len()) as u64 > response_bytes_max {
+            return Err(io::Error::other("the response is too large"));
         }
+        body.extend_from_slice(&chunk);
     }
-
-    /// Removes a prefix that `parse` returns the length of, reading until it is complete.
-    fn take<T>(
-        &mut self,
-        parse: impl Fn(&[u8]) -> io::Result<Option<(usize, T)>>,
-    ) -> io::Result<T> {
-        loop {
-            if let Some((len, parsed)) = parse(&self.buffer)? {
-                self.buffer.drain(..len);
-                return Ok(parsed);
-            }
-            if !self.read_more()? {
-                return Err(io::Error::other("the response is incomplete"));
-            }
-        }
-    }
-
-    fn take_bytes(&mut self, len: usize) -> io::Result<Vec<u8>> {
-        self.take(|bytes| Ok(bytes.get(..len).map(|bytes| (len, bytes.to_vec()))))
-    }
+    let (status, headers) = (response.status().as_u16(), to_pairs(response.headers()));
+    Ok(HttpResponse { status, headers, body })
 }
 
-fn exchange(
-    stream: &mut (impl Read + Write),
-    message: &[u8],
-    fetch: &HttpFetch,
-) -> io::Result<HttpResponse> {
-    stream.write_all(message).and_then(|()| stream.flush())?;
-    read_response(stream, fetch.response_bytes_max, fetch.request.method == "HEAD")
-}
-
-fn read_response(stream: &mut dyn Read, bytes_max: u64, is_head: bool) -> io::Result<HttpResponse> {
-    let mut incoming =
-        Incoming { stream: Read::take(stream, bytes_max.saturating_add(1)), buffer: Vec::new() };
-    let mut response = incoming.take(parse_head)?;
-    while response.status < 200 {
-        response = incoming.take(parse_head)?;
-    }
-    if is_head || [204, 304].contains(&response.status) {
-        return Ok(response);
-    }
-    if header(&response.headers, "transfer-encoding").is_some() {
-        while let len @ 1.. = incoming.take(parse_chunk_size)? {
-            response.body.extend(incoming.take_bytes(len)?);
-            incoming.take_bytes(2)?;
-        }
-    } else if let Some(len) = content_length(&response.headers).map_err(io::Error::other)? {
-        response.body = incoming.take_bytes(len)?;
-    } else {
-        while incoming.read_more()? {}
-        response.body = incoming.buffer;
-    }
-    Ok(response)
-}
-
-fn parse_head(bytes: &[u8]) -> io::Result<Option<(usize, HttpResponse)>> {
-    let mut headers = [httparse::EMPTY_HEADER; 128];
-    let mut parsed = httparse::Response::new(&mut headers);
-    let httparse::Status::Complete(len) = parsed.parse(bytes).map_err(io::Error::other)? else {
-        return Ok(None);
-    };
-    let status = parsed.code.unwrap_or_default();
-    Ok(Some((len, HttpResponse { status, headers: to_pairs(parsed.headers), body: Vec::new() })))
-}
-
-fn parse_chunk_size(bytes: &[u8]) -> io::Result<Option<(usize, usize)>> {
-    match httparse::parse_chunk_size(bytes).map_err(|_| io::Error::other("invalid chunk size"))? {
-        httparse::Status::Complete((len, size)) => {
-            Ok(Some((len, usize::try_from(size).unwrap_or(usize::MAX))))
-        }
-        httparse::Status::Partial => Ok(None),
-    }
+/// Returns the root cause of `error`. It never quotes the URL, which may contain secrets.
+fn describe(error: reqwest::Error) -> io::Error {
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn Error), |cause| (*cause).source());
+    io::Error::other(causes.last().map(ToString::to_string).unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use basalt_core::plugin::abi::protocol::HttpRequest;
+
     use super::*;
 
-    #[test]
-    fn urls_are_split_or_refused() {
-        let url = Url { is_tls: true, authority: "[::1]", host: "::1", port: 443, path: "?a=b" };
-        assert_eq!(Url::parse("https://[::1]?a=b#c"), Some(url));
-        assert_eq!(Url::parse("http://h:81/x").map(|url| (url.port, url.path)), Some((81, "/x")));
-        for text in ["ftp://h/", "h/x", "http://u:p@h:1/", "http://h/a b", "http://h:x/"] {
-            assert_eq!(Url::parse(text), None, "{text}");
+    /// Returns the body of the response to a request for `target`, or the error.
+    fn get(target: String) -> String {
+        let (method, (headers, body, peer)) = ("GET".to_owned(), Default::default());
+        let request = HttpRequest { method, target, headers, body, peer };
+        let fetch = HttpFetch { request, timeout_us: 10_000_000, response_bytes_max: 50 };
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        match runtime.block_on(Client::default().send(fetch)) {
+            Ok(response) => String::from_utf8(response.body).unwrap(),
+            Err(error) => error.to_string(),
         }
     }
 
     #[test]
-    fn responses_must_be_complete_and_within_the_limit() {
+    fn responses_are_limited_and_redirects_are_not_followed() {
         let cases = [
-            ("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nabc", "ab"),
-            (
-                "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\n\r\n",
-                "abc",
-            ),
-            ("HTTP/1.0 200 OK\r\n\r\nall", "all"),
-            ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab", "the response is incomplete"),
-            (&format!("HTTP/1.0 200 OK\r\n\r\n{:100}", ""), "the response is too large"),
+            ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n", "a"),
+            ("HTTP/1.0 302 Found\r\nLocation: /other\r\n\r\nmoved", "moved"),
+            (&format!("HTTP/1.0 200 OK\r\n\r\n{:51}", ""), "the response is too large"),
         ];
-        for (text, expected) in cases {
-            let body =
-                read_response(&mut text.as_bytes(), 100, false).map(|response| response.body);
-            let found = body
-                .map_or_else(|error| error.to_string(), |body| String::from_utf8(body).unwrap());
-            assert_eq!(found, expected);
+        for (response, expected) in cases {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    let (mut stream, _) = listener.accept().unwrap();
+                    assert!(stream.read(&mut [0; 1_000]).unwrap() > 0);
+                    stream.write_all(response.as_bytes()).unwrap();
+                });
+                assert_eq!(get(format!("http://{}/", listener.local_addr().unwrap())), expected);
+            });
+        }
+    }
+
+    #[test]
+    fn errors_do_not_quote_the_url() {
+        for target in ["ftp://host/?key=secret", "http://127.0.0.1:1/?key=secret", "secret"] {
+            let error = get(target.to_owned());
+            assert!(!error.is_empty() && !error.contains("secret"), "{error}");
         }
     }
 }

@@ -1,11 +1,14 @@
-//! The HTTP server for metrics, health checks, the cluster page and the routes of plugins. It serves
-//! one request per connection, after [`access`] has admitted it.
+//! The HTTP server for metrics, health checks, the cluster page and the routes of plugins. hyper
+//! implements the protocol, and [`access`] admits each request.
 
 mod access;
 mod client;
 mod message;
+mod stream;
 
-use std::future::poll_fn;
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,25 +17,29 @@ use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, enco
 use basalt_core::runtime::Inspect;
 use basalt_core::security::http::{GRANTED, access_request};
 use bytes::Bytes;
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
 use tokio::sync::oneshot;
 
 use crate::clients::accept_each;
 use crate::inbox::{Inbox, ReactorInput};
-use crate::platform::{
-    Listener, Platform, Reader, TlsNegotiation, Writer, with_timeout, write_all,
-};
+use crate::platform::{Listener, Platform, Reader, TlsNegotiation, with_timeout};
 pub use access::HttpAuth;
 use access::{Decision, Policy};
 pub use client::{Client, ROOT_FILES};
-use message::{RequestHead, encode_response, parse_request};
+use message::{read_request, to_response};
+use stream::Stream;
 
 /// The maximum number of concurrent connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;
 /// The maximum number of connections that wait for plugins. The rest keep health checks working
 /// while handlers are slow.
 pub const PLUGIN_REQUESTS_MAX: usize = 56;
-/// The timeout for a whole connection, from accept to close.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval in which a connection must receive the head of a request, or complete a response.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum size of a request line and its headers, in bytes.
+const HEAD_BYTES_MAX: usize = 8 << 10;
 
 const PAGE: &str = include_str!("page.html");
 
@@ -48,75 +55,59 @@ pub async fn accept<P: Platform, M: 'static>(
     let open = Rc::new(());
     accept_each(&platform, &listener, |reader, writer, peer| {
         if Rc::strong_count(&open) <= CONNECTIONS_MAX {
-            let exchange =
-                exchange::<P, M>(platform.clone(), inbox.clone(), policy, reader, writer, peer);
-            let (platform, open) = (platform.clone(), open.clone());
-            platform.clone().spawn(async move {
-                let _open = open;
-                with_timeout(&platform, REQUEST_TIMEOUT, exchange).await;
-            });
+            let (inbox, open) = (inbox.clone(), open.clone());
+            let connection = Connection { platform: platform.clone(), inbox, policy, peer, open };
+            platform.spawn(connection.serve(reader, writer));
         }
     })
     .await;
 }
 
-async fn exchange<P: Platform, M>(
+/// An accepted connection.
+struct Connection<P: Platform, M> {
     platform: P,
     inbox: Rc<Inbox<P, M>>,
     policy: Policy,
-    reader: P::Reader,
-    writer: P::Writer,
     peer: String,
-) {
-    let admitted = platform.negotiate_tls(TlsNegotiation::Direct, reader, writer).await;
-    let Ok((mut reader, mut writer)) = admitted else { return };
-    let response = match read_request(&inbox, &mut reader, &mut writer).await {
-        None => return,
-        Some(Err(refusal)) => encode_response(&refusal, true),
-        Some(Ok(request)) => {
-            let has_body = request.method != "HEAD";
-            let request = HttpRequest { peer, ..request };
-            let decision = policy.decide(&request, reader.is_encrypted());
-            encode_response(&respond(&inbox, request, decision).await, has_body)
-        }
-    };
-    if write_all(&mut writer, response).await.is_ok() {
-        let _ = poll_fn(|context| writer.poll_shutdown(context)).await;
-    }
-    // Wait for the client to close, because a reset could discard part of the response.
-    while let Ok(Some(())) = poll_fn(|context| inbox.poll_read(&mut reader, context, |_| ())).await
-    {
-    }
+    /// A token of which the listener and each of its connections hold a clone.
+    open: Rc<()>,
 }
 
-/// Reads a request, or returns the response that refuses it. Returns `None` if the connection ends.
-async fn read_request<P: Platform, M>(
-    inbox: &Inbox<P, M>,
-    reader: &mut P::Reader,
-    writer: &mut P::Writer,
-) -> Option<Result<HttpRequest, HttpResponse>> {
-    let mut read_more = async |buffer: &mut Vec<u8>| {
-        let read = poll_fn(|context| {
-            inbox.poll_read(reader, context, |bytes| buffer.extend_from_slice(bytes))
+impl<P: Platform, M> Connection<P, M> {
+    /// Serves requests until the client closes the connection or makes no progress.
+    async fn serve(self, reader: P::Reader, writer: P::Writer) {
+        let has_progressed = Cell::new(false);
+        let mut serving = pin!(async {
+            let admitted = self.platform.negotiate_tls(TlsNegotiation::Direct, reader, writer);
+            let Ok((reader, writer)) = admitted.await else { return };
+            let is_encrypted = reader.is_encrypted();
+            let handle = async |request| {
+                has_progressed.set(true);
+                let mut response =
+                    to_response(match read_request(request, self.peer.clone()).await {
+                        Ok(request) => {
+                            let decision = self.policy.decide(&request, is_encrypted);
+                            respond(&self.inbox, request, decision).await
+                        }
+                        Err(refusal) => refusal,
+                    });
+                // Idle connections must not take the places that health checks need.
+                if Rc::strong_count(&self.open) > PLUGIN_REQUESTS_MAX {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                has_progressed.set(true);
+                Ok::<_, Infallible>(response)
+            };
+            let mut protocol = http1::Builder::new();
+            protocol.half_close(true).auto_date_header(false).max_buf_size(HEAD_BYTES_MAX);
+            let service = service_fn(|request| handle(request));
+            // A client that violates the protocol has had its response, if one could be sent.
+            let _ = protocol.serve_connection(Stream::<P>::new(reader, writer), service).await;
         });
-        read.await.ok().flatten()
-    };
-    let mut received = Vec::new();
-    let RequestHead { mut request, body_len, expects_continue } = loop {
-        match parse_request(&received) {
-            Ok(None) => read_more(&mut received).await?,
-            Ok(Some(head)) => break head,
-            Err(refusal) => return Some(Err(refusal)),
-        }
-    };
-    if expects_continue && request.body.len() < body_len {
-        write_all(writer, Bytes::from_static(b"HTTP/1.1 100 Continue\r\n\r\n")).await.ok()?;
+        while with_timeout(&self.platform, PROGRESS_TIMEOUT, &mut serving).await.is_none()
+            && has_progressed.take()
+        {}
     }
-    while request.body.len() < body_len {
-        read_more(&mut request.body).await?;
-    }
-    request.body.truncate(body_len);
-    Some(Ok(request))
 }
 
 /// Returns the response to `request`, for which the port's policy has made `decision`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basalt_core::plugin::abi::network::{ClientTls, Verification};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -37,8 +37,7 @@ pub async fn connect(address: &str, tls: Option<ClientTls>) -> io::Result<MaybeT
 }
 
 fn config(tls: &ClientTls) -> io::Result<ClientConfig> {
-    #[expect(deprecated, reason = "the provider with post-quantum key exchange is slow to build")]
-    let provider = ring::default_provider();
+    let provider = crate::tls_provider();
     let mut roots = RootCertStore::empty();
     if tls.verification != Verification::None {
         let system = || ROOT_FILES.into_iter().find(|file| std::path::Path::new(file).exists());
@@ -47,7 +46,7 @@ fn config(tls: &ClientTls) -> io::Result<ClientConfig> {
     }
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Verifier { verification: tls.verification, roots, algorithms };
-    let builder = ClientConfig::builder_with_provider(provider.into())
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use basalt_core::base::{SqlError, SqlState};
 use basalt_core::pgwire::{Severity, backend};
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
@@ -60,7 +59,7 @@ pub struct PeerTls(Arc<ClientConfig>);
 impl PeerTls {
     /// Loads the CA certificates from PEM data.
     pub fn new(authorities: &[u8]) -> Result<PeerTls, TlsError> {
-        let client = ClientConfig::builder_with_provider(provider())
+        let client = ClientConfig::builder_with_provider(crate::tls_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots(authorities)?)
             .with_no_client_auth();
@@ -108,7 +107,7 @@ impl Tls {
             return Err(TlsError::NoCertificate);
         }
         let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
-        let server = ServerConfig::builder_with_provider(provider())
+        let server = ServerConfig::builder_with_provider(crate::tls_provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
@@ -156,11 +155,6 @@ impl Tls {
         let encrypted = connector.connect(server_name(address)?, stream).await?;
         Ok(MaybeTlsStream::Encrypted(SharedTlsStream::new(encrypted.into())))
     }
-}
-
-#[expect(deprecated, reason = "the provider with post-quantum key exchange takes minutes to build")]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 /// Returns the name for which the certificate of the peer at `host:port` must be valid.

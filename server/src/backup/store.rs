@@ -60,11 +60,7 @@ impl Store {
             bail!("the location of backups must be a directory or s3://BUCKET[/PREFIX]");
         };
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        #[expect(
-            deprecated,
-            reason = "the provider with post-quantum key exchange is slow to build"
-        )]
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = std::sync::Arc::unwrap_or_clone(basalt_net::tls_provider());
         // This fails only if a provider is already installed.
         drop(provider.install_default());
         let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };

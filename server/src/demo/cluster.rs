@@ -195,7 +195,7 @@ fn wait_for_each(http: &[String], path: &str, condition: fn(&Value) -> bool) -> 
 fn get_json(address: &str, path: &str) -> Option<Value> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").ok()?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).ok()?;
     let (_, body) = response.strip_prefix("HTTP/1.1 200 ")?.split_once("\r\n\r\n")?;

@@ -90,8 +90,7 @@ fn request_tls(stream: &mut TcpStream) -> Result<bool> {
 
 /// Returns the TLS configuration that verifies servers as `ssl_mode` demands.
 pub fn tls_config(ssl_mode: &SslMode) -> Result<ClientConfig> {
-    #[expect(deprecated, reason = "the provider with post-quantum key exchange is slow to build")]
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = basalt_net::tls_provider();
     let algorithms = provider.signature_verification_algorithms;
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

@@ -250,7 +250,7 @@ async fn get(address: &str, path: &str) -> String {
     let Ok((mut reader, mut writer)) = socket::connect(address).await else {
         return String::new();
     };
-    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     let _ = clients::write_all(&mut writer, request.as_bytes()).await;
     let mut answer = Vec::new();
     while let Some(bytes) = clients::read(&mut reader).await {
