@@ -152,6 +152,7 @@ impl SlotClient<'_> {
         snapshot: Option<&Transaction>,
     ) -> SqlResult<CreatedSlot> {
         check_name(slot.name)?;
+        self.drop_abandoned_slots().await?;
         let lease = self.instance.borrow_mut().issue_lease(self.pid);
         let (name, plugin) = (slot.name.to_owned(), slot.plugin.to_owned());
         let (database, creator) = (slot.database, lease.slot);
@@ -176,6 +177,22 @@ impl SlotClient<'_> {
         };
         self.propose(SlotEntry::Start { name, creator: creator.id, stamp, is_temporary }).await?;
         Ok(CreatedSlot { position: Position::after_group(stamp), lease })
+    }
+
+    /// Drops the temporary slots of this instance's sessions that have ended. Housekeeping does so
+    /// too, but a client that has reconnected may need their names or their places at once.
+    async fn drop_abandoned_slots(self) -> SqlResult<()> {
+        let abandoned: Vec<_> = with_ring(self.instance, |ring| {
+            let state = self.instance.borrow();
+            let temporary = ring.slots.by_name.values().filter(|slot| slot.is_temporary);
+            (temporary.map(|slot| slot.creator.id))
+                .filter(|id| id.instance == state.instance_id() && !state.feed.is_lease_held(*id))
+                .collect()
+        })?;
+        for lease in abandoned {
+            self.propose(SlotEntry::Release { lease }).await?;
+        }
+        Ok(())
     }
 
     /// Gives `transaction` a global snapshot, and returns the stamp that separates the transactions

@@ -87,6 +87,16 @@ fn exported_snapshot_and_temporary_slot_end_with_their_command_and_session() {
 }
 
 #[test]
+fn temporary_slot_can_be_created_again_as_soon_as_its_session_has_ended() {
+    let mut world = cluster();
+    connect_for_replication(&mut world, 1, OTHER);
+    let create = "CREATE_REPLICATION_SLOT s TEMPORARY LOGICAL pgoutput";
+    world.expect(1, STREAM, &[(create, "consistent_point")]);
+    world.push(1, 0, NodeInput::Event(Box::new(Event::Closed { conn: STREAM })));
+    world.expect(1, OTHER, &[(create, "consistent_point")]);
+}
+
+#[test]
 fn silent_client_loses_its_slot_to_another() {
     let mut world = cluster();
     world.expect(1, STREAM, &[("set wal_sender_timeout = '6s'", "SET")]);
