@@ -16,8 +16,8 @@ use crate::{instance_options, logging, tls};
 const INTERRUPTED: i32 = 130;
 
 /// Runs `basalt run`: starts the server's instances, waits until SIGINT or SIGTERM arrives or an
-/// instance stops, and then shuts down the rest. Returns the process's exit status. `read_options` runs again
-/// on SIGHUP, which applies a changed log level.
+/// instance stops, and then shuts down the rest. Returns the process's exit status. `read_options`
+/// runs again on SIGHUP, which applies a changed log level.
 pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode> {
     let options = &read_options()?;
     let set_log_level = logging::start(&options.log_level, options.log_format)?;

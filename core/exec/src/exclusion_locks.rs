@@ -20,7 +20,7 @@
 //! depth that can overlap a new one are [adjacent](candidates) in key order. This is the idea of
 //! the relational interval tree (Kriegel, Pötke and Seidl, 2000).
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 use std::ops::Range;
 
 use basalt_base::{IndexId, SqlResult};

@@ -10,7 +10,8 @@ use basalt_storage::GcPin;
 #[derive(Default)]
 pub struct VerifyState {
     pub pins: BTreeMap<TransactionId, Pin>,
-    /// The scrub interval in seconds, and the number of such intervals since 1970, at the last check.
+    /// The scrub interval in seconds, and the number of such intervals since 1970, at the last
+    /// check.
     pub period: Option<(u64, u64)>,
     pub is_scrubbing: bool,
 }

@@ -1,7 +1,7 @@
 //! The HTTP client for the requests of plugins.
 //!
-//! All requests run on one background thread, so that name resolution and TLS handshakes take no time
-//! from the instances. They share its connections.
+//! All requests run on one background thread, so that name resolution and TLS handshakes take no
+//! time from the instances. They share its connections.
 
 use std::error::Error;
 use std::io;

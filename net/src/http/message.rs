@@ -43,8 +43,8 @@ pub fn to_pairs(headers: &HeaderMap) -> Vec<(String, String)> {
     headers.iter().map(pair).collect()
 }
 
-/// Converts `pairs` to headers, without those that describe the connection. Returns `None` if one is
-/// invalid, and so could inject others.
+/// Converts `pairs` to headers, without those that describe the connection. Returns `None` if one
+/// is invalid, and so could inject others.
 pub fn to_headers(pairs: &[(String, String)]) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in pairs {
