@@ -108,6 +108,17 @@ fn an_index_without_the_entry_of_a_row_is_found() {
 }
 
 #[test]
+fn intact_inverted_indexes_are_not_reported_as_damaged() {
+    let mut world = with_table("");
+    let create = "create table x (id int primary key, a int[], j jsonb, d tsvector); \
+        create index on x using gin (a); create index on x using gin (j, d); \
+        insert into x select g, array[g, g % 7], jsonb_build_object('k', g % 3), 'a b' \
+        from generate_series(1, 500) g";
+    world.expect(0, A, &[(create, "INSERT 0 500")]);
+    verify(&mut world).unwrap();
+}
+
+#[test]
 fn a_damaged_file_is_found() {
     let mut session = super::golden::Session::new();
     session.load();

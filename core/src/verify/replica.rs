@@ -150,8 +150,13 @@ pub fn check_indexes(
     let (row, mut lookups) = (write.row.as_deref().unwrap_or_default(), 0);
     for index in table.iter().flat_map(|table| &table.indexes) {
         for key in store.index_keys(write.table, index.id, row, &write.key) {
-            let range = (Bound::Included(&key[..]), Bound::Included(&key[..]));
-            let is_missing = store.index_scan(write.table, index.id, range, at).next().is_none();
+            let is_missing = if let Some(lists) = store.posting_lists(write.table, index.id) {
+                let mut cursor = lists.cursor(&key[..key.len() - write.key.len()]);
+                cursor.seek(&write.key).is_none_or(|found| *found.primary_key != *write.key)
+            } else {
+                let range = (Bound::Included(&key[..]), Bound::Included(&key[..]));
+                store.index_scan(write.table, index.id, range, at).next().is_none()
+            };
             if is_missing && !incomplete.contains(&index.name) {
                 incomplete.push(index.name.clone());
             }
