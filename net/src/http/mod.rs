@@ -100,7 +100,7 @@ impl<P: Platform, M> Connection<P, M> {
             };
             let mut protocol = http1::Builder::new();
             protocol.half_close(true).auto_date_header(false).max_buf_size(HEAD_BYTES_MAX);
-            let service = service_fn(|request| handle(request));
+            let service = service_fn(handle);
             // A client that violates the protocol has had its response, if one could be sent.
             let _ = protocol.serve_connection(Stream::<P>::new(reader, writer), service).await;
         });

@@ -15,6 +15,7 @@ use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 
 use super::row_query::RowQueryExec;
 use super::row_rules::RowRules;
+use super::triggers::observes_action_order;
 use super::write_set::{Change, KeyCheck, ROUTING_ROWS};
 use super::{StatementEvents, StatementWrites, exclusions};
 use crate::hosted::PendingWrites;
@@ -64,6 +65,8 @@ pub struct TableWriter<'p> {
     pub(super) routing: Option<&'p Routing>,
     /// The table's position in the statement's foreign key plan, if it is listed there.
     related: Option<usize>,
+    /// Whether triggers can observe that the referential actions alternate from row to row.
+    alternates_actions: bool,
     /// The trigger groups that have begun, in the order of their `BEFORE` statement triggers.
     groups: Vec<(TriggerEvent, usize)>,
     /// The columns that updates assign, if the statement is hosted.
@@ -97,14 +100,17 @@ impl<'p> TableWriter<'p> {
     ) -> TableWriter<'p> {
         let (prepared, id) = (writes.prepared, rules.table.id);
         let keys = prepared.foreign_keys.as_ref().filter(|_| !rules.table.is_partitioned());
+        let related =
+            keys.and_then(|plan| plan.tables.iter().position(|listed| listed.table.id == id));
         TableWriter {
             rules,
             policies,
             mode,
             hosted: prepared.hosted.as_ref().and_then(|plan| plan.table(id)),
             routing: prepared.routing(id).map(|routing| &**routing),
-            related: keys
-                .and_then(|plan| plan.tables.iter().position(|listed| listed.table.id == id)),
+            related,
+            alternates_actions: (keys.zip(related).filter(|_| prepared.hosted.is_some()))
+                .is_some_and(|(plan, table)| observes_action_order(plan, table)),
             groups: Vec::new(),
             assigned: Vec::new(),
             as_leaf: None,
@@ -434,8 +440,10 @@ impl<'p> TableWriter<'p> {
         let Some(table) = self.hosted else { return Ok(()) };
         let group = self.group(table, event_of(change.old, change.new), writes)?;
         let StatementEvents { triggers, keys } = &mut writes.events;
-        triggers.record(group, &self.assigned, change, context)?;
-        if self.related.is_some() && triggers.groups[group].has_row_triggers {
+        let has_queued = triggers.record(group, &self.assigned, change, context)?;
+        if self.related.is_some()
+            && (has_queued || self.alternates_actions || triggers.groups[group].has_early_triggers)
+        {
             triggers.end_command(keys.end_row());
         }
         Ok(())

@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_plan::foreign_key::{FkAction, ForeignKeyPlan};
 use basalt_plan::hosted::{BoundTrigger, ChangedTable, RowChange};
 use basalt_types::schema::ColumnIndex;
-use basalt_types::trigger::{TriggerEvent, TriggerTiming};
+use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerTiming};
 use basalt_types::{Datum, Record};
 
 use super::write_set::Change;
@@ -36,6 +37,25 @@ pub(super) fn is_after_row(BoundTrigger { def, .. }: &BoundTrigger) -> bool {
     def.timing == TriggerTiming::After && def.is_per_row
 }
 
+/// Returns whether row triggers can tell in which order the referential actions of several foreign
+/// keys run for the rows of the table at position `parent` in `plan`.
+pub(super) fn observes_action_order(plan: &ForeignKeyPlan, parent: usize) -> bool {
+    let is_action = |action: &FkAction| matches!(action, FkAction::Cascade | FkAction::Set(_));
+    let actions = (plan.keys.iter().filter(|key| key.referenced_in(parent).is_some()))
+        .filter(|key| is_action(&key.on_delete) || is_action(&key.on_update));
+    let tables_with = |timing: TriggerTiming| {
+        let is_observer = |def: &TriggerDef| {
+            def.is_per_row
+                && def.timing == timing
+                && def.events.iter().any(|event| *event != TriggerEvent::Insert)
+        };
+        let others = plan.tables.iter().enumerate().filter(|(at, _)| *at != parent);
+        others.filter(|(_, of)| of.table.constraints.triggers.iter().any(is_observer)).count()
+    };
+    actions.count() > 1
+        && (tables_with(TriggerTiming::Before) > 0 || tables_with(TriggerTiming::After) > 1)
+}
+
 /// The changes that a statement has made, and the triggers that are to fire for them.
 #[derive(Default)]
 pub struct TriggerQueue {
@@ -54,8 +74,8 @@ pub(super) struct Group {
     /// The changes, if an `AFTER` trigger or an exclusion constraint needs them.
     pub changes: Vec<RowChange>,
     keeps_changes: bool,
-    /// Whether an `AFTER` row trigger exists for the event.
-    pub has_row_triggers: bool,
+    /// Whether a trigger for the event [precedes the foreign keys](precedes_foreign_keys).
+    pub has_early_triggers: bool,
     /// The number of leading `changes` for which the exclusion constraints have been enforced.
     pub checked_changes: usize,
     /// The number of queued triggers that [precede the foreign keys](precedes_foreign_keys).
@@ -119,8 +139,9 @@ impl TriggerQueue {
                 changes: Vec::new(),
                 keeps_changes: !table.exclusions.is_empty()
                     || table.triggers.iter().any(needs_rows),
-                has_row_triggers: (table.triggers.iter())
-                    .any(|trigger| is_after_row(trigger) && trigger.def.events.contains(&event)),
+                has_early_triggers: (table.triggers.iter()).any(|trigger| {
+                    precedes_foreign_keys(trigger) && trigger.def.events.contains(&event)
+                }),
                 checked_changes: 0,
                 early_triggers: 0,
                 transition_limit: None,
@@ -156,7 +177,11 @@ impl TriggerQueue {
     /// Removes and returns the queued triggers of the commands before `command`.
     pub(super) fn take_before(&mut self, command: usize) -> Vec<QueuedTrigger> {
         let is_due = |queued: &&QueuedTrigger| queued.command.is_some_and(|own| own < command);
-        let count = self.queue.iter().take_while(is_due).count();
+        self.take(self.queue.iter().take_while(is_due).count())
+    }
+
+    /// Removes and returns the first `count` queued triggers.
+    fn take(&mut self, count: usize) -> Vec<QueuedTrigger> {
         let due: Vec<QueuedTrigger> = self.queue.drain(..count).collect();
         let has_tables = |BoundTrigger { def, .. }: &BoundTrigger| {
             def.old_table.is_some() || def.new_table.is_some()
@@ -177,18 +202,19 @@ impl TriggerQueue {
     }
 
     /// Adds a `change` that has been made to the group at `position`, and queues its row triggers.
-    /// `assigned` are the columns that its command assigns.
+    /// `assigned` are the columns that its command assigns. Returns whether any has been queued.
     pub(super) fn record(
         &mut self,
         position: usize,
         assigned: &[ColumnIndex],
         change: Change<'_>,
         context: &ExecContext<'_>,
-    ) -> SqlResult<()> {
+    ) -> SqlResult<bool> {
         let (group, Change { old, new, .. }) = (&mut self.groups[position], change);
         if !group.keeps_changes {
-            return Ok(());
+            return Ok(false);
         }
+        let queued_before = self.queue.len();
         let (mut early_triggers, mut limit) = (group.early_triggers, group.transition_limit);
         for (number, trigger) in group.triggers(TriggerTiming::After, true, assigned) {
             if group.holds(trigger, old, new, context)? {
@@ -206,7 +232,7 @@ impl TriggerQueue {
         (group.early_triggers, group.transition_limit) = (early_triggers, limit);
         old.into_iter().chain(new).try_for_each(|row| context.memory.reserve_row(row))?;
         group.changes.push(RowChange::new(old, new));
-        Ok(())
+        Ok(self.queue.len() > queued_before)
     }
 
     /// Fails with SQLSTATE 0A000 if PostgreSQL would begin new transition tables for the changes
@@ -228,8 +254,8 @@ impl TriggerQueue {
         Err(SqlError::unsupported(feature).with_hint("Use a statement trigger instead."))
     }
 
-    /// Removes and returns the queued triggers that [precede the foreign
-    /// keys](precedes_foreign_keys), of the tables that satisfy `is_due`. With a `last_command`,
+    /// Removes and returns the queued triggers up to the last one that [precedes the foreign
+    /// keys](precedes_foreign_keys) of a table that satisfies `is_due`. With a `last_command`,
     /// omits those of later commands.
     pub(super) fn take_early(
         &mut self,
@@ -243,19 +269,13 @@ impl TriggerQueue {
         }
         let is_within =
             |queued: &&QueuedTrigger| last_command.is_none() || queued.command <= last_command;
-        let count = self.queue.iter().take_while(is_within).count();
-        let (due, others): (Vec<_>, _) = self.queue.drain(..count).partition(|queued| {
+        let is_early = |queued: &QueuedTrigger| {
             let triggers = &self.groups[queued.group].table.triggers;
             due_groups[queued.group]
                 && queued.row.is_some_and(|(number, _)| precedes_foreign_keys(&triggers[number]))
-        });
-        for other in others.into_iter().rev() {
-            self.queue.push_front(other);
-        }
-        for queued in &due {
-            self.groups[queued.group].early_triggers -= 1;
-        }
-        due
+        };
+        let within = self.queue.iter().take_while(is_within).count();
+        self.take(self.queue.range(..within).rposition(is_early).map_or(0, |last| last + 1))
     }
 
     /// Fires the queued `AFTER` triggers.
