@@ -60,8 +60,8 @@ pub struct FkConstraint {
     pub finds_by_key: bool,
     /// The leaves of the parent, if it is partitioned.
     pub partitions: Option<Arc<ReferencedPartitions>>,
-    /// The partitioned table through which an action updates the child, because that can move a row
-    /// to another partition.
+    /// The partitioned table through which an action changes the child, because it has statement
+    /// triggers or because a row can move to another partition.
     pub child_root: Option<TableRef>,
 }
 

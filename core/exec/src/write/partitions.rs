@@ -18,6 +18,7 @@ use basalt_types::schema::{TableDef, TableRef};
 use super::StatementWrites;
 use super::row_rules::{RowLocation, RowRules};
 use super::table_writer::{Insertion, KeyDependence, TableWriter};
+use super::triggers::is_after_row;
 use super::write_set::Change;
 use crate::operator::Row;
 use crate::{ExecContext, NullSink, constraint_errors};
@@ -230,10 +231,21 @@ impl<'p> TableWriter<'p> {
         let moved =
             is_inserted.then(|| leaves[old.leaf].own_row(&leaves[new.leaf].routed_row(&new.row)));
         let delete = Change { moved: moved.as_deref(), ..Change::new(Some(&old.row), None) };
+        let has_triggers = [old.leaf, new.leaf].into_iter().any(|leaf| {
+            let hosted = self.leaf(routing, leaf, writes).hosted;
+            hosted.is_some_and(|table| table.triggers.iter().any(is_after_row))
+        });
+        if has_triggers {
+            writes.events.keys.end_row();
+            writes.events.keys.is_moving_row = true;
+        }
         self.leaf(routing, old.leaf, writes).write(delete, writes, context)?;
         if is_inserted {
             let target = self.leaf(routing, new.leaf, writes);
             target.write(Change::new(None, Some(&new.row)), writes, context)?;
+        }
+        if std::mem::take(&mut writes.events.keys.is_moving_row) {
+            writes.events.keys.end_row();
         }
         Ok(is_inserted.then_some(new))
     }

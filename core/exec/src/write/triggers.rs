@@ -41,8 +41,9 @@ pub(super) fn is_after_row(BoundTrigger { def, .. }: &BoundTrigger) -> bool {
 /// keys run for the rows of the table at position `parent` in `plan`.
 pub(super) fn observes_action_order(plan: &ForeignKeyPlan, parent: usize) -> bool {
     let is_action = |action: &FkAction| matches!(action, FkAction::Cascade | FkAction::Set(_));
-    let actions = (plan.keys.iter().filter(|key| key.referenced_in(parent).is_some()))
-        .filter(|key| is_action(&key.on_delete) || is_action(&key.on_update));
+    let actions =
+        plan.keys.iter().filter(|key| is_action(&key.on_delete) || is_action(&key.on_update));
+    let own_actions = actions.clone().filter(|key| key.referenced_in(parent).is_some()).count();
     let tables_with = |timing: TriggerTiming| {
         let is_observer = |def: &TriggerDef| {
             def.is_per_row
@@ -52,8 +53,11 @@ pub(super) fn observes_action_order(plan: &ForeignKeyPlan, parent: usize) -> boo
         let others = plan.tables.iter().enumerate().filter(|(at, _)| *at != parent);
         others.filter(|(_, of)| of.table.constraints.triggers.iter().any(is_observer)).count()
     };
-    actions.count() > 1
-        && (tables_with(TriggerTiming::Before) > 0 || tables_with(TriggerTiming::After) > 1)
+    // An `AFTER` trigger follows all actions of its level, but not those of the next.
+    let is_last_level = actions.count() == own_actions;
+    own_actions > 1
+        && (tables_with(TriggerTiming::Before) > 0
+            || tables_with(TriggerTiming::After) > usize::from(is_last_level))
 }
 
 /// The changes that a statement has made, and the triggers that are to fire for them.

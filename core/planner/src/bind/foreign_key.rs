@@ -203,8 +203,8 @@ impl Binder<'_> {
                         let sets_default = action == ReferentialAction::SetDefault;
                         let defaults = if sets_default { &key.columns[..] } else { &[] };
                         self.require_referential_update(&found.tables[child], defaults)?;
-                        worklist.extend(self.plan_moving_action(key, child, &mut found)?);
                     }
+                    worklist.extend(self.plan_routed_action(key, child, &cascaded, &mut found)?);
                     self.access.write_indirectly(found.tables[child].table.id);
                     worklist.push((child, cascaded));
                 }
@@ -225,25 +225,30 @@ impl Binder<'_> {
         Ok(root)
     }
 
-    /// Prepares for an action of `key` to update the table at position `child` in `found`. If that can
-    /// move a row to another partition, the action goes through the partitioned table that declares
-    /// the key. Returns the further changes of tables in `found` that it can then make.
-    fn plan_moving_action(
+    /// Prepares for an action of `key` to make a change of this `kind` to the table at position `child`
+    /// in `found`. The action goes through the partitioned table that declares the key if that has
+    /// statement triggers, or if a row can move to another partition. Returns the further changes of
+    /// tables in `found` that it can then make.
+    fn plan_routed_action(
         &mut self,
         key: &ForeignKeyDef,
         child: usize,
+        kind: &DmlKind,
         found: &mut ForeignKeyPlan,
     ) -> SqlResult<Vec<(usize, DmlKind)>> {
         let leaf = found.tables[child].table.clone();
         let root = self.declaring_table(key, &leaf)?;
         let columns: BTreeSet<ColumnIndex> =
             key.columns.iter().map(|at| same_column(&leaf, *at, &root)).collect();
-        if !self.assigns_partition_key(&root, &columns) {
+        let is_update = *kind != DmlKind::Delete;
+        let has_statement_triggers =
+            root.is_partitioned() && root.constraints.triggers.iter().any(|def| !def.is_per_row);
+        if !(has_statement_triggers || is_update && self.assigns_partition_key(&root, &columns)) {
             return Ok(Vec::new());
         }
         let planned = found.keys.iter_mut().filter(|of| of.child == child && of.name == key.name);
         planned.for_each(|planned| planned.child_root = Some(root.clone()));
-        let change = (root, DmlKind::Update(columns));
+        let change = (root, if is_update { DmlKind::Update(columns) } else { DmlKind::Delete });
         if self.changes.iter().any(|(table, kind)| table.id == change.0.id && *kind == change.1) {
             return Ok(Vec::new());
         }

@@ -29,6 +29,9 @@ pub struct KeyQueue {
     commands: usize,
     /// Whether a whole command has finished.
     follows_command: bool,
+    /// Whether a row is moving to another partition. Its actions follow the triggers of both halves
+    /// of the move.
+    pub(crate) is_moving_row: bool,
 }
 
 /// The parent keys of one foreign key that a finished command has either deleted or updated.
@@ -122,6 +125,9 @@ impl KeyQueue {
     /// next.
     pub fn end_row(&mut self) -> usize {
         self.commands += 1;
+        if self.is_moving_row {
+            return self.commands;
+        }
         for (key, state) in self.keys.iter_mut().enumerate() {
             for removed in [&mut state.deleted, &mut state.updated] {
                 let Some(first) = removed.pop_first() else { continue };
