@@ -89,6 +89,7 @@ features! {
         Shared "shared" 28 [] "generated transactions and routines on shared tables";
         Programs "programs" 10 [] "generated DDL, DML and privileges in private schemas";
         Feed "feed" 10 [] "subscribers of logical replication that crash";
+        Locks "locks" 6 [] "contended advisory locks, NOWAIT and SKIP LOCKED";
         Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
     }
     Faults {
@@ -150,7 +151,8 @@ features! {
     Observers {
         FollowerReads "follower-reads" 45 [Replicated] "reads on followers";
         ChangeOrder "change-order" 50 [Feed] "the kinds and the order of a transaction's changes";
-        Backup "backup" 45 [Feed] "backups to a failing store, restored in another topology";
+        Backup "backup" 6 [] "backups to a failing store, restored in another topology";
+        LiveCopy "live-copy" 6 [] "a second cluster that follows the first, and also crashes";
         Subscription "subscription" 33 [Feed] "a subscription of another database";
         Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
         Passwords "passwords" 12 [] "logins with a password, beside an intruder who guesses it";
@@ -188,6 +190,16 @@ impl Feature {
         matches!(self.dimension(), Dimension::Operations | Dimension::Sessions)
     }
 
+    /// Returns whether this feature copies the whole cluster.
+    pub fn is_copy(self) -> bool {
+        matches!(self, Backup | LiveCopy)
+    }
+
+    /// Returns whether this feature has clients that finish only in a healthy cluster.
+    pub fn has_sessions(self) -> bool {
+        self.dimension() == Dimension::Sessions || self.is_copy()
+    }
+
     /// Returns this feature and all that it needs, directly or indirectly.
     pub fn with_needs(self) -> Features {
         self.needs().iter().flat_map(|need| need.with_needs()).chain([self]).collect()
@@ -215,8 +227,6 @@ impl Feature {
             // Only the fixed tables stay out of the tier that is down, and global tables have
             // copies in it.
             (TierOutage, Shared | Programs | Plugin | Feed | GlobalTables) => true,
-            // Their checks expect the tables to be hashed over all buckets.
-            (Homes, Programs | Outage | TierOutage | SiteLoss) => true,
             // These are sized for the latencies and timeouts of a dense run.
             (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,
             (Paced, _) => is_operations && !matches!(other, Mixed | MillionRows),
@@ -225,7 +235,7 @@ impl Feature {
                 Permanent | PartialHealing | BeyondBudget | TightLimit | FewConnections
                 | Interruptions,
                 _,
-            ) if other.dimension() == Dimension::Sessions => true,
+            ) if other.has_sessions() => true,
             // Each of these spends the whole fault budget.
             (Permanent, Membership | PartialHealing | BeyondBudget)
             | (Membership, PartialHealing | BeyondBudget)
@@ -245,8 +255,8 @@ impl Feature {
             (Permanent | PartialHealing, QuerySpills) => true,
             // Time passes between slices, which makes growing tables too slow for dense timeouts.
             (SmallSlices, Bulk | Inserts | Notifications) => true,
-            // The cluster that a backup is restored into has one tier and no plugin files.
-            (Backup, Tiers | Plugin) => true,
+            // The cluster that receives a copy has one tier and no plugin files.
+            (Backup | LiveCopy, Tiers | Plugin) => true,
             // The intruder would take one of the connections.
             (Passwords, FewConnections) => true,
             _ => false,

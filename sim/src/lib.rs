@@ -17,10 +17,10 @@
 //! A running simulation never reads a real clock, a file or unseeded randomness, except that it
 //! loads the files of a [`plugin`] under test.
 
-mod backup_client;
 pub mod basalt;
 pub mod check;
 pub mod clock;
+mod copies;
 pub mod determinism;
 pub mod disk;
 pub mod failure_report;

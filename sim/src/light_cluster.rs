@@ -8,11 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::base::{ConnId, GroupId};
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Reply};
-use basalt_core::runtime::{ConnKind, Effect, Event, Mono, Now, PeerAddr, Rng, Wall};
+use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
+use basalt_core::plugin::abi::protocol::{decode, encode};
+use basalt_core::runtime::{
+    ConnKind, Effect, Event, Mono, Now, PeerAddr, PluginExchange, Rng, Wall,
+};
 use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::BytesMut;
 
-use crate::disk::{Disk, Latency};
+use crate::disk::{Disk, Latency, PowerLoss};
 use crate::workload::wire::start_connection;
 
 /// The duration of a disk operation, and the latency within a data center.
@@ -22,7 +26,6 @@ const DC_LATENCY_NS: u64 = 4 * STEP_NS;
 pub const DCS: u16 = 3;
 /// The simulated time after which a statement counts as unanswered.
 const STATEMENT_NS_MAX: u64 = 60_000_000_000;
-const CONN: ConnId = ConnId(1);
 
 struct Machine {
     /// The running instance, or `None` after a crash.
@@ -40,34 +43,85 @@ pub struct Cluster {
     pub now_ns: u64,
     rng: Rng,
     buckets: u16,
+    replication_factor: u8,
     machines: Vec<Machine>,
     /// The events of each step and machine.
     queue: BTreeMap<(u64, u16), Vec<Event<Msg>>>,
     /// The client and the machine that it is connected to.
     client: Option<(u16, Client)>,
+    /// The ID of the client's latest connection.
+    conn: ConnId,
+    /// The requests for connections to other servers, each with its machine and its number.
+    network_requests: Vec<(u16, u64, NetworkRequest)>,
     is_measuring: bool,
 }
 
 impl Cluster {
-    pub fn new(seed: u64, buckets: u16) -> Cluster {
-        let (rng, machines, queue) = (Rng::from_u64(seed), Vec::new(), BTreeMap::new());
-        Cluster { now_ns: 0, rng, buckets, machines, queue, client: None, is_measuring: false }
+    pub fn new(seed: u64, buckets: u16, replication_factor: u8) -> Cluster {
+        Cluster {
+            now_ns: 0,
+            rng: Rng::from_u64(seed),
+            buckets,
+            replication_factor,
+            machines: Vec::new(),
+            queue: BTreeMap::new(),
+            client: None,
+            conn: ConnId(0),
+            network_requests: Vec::new(),
+            is_measuring: false,
+        }
     }
 
     /// Starts instances until there are `count`.
     pub fn grow_to(&mut self, count: u16) {
         for node in self.machines.len() as u16..count {
-            let (config, mut seed) = (config(node, self.buckets), [0; 32]);
-            self.rng.fill(&mut seed);
             self.machines.push(Machine {
-                address: PeerAddr::new(config.address.as_str()),
-                instance: Some(Instance::new(config, seed)),
+                address: PeerAddr::new(format!("{node}:3301")),
+                instance: None,
                 disk: Disk::new(self.rng.fork("disk"), Latency::default()),
                 broken_links: BTreeSet::new(),
                 bytes: 0,
             });
-            self.push(node, self.now_ns, Event::Boot);
+            self.boot(node);
         }
+    }
+
+    fn boot(&mut self, node: u16) {
+        let (config, mut seed) = (config(node, self.buckets, self.replication_factor), [0; 32]);
+        self.rng.fill(&mut seed);
+        self.machines[usize::from(node)].instance = Some(Instance::new(config, seed));
+        self.push(node, self.now_ns, Event::Boot);
+    }
+
+    /// Makes `node` lose power, and starts it again at once.
+    pub fn restart(&mut self, node: u16) {
+        self.queue.retain(|(_, to), _| *to != node);
+        self.network_requests.retain(|(from, ..)| *from != node);
+        self.client.take_if(|(connected, _)| *connected == node);
+        let machine = &mut self.machines[usize::from(node)];
+        machine.disk.power_failed(PowerLoss::generate(&mut self.rng));
+        let (peer, at_ns) = (machine.address.clone(), self.now_ns + DC_LATENCY_NS);
+        for other in (0..self.machines.len() as u16).filter(|other| *other != node) {
+            self.push(other, at_ns, Event::LinkDown { peer: peer.clone() });
+            self.push(other, at_ns, Event::LinkUp { peer: peer.clone() });
+        }
+        self.boot(node);
+    }
+
+    /// Checks that the rows, indexes and memory accounting of every instance are consistent.
+    pub fn check_stores(&self) -> Result<(), String> {
+        let mut instances = self.machines.iter().filter_map(|machine| machine.instance.as_ref());
+        instances.try_for_each(Instance::check_stores)
+    }
+
+    /// Takes the requests for connections to other servers, each with its machine and its number.
+    pub fn take_network_requests(&mut self) -> Vec<(u16, u64, NetworkRequest)> {
+        std::mem::take(&mut self.network_requests)
+    }
+
+    pub fn complete_network_request(&mut self, node: u16, number: u64, result: &NetworkResult) {
+        let (exchange, message) = (PluginExchange::Outbound(number), encode(result).into());
+        self.push(node, self.now_ns, Event::Plugin { exchange, message });
     }
 
     pub fn crash_data_center(&mut self, dc: u16) {
@@ -95,32 +149,62 @@ impl Cluster {
         Ok(bytes / count.max(1) * 1_000_000_000 / duration_ns)
     }
 
-    /// Connects the client to the admin socket of `node`.
+    /// Replaces the client's connection with one to the admin socket of `node`.
     pub fn connect(&mut self, node: u16) -> Result<(), String> {
         let (client, startup) = start_connection(&[]);
-        self.client = Some((node, client));
-        let accepted =
-            Event::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "scale".into() };
-        self.push(node, self.now_ns, accepted);
-        self.exchange(startup).map(drop)
-    }
-
-    pub fn query(&mut self, sql: &str) -> Result<Reply, String> {
-        let mut bytes = BytesMut::new();
-        client::query(&mut bytes, sql);
-        match self.exchange(bytes).map_err(|error| format!("{error}: {sql}"))? {
-            ClientEvent::Reply(reply) => Ok(reply),
-            other => Err(format!("unexpected {other:?}: {sql}")),
+        if let Some((old, _)) = self.client.replace((node, client)) {
+            self.push(old, self.now_ns, Event::Closed { conn: self.conn });
+        }
+        self.conn.0 += 1;
+        let (conn, kind, remote) = (self.conn, ConnKind::Admin, "client".into());
+        self.push(node, self.now_ns, Event::Accepted { conn, kind, remote });
+        self.send_bytes(startup);
+        match self.wait_for(|cluster| Ok(cluster.take_event()))? {
+            ClientEvent::Ready => Ok(()),
+            other => Err(format!("unexpected {other:?}")),
         }
     }
 
-    fn exchange(&mut self, bytes: BytesMut) -> Result<ClientEvent, String> {
-        let (node, _) = self.client.as_ref().ok_or("the client is not connected")?;
-        self.push(*node, self.now_ns, Event::Bytes { conn: CONN, bytes: bytes.freeze() });
+    /// Runs `sql` as a simple query, and waits for its reply.
+    pub fn query(&mut self, sql: &str) -> Result<Reply, String> {
+        self.send_query(sql);
+        self.wait_for(Cluster::take_reply).map_err(|error| format!("{error}: {sql}"))
+    }
+
+    /// Sends `sql` as a simple query. Panics if the client is not connected.
+    pub fn send_query(&mut self, sql: &str) {
+        let mut bytes = BytesMut::new();
+        client::query(&mut bytes, sql);
+        self.send_bytes(bytes);
+    }
+
+    /// Returns the reply to the last query if it has arrived. Fails if the connection has ended.
+    pub fn take_reply(&mut self) -> Result<Option<Reply>, String> {
+        match self.take_event() {
+            None => Ok(None),
+            Some(ClientEvent::Reply(reply)) => Ok(Some(reply)),
+            Some(other) => Err(format!("unexpected {other:?}")),
+        }
+    }
+
+    fn take_event(&mut self) -> Option<ClientEvent> {
+        self.client.as_mut()?.1.event()
+    }
+
+    fn send_bytes(&mut self, bytes: BytesMut) {
+        let (node, _) = self.client.as_ref().expect("the client is connected");
+        self.push(*node, self.now_ns, Event::Bytes { conn: self.conn, bytes: bytes.freeze() });
+    }
+
+    /// Advances the time until `poll` returns a value.
+    fn wait_for<T>(
+        &mut self,
+        poll: impl Fn(&mut Cluster) -> Result<Option<T>, String>,
+    ) -> Result<T, String> {
         for _ in 0..STATEMENT_NS_MAX / STEP_NS {
             self.run_for(STEP_NS)?;
-            if let Some(event) = self.client.as_mut().and_then(|(_, client)| client.event()) {
-                return Ok(event);
+            if let Some(value) = poll(self)? {
+                return Ok(value);
             }
         }
         Err("no response".to_owned())
@@ -153,7 +237,7 @@ impl Cluster {
             Effect::Send { to, msg, .. } => self.send(node, to, msg),
             Effect::Write { conn, bytes } => {
                 self.push(node, self.now_ns, Event::Flushed { conn, bytes: bytes.len() });
-                if let Some((_, client)) = &mut self.client {
+                if let Some((_, client)) = self.client.as_mut().filter(|_| conn == self.conn) {
                     client
                         .receive(bytes, &mut BytesMut::new())
                         .map_err(|error| error.to_string())?;
@@ -168,6 +252,10 @@ impl Cluster {
             }
             Effect::Wake { at } => self.push(node, at.0, Event::Tick),
             Effect::Stop(reason) => return Err(format!("instance {node} stopped: {reason:?}")),
+            Effect::Plugin { exchange: PluginExchange::Outbound(number), message } => {
+                let request = decode(&message).expect("an instance encodes its requests correctly");
+                self.network_requests.push((node, number, request));
+            }
             Effect::Plugin { .. }
             | Effect::Close { .. }
             | Effect::Throttle { .. }
@@ -199,7 +287,7 @@ impl Cluster {
 }
 
 /// Returns the configuration of instance `node`, with production timeouts and small files.
-fn config(node: u16, buckets: u16) -> Config {
+fn config(node: u16, buckets: u16, replication_factor: u8) -> Config {
     let limits = Limits::default();
     Config {
         address: format!("{node}:3301"),
@@ -212,7 +300,7 @@ fn config(node: u16, buckets: u16) -> Config {
         tier: "default".to_owned(),
         tiers: BTreeMap::new(),
         formats: Default::default(),
-        replication_factor: DCS as u8,
+        replication_factor,
         parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [("DC".to_owned(), format!("dc{}", node % DCS + 1))].into(),
         limits: Limits { wal_segment: 64 << 10, log_before_snapshot: 256 << 10, buckets, ..limits },

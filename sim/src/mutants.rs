@@ -162,7 +162,7 @@ fn recipe_for(name: &str) -> Recipe {
         "EverySetFoundsTier" => &[Registers, Tiers],
         "SkipSyncDir" | "SnapshotDropsRow" | "LeakGcPin" => &[Inserts, Replicated, SmallFiles],
         "AssumeColocation" | "SkipGlobalIndexFill" => &[Programs, Sharded],
-        "BackupConfirmsEarly" => &[Backup],
+        "BackupConfirmsEarly" => &[Feed, Backup],
         "ConfirmSentPosition" => &[Feed],
         "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
         "CommitInOneTurn" => &[LargeStatements, Calm],

@@ -16,7 +16,7 @@ use basalt_core::plugin::abi::simulation::SimulationSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
-use crate::feature::{Dimension, Feature, Features};
+use crate::feature::{Feature, Features};
 use crate::workload::program::SqlPlan;
 use crate::workload::shared::SharedPlan;
 use crate::workload::{ENGINE_CHOICES, Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
@@ -391,9 +391,9 @@ impl Plan {
         self.features.contains(&feature)
     }
 
-    /// Returns whether a workload other than the fixed operations runs.
+    /// Returns whether the run has clients other than those of the fixed operations.
     pub fn has_sessions(&self) -> bool {
-        self.features.iter().any(|feature| feature.dimension() == Dimension::Sessions)
+        self.features.iter().any(|feature| feature.has_sessions())
     }
 
     /// Returns whether this is a short, dense run. Its buckets are balanced before the clients

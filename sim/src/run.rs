@@ -195,7 +195,8 @@ fn check_shared(
     counts: &mut oracle::Counts,
 ) -> Option<Failure> {
     let shared = plan.shared.as_ref()?;
-    let search = || serial::check(shared, history, &mut Reference::start(&Namespace::numbered(0))?);
+    let search =
+        || serial::check(shared, history, &mut Reference::start(&Namespace::numbered(0), false)?);
     match catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search) {
         Ok(Ok(serial::Conclusion::Serializable)) => {}
         Ok(Ok(serial::Conclusion::Undecided)) => {

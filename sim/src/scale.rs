@@ -37,7 +37,7 @@ pub struct Report {
 pub fn run(instances: u16, seed: u64, log: &dyn Fn(String)) -> Result<Report, String> {
     let sets = instances / DCS;
     let buckets = sets.saturating_mul(BUCKETS_PER_SET).clamp(3_000, TierBuckets::COUNT_MAX);
-    let mut run = Run { cluster: Cluster::new(seed, buckets), rows: INITIAL_ROWS, log };
+    let mut run = Run { cluster: Cluster::new(seed, buckets, DCS as u8), rows: INITIAL_ROWS, log };
     run.cluster.grow_to(DCS);
     run.cluster.run_for(3 * SECOND_NS)?;
     run.cluster.connect(1)?;

@@ -27,6 +27,8 @@ const RUNTIME_FEATURES: &[Feature] = {
         Upgrade,
         FollowerReads,
         Backup,
+        LiveCopy,
+        Locks,
         Keyless,
         GlobalIndex,
         GlobalTables,

@@ -252,11 +252,12 @@ impl ErrorCauses {
     }
 
     fn overlaps_schema_change(&self, request: &RequestRecord, faults: &[Period]) -> bool {
-        // Workloads share nothing but the catalog.
+        // Workloads share nothing but the catalog, whereas a copy reads the tables of all.
         let changes_catalog =
             self.requests.iter().any(|own| is_same_transaction(request, own) && is_ddl(own));
+        let meets_all = changes_catalog || request.workload.is_copy();
         self.concurrent(request, GRACE_NS, faults)
-            .any(|other| (changes_catalog || other.workload == request.workload) && is_ddl(other))
+            .any(|other| (meets_all || other.workload == request.workload) && is_ddl(other))
             || changes_catalog && request.op.is_some()
     }
 
@@ -307,6 +308,8 @@ impl ErrorCauses {
             _ if CONFLICTS.contains(&code) => {
                 return self.cause_of_conflict(request, error, is_disturbed, faults);
             }
+            // The workload itself checks that another client has claimed the lock.
+            "55P03" if request.text.ends_with("nowait") => return Some(Waiver::Conflict),
             "55P03" if self.overlaps_schema_change(request, faults) => {
                 return Some(Waiver::SchemaChange);
             }

@@ -17,10 +17,6 @@ const SMALL_TABLE_ROWS: u64 = 700;
 const FLUSHES_MAX: u64 = 32;
 /// The largest flush threshold of a dense plan whose transactions spill.
 const DENSE_FLUSH_BYTES_MAX: u64 = 1 << 10;
-const BUCKETS_MAX: u64 = 3_000;
-/// A scan of a cold table pays for a seek in every bucket. A reduced time slice grows by one row per
-/// this many seeks, because each slice costs a pause and statements would otherwise time out.
-const SEEKS_PER_SLICE_ROW: u64 = 8;
 
 /// Chooses the engines of the tables of `plan`, if it has cold tables.
 pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
@@ -43,10 +39,6 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
     // `scratch` becomes cold through a default of the role, which the sessions would inherit.
     let is_cold = |table: &&str| rng.below(4) != 0 && !(*table == "scratch" && plan.has_sessions());
     plan.cold_tables = ENGINE_CHOICES.into_iter().filter(is_cold).map(str::to_owned).collect();
-    let buckets = plan.limits.get(&Limit::Buckets).copied().unwrap_or(BUCKETS_MAX);
-    if let Some(slice_rows) = plan.limits.get_mut(&Limit::SliceRows) {
-        *slice_rows += rows.min(buckets) / SEEKS_PER_SLICE_ROW;
-    }
     for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
         let Op::Schema { change } = op else { continue };
         *change = match *change {

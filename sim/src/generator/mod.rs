@@ -78,6 +78,7 @@ pub fn plugin_plan(spec: SimulationSpec, seed: u64) -> Plan {
     recipe
         .without
         .extend(Feature::ALL.iter().filter(|feature| feature.is_workload() && **feature != Plugin));
+    recipe.without.extend([Backup, LiveCopy]);
     recipe.without.extend([Paced, SmallSlices, ColdTables, FollowerReads, Upgrade, Passwords]);
     if spec.has_tiers {
         recipe.with.insert(if seed % 4 == 3 { Arbiter } else { Tiers });
@@ -133,7 +134,7 @@ fn heal_ms(features: &Features) -> u64 {
         Programs => 600_000,
         // Distant clients may still have most of their operations left.
         Sharded | Calm if features.contains(&Paced) => 240_000,
-        Plugin | Feed => 180_000,
+        Plugin | Feed | Backup | LiveCopy => 180_000,
         _ => 60_000,
     };
     features.iter().map(needed_ms).max().unwrap_or_default()

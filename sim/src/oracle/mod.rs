@@ -45,8 +45,8 @@ pub fn check(
     counts: &mut Counts,
 ) -> Result<(), String> {
     let mut oracle = Oracle {
-        committed: Reference::start(&history.namespace)?,
-        mirror: Reference::start(&history.namespace)?,
+        committed: Reference::start(&history.namespace, history.has_homes)?,
+        mirror: Reference::start(&history.namespace, history.has_homes)?,
         gapless_from_ns,
         sequences_settle_ns: 0,
         counts,

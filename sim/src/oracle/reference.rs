@@ -45,7 +45,8 @@ pub struct Reference {
 
 impl Reference {
     /// Starts an empty database that is set up for the program in `namespace`, with one session.
-    pub fn start(namespace: &Namespace) -> Result<Reference, String> {
+    /// `has_homes` tells whether its tables are placed in the home of the database by default.
+    pub fn start(namespace: &Namespace, has_homes: bool) -> Result<Reference, String> {
         let address = PeerAddr::new(ADDRESS);
         let config = NodeConfig {
             node: 0,
@@ -80,6 +81,9 @@ impl Reference {
         };
         reference.run_until(|reference| reference.instance.is_healthy().then_some(()))?;
         reference.open_session()?;
+        if has_homes {
+            reference.require(&namespace.request("alter system set default_placement = home"))?;
+        }
         for request in namespace.database_setup() {
             reference.require(&request)?;
         }

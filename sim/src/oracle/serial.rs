@@ -54,7 +54,10 @@ pub fn check(
     history: &[Execution],
     reference: &mut dyn Database,
 ) -> Result<Conclusion, String> {
-    reference.execute("set search_path = shared")?;
+    // The reference must not share the cluster's access paths and join methods.
+    reference.execute(
+        "set search_path = shared; set enable_indexscan = off; set enable_hashjoin = off",
+    )?;
     for statement in plan.schema.iter().filter(|statement| !statement.plain.is_empty()) {
         reference.execute(&statement.plain)?;
     }

@@ -17,9 +17,11 @@ struct Recorder {
 impl Recorder {
     fn new() -> Recorder {
         let namespace = Namespace::numbered(0);
-        let cluster = Reference::start(&namespace).unwrap();
-        let mut recorder =
-            Recorder { cluster, history: ProgramHistory { namespace, events: vec![] } };
+        let cluster = Reference::start(&namespace, false).unwrap();
+        let mut recorder = Recorder {
+            cluster,
+            history: ProgramHistory { namespace, has_homes: false, events: vec![] },
+        };
         recorder.attempt(&[CREATE], AttemptOutcome::Committed);
         recorder
     }

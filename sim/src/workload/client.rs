@@ -62,6 +62,8 @@ pub struct ClusterView {
     pub is_after_faults: bool,
     /// The time since which every instance has been healthy, once the fault phase is over.
     pub healthy_since_ns: Option<u64>,
+    /// Whether the cluster is healthy, and all clients but those that copy it have finished.
+    pub is_quiet: bool,
     /// Whether exactly one replica set is down, and the others have had time to notice.
     pub is_outage: bool,
     /// The number of operations that a worker may still start, or `None` if there is no limit yet.
@@ -153,7 +155,11 @@ impl Client {
             input: None,
             actions: Vec::new(),
             wait: None,
-            history: ProgramHistory { namespace: Namespace::numbered(0), events: Vec::new() },
+            history: ProgramHistory {
+                namespace: Namespace::numbered(0),
+                has_homes: plan.has(Feature::Homes),
+                events: Vec::new(),
+            },
             requests: Vec::new(),
         }));
         let task = work(Session::new(link.clone(), plan, workload, rng));

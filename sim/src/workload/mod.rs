@@ -6,6 +6,7 @@
 //! - [`program`]: clients that run generated SQL instead of operations.
 //! - [`shared`]: clients that run generated transactions on the same tables.
 //! - [`feed`]: the consumers of logical replication.
+//! - [`locks`]: clients that compete for advisory locks and row locks.
 //! - [`intruder`]: a client that guesses passwords.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
@@ -20,6 +21,7 @@ pub mod feed;
 mod generate;
 mod history;
 pub mod intruder;
+pub mod locks;
 mod multi_statement;
 mod notifications;
 mod op;

@@ -229,6 +229,16 @@ impl Session {
         .await
     }
 
+    /// Returns the next input of a connection whose protocol the caller handles, or `None` after
+    /// `timeout_ns`.
+    pub async fn raw_input(&mut self, timeout_ns: u64) -> Option<Input> {
+        let input = self.input(self.set_timer(timeout_ns)).await;
+        if matches!(input, Some(Input::Closed)) {
+            self.connection = None;
+        }
+        input
+    }
+
     /// Sets the timer to fire after `after_ns`, and returns that time.
     pub fn set_timer(&self, after_ns: u64) -> u64 {
         let deadline_ns = self.now_ns().saturating_add(after_ns);

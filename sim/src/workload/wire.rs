@@ -59,6 +59,12 @@ fn decode_result(result: client::ResultSet) -> Option<ResultSet> {
     })
 }
 
+/// Decodes a `bytea` value in text format. Panics if it is not hexadecimal.
+pub fn bytea(text: &str) -> Bytes {
+    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("the value is hexadecimal");
+    (2..text.len()).step_by(2).map(byte).collect()
+}
+
 /// The words that [`annotate`] adds to the serialization failure of a `COMMIT`.
 pub const AT_COMMIT: &str = " at commit";
 

@@ -7,7 +7,7 @@ use crate::feature::Feature;
 use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
-use crate::workload::{Client, ClusterView, Input, Problem, intruder, program, shared};
+use crate::workload::{Client, ClusterView, Input, Problem, intruder, locks, program, shared};
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
 const FAILOVER_NS: u64 = 3_000_000_000;
@@ -34,6 +34,7 @@ impl World<'_> {
             .into_iter()
             .chain(scripted)
             .chain(shared::installer(plan, rng()))
+            .chain(locks::installer(plan, rng()))
             .nth(self.endpoints.len());
         next.map(|client| self.add_endpoint(0, Some(client))).is_some()
     }
@@ -44,6 +45,7 @@ impl World<'_> {
         let (plan, root) = (self.plan, &self.root);
         let mut all = shared::clients(plan, &self.shared, &root.fork("shared"));
         all.extend(program::clients(plan, root));
+        all.extend(locks::clients(plan, &root.fork("locks")));
         for spec in plan.plugin.iter().chain(&plan.feed) {
             all.extend(scripts::workload(
                 plan,
@@ -54,6 +56,7 @@ impl World<'_> {
         all.extend(
             plan.has(Feature::Passwords).then(|| intruder::client(plan, root.fork("intruder"))),
         );
+        all.extend(crate::copies::clients(plan, &self.feed, &self.shared, root));
         for client in all {
             self.add_endpoint(0, Some(client));
         }
@@ -149,6 +152,8 @@ impl World<'_> {
             is_after_faults: self.phase.is_after_chaos(),
             // A message that the network has yet to replay could still commit a transaction.
             healthy_since_ns: healthy_ns.map(|ns| ns.max(self.network.last_replay_ns)),
+            is_quiet: healthy_ns.is_some_and(|_| self.now_ns >= self.network.last_replay_ns)
+                && self.clients().all(|(_, client)| client.is_done() || client.workload.is_copy()),
             is_outage,
             operations_left: self.recovery.operations_left,
         }

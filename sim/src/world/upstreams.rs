@@ -62,10 +62,7 @@ impl World<'_> {
             let id = self.add_endpoint(0, None);
             self.upstreams.insert(id, None);
         }
-        let rng = &self.root.fork("feed");
-        let backup = crate::backup_client::client(self.plan, &self.feed, &self.shared, rng);
-        for client in
-            crate::workload::feed::clients(self.plan, &self.feed, rng).into_iter().chain(backup)
+        for client in crate::workload::feed::clients(self.plan, &self.feed, &self.root.fork("feed"))
         {
             self.add_endpoint(0, Some(client));
         }

@@ -2,8 +2,8 @@
 //!
 //! The subscribers record the state of the tables after every transaction that they receive. They
 //! compare their own copies with snapshots, and with each other through this history. A restored
-//! backup must then equal the state at exactly its position, and each table of a subscription must
-//! pass through the recorded states in order.
+//! backup or a live copy must then equal the state at exactly its position, and each table of a
+//! subscription must pass through the recorded states in order.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,8 +20,8 @@ pub struct CommittedHistory {
     states: BTreeMap<u64, Rc<Tables>>,
     /// The first and last positions of the ranges in which `states` has every change.
     ranges: BTreeMap<u64, u64>,
-    /// The restored backups, each with its name and position.
-    pub restores: Vec<(String, u64, Rc<Tables>)>,
+    /// The restored backups and the states of the live copy, each with its name and position.
+    pub copies: Vec<(String, u64, Rc<Tables>)>,
     /// The successive reads of each table of the subscription.
     pub mirrored: BTreeMap<String, Vec<Tables>>,
 }
@@ -54,12 +54,12 @@ impl CommittedHistory {
         self.states.range(..=position).next_back().map(|(_, tables)| &**tables)
     }
 
-    /// Compares the restored backups and the reads of the subscription with the history.
+    /// Compares the copies and the reads of the subscription with the history.
     pub fn check(&self) -> Result<(), String> {
-        for (name, position, tables) in &self.restores {
+        for (name, position, tables) in &self.copies {
             // A backup can be older than all slots, or fall between a lost slot and its successor.
             let Some(expected) = self.state_at(*position) else { continue };
-            basalt_core::runtime::sometimes!("feed: a restore is compared with the history");
+            basalt_core::runtime::sometimes!("feed: a copy is compared with the history");
             if let Some(difference) = difference(expected, tables) {
                 return Err(format!("in {name} at {position:X}, {difference}"));
             }
@@ -100,16 +100,16 @@ mod tests {
 
     #[test]
     fn copies_must_match_the_history() {
-        let restores = |position, version| {
+        let copies = |position, version| {
             CommittedHistory {
-                restores: vec![(String::new(), position, counter(version).into())],
+                copies: vec![(String::new(), position, counter(version).into())],
                 ..history()
             }
             .check()
             .is_ok()
         };
-        assert!(restores(19, 1) && restores(20, 2) && restores(36, 9));
-        assert!(!restores(19, 2) && !restores(20, 1));
+        assert!(copies(19, 1) && copies(20, 2) && copies(36, 9));
+        assert!(!copies(19, 2) && !copies(20, 1));
         let mirrors = |versions: &[i64]| {
             let reads = versions.iter().copied().map(counter).collect();
             CommittedHistory { mirrored: [("counter".to_owned(), reads)].into(), ..history() }

@@ -3,7 +3,7 @@
 //! - `subscriber`: a client that streams a slot, crashes at any point, and compares what it has
 //!   received with snapshots.
 //! - `replica`: its copy of the tables, with the rules that every stream must obey.
-//! - `history`: the committed states, with which backups and the subscription are compared.
+//! - `history`: the committed states, with which copies and the subscription are compared.
 //! - `mirror`: a client that watches a subscription of a second database to the first.
 
 pub mod history;
@@ -12,6 +12,7 @@ pub mod replica;
 mod subscriber;
 
 use basalt_core::runtime::Rng;
+use basalt_core::types::lsn;
 use basalt_sqlgen::program::{Purpose, Reply, Request};
 
 use super::{Client, Problem, Session};
@@ -47,6 +48,34 @@ pub fn clients(plan: &Plan, history: &SharedHistory, rng: &Rng) -> Vec<Client> {
 /// Returns the request that runs `text` as a simple query.
 pub fn request(session: &Session, text: &str) -> Request {
     Request { text: text.to_owned(), purpose: Purpose::MultiStatement, ..session.setup.clone() }
+}
+
+/// Sends `sql` once. Returns `None` if it has failed in a way that a fault explains.
+pub async fn send_once(session: &mut Session, sql: &str) -> Result<Option<Reply>, Problem> {
+    let Ok(reply) = session.send(&request(session, sql)).await? else { return Ok(None) };
+    match reply.sqlstate() {
+        None => Ok(Some(reply)),
+        // A slot that is being created is dropped when its instance is considered offline.
+        Some("55006" | "42704") => Ok(None),
+        Some(_) => Err(Problem::Feed(format!("{sql} failed with: {reply}"))),
+    }
+}
+
+/// Creates a slot with the name and attributes `definition`, and begins a transaction that reads
+/// its snapshot. Returns the slot's position, or `None` after a fault. `session` must have the
+/// setting `replication`.
+pub async fn begin_at_slot(
+    session: &mut Session,
+    definition: &str,
+) -> Result<Option<u64>, Problem> {
+    session.connect().await?;
+    if send_once(session, "BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ").await?.is_none() {
+        return Ok(None);
+    }
+    let create = format!("CREATE_REPLICATION_SLOT {definition} LOGICAL pgoutput (SNAPSHOT 'use')");
+    let Some(reply) = send_once(session, &create).await? else { return Ok(None) };
+    let position = reply.results[0].rows[0][1].as_deref().and_then(|text| lsn::parse(text).ok());
+    position.map(Some).ok_or_else(|| Problem::Feed(format!("no position: {reply}")))
 }
 
 /// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads.

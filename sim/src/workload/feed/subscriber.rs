@@ -1,7 +1,7 @@
 //! A model subscriber that speaks the replication protocol.
 //!
-//! It copies the tables from the snapshot of a new slot, and then streams the slot through random
-//! instances. It crashes at random, which loses what it has not made durable. From time to time, it
+//! It copies the tables from the snapshot of a new slot, and then streams or polls the slot through
+//! random instances. It crashes at random, which loses what it has not made durable. From time to time, it
 //! takes the snapshot of another slot, which must equal its copy when the stream reaches that slot's
 //! position. A transaction that is sent again must be identical.
 
@@ -11,12 +11,13 @@ use basalt_core::pgwire::client::{self, ClientEvent, CopyEvent};
 use basalt_core::pgwire::pgoutput::{Message, Relation};
 use basalt_core::pgwire::replication::{Feedback, StreamMessage};
 use basalt_core::types::lsn;
-use basalt_sqlgen::program::Reply;
 
 use super::history::SharedHistory;
 use super::replica::{Replica, check_order, difference, is_tracked};
-use super::{SLOT_LOST, drop_slots, parse_tables, request, select_tables};
-use crate::workload::{Problem, Retries, SECOND_NS, Session, StreamEvent};
+use super::{
+    SLOT_LOST, begin_at_slot, drop_slots, parse_tables, request, select_tables, send_once,
+};
+use crate::workload::{Problem, Retries, SECOND_NS, Session, StreamEvent, wire};
 
 /// The longest time for which one connection streams while there are faults.
 const STREAM_NS_MAX: u64 = SECOND_NS * 3 / 4;
@@ -110,40 +111,20 @@ pub async fn run(
 }
 
 impl Subscriber {
-    /// Sends `sql` once. Returns `None` if it has failed in a way that a fault explains.
-    async fn send(&mut self, sql: &str) -> Result<Option<Reply>, Problem> {
-        let Ok(reply) = self.session.send(&request(&self.session, sql)).await? else {
-            return Ok(None);
-        };
-        match reply.sqlstate() {
-            None => Ok(Some(reply)),
-            // A slot that is being created is dropped when its instance is considered offline.
-            Some(state) if ["55006", "42704"].contains(&state) => Ok(None),
-            Some(_) => Err(Problem::Feed(format!("{sql} failed with: {reply}"))),
-        }
-    }
-
     /// Creates a slot with the name and attributes `definition`, and reads all tables at its position.
     async fn snapshot(&mut self, definition: &str) -> Result<Option<Replica>, Problem> {
-        self.session.connect().await?;
-        let mut replies = Vec::new();
-        for sql in [
-            "BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ",
-            &format!("CREATE_REPLICATION_SLOT {definition} LOGICAL pgoutput (SNAPSHOT 'use')"),
-            "SELECT tablename FROM pg_publication_tables WHERE pubname = 'everything'",
-        ] {
-            let Some(mut reply) = self.send(sql).await? else { return Ok(None) };
-            replies.push(reply.results.remove(0).rows);
-        }
-        let position = replies[1][0][1].as_deref().and_then(|text| lsn::parse(text).ok());
-        let position =
-            position.ok_or_else(|| Problem::Feed(format!("no position: {replies:?}")))?;
+        let session = &mut self.session;
+        let Some(position) = begin_at_slot(session, definition).await? else { return Ok(None) };
+        let published = "SELECT tablename FROM pg_publication_tables WHERE pubname = 'everything'";
+        let Some(names) = send_once(session, published).await? else { return Ok(None) };
         let names: Vec<_> =
-            replies[2].iter().flatten().flatten().filter(|name| is_tracked(name)).collect();
-        let Some(reply) = self.send(&select_tables(&names)).await? else { return Ok(None) };
+            names.results[0].rows.iter().flatten().flatten().filter(|of| is_tracked(of)).collect();
+        let Some(reply) = send_once(session, &select_tables(&names)).await? else {
+            return Ok(None);
+        };
         let snapshot = Replica { position, tables: parse_tables(&reply).into() };
         snapshot.check().map_err(|problem| Problem::Feed(format!("in a snapshot, {problem}")))?;
-        Ok(self.send("COMMIT").await?.map(|_| snapshot))
+        Ok(send_once(session, "COMMIT").await?.map(|_| snapshot))
     }
 
     /// Tries to create the slot and to copy the tables, and returns whether that has worked.
@@ -170,7 +151,8 @@ impl Subscriber {
                 is_last_audit = is_healthy && self.audit.is_some();
                 self.session.close();
             }
-            match self.stream().await? {
+            let polls = !self.session.is_after_faults() && self.session.rng.below(4) == 0;
+            match if polls { self.poll().await? } else { self.stream().await? } {
                 End::Closed => {}
                 End::Failed(reason) => self.session.back_off(&mut retries, &reason).await?,
                 End::SlotLost => return Ok(false),
@@ -218,6 +200,38 @@ impl Subscriber {
             self.crash();
         }
         Ok(End::Closed)
+    }
+
+    /// Reads some transactions with the SQL functions for slots, and advances the slot.
+    async fn poll(&mut self) -> Result<End, Problem> {
+        self.session.connect().await?;
+        let (slot, limit) = (self.slot.clone(), 4 << self.session.rng.below(8));
+        let peek = format!(
+            "SELECT data FROM pg_logical_slot_peek_binary_changes('{slot}', NULL, {limit}, \
+             'proto_version', '1', 'publication_names', 'everything')"
+        );
+        let reply = match self.session.send(&request(&self.session, &peek)).await? {
+            Ok(reply) if reply.error.is_none() => reply,
+            Ok(reply) if self.may_lose_slot && reply.sqlstate() == Some(SLOT_LOST) => {
+                return Ok(End::SlotLost);
+            }
+            Ok(reply) if reply.sqlstate() != Some("55006") => {
+                return Err(Problem::Feed(format!("{peek} failed with: {reply}")));
+            }
+            _ => return Ok(End::Failed(peek)),
+        };
+        let stream = &mut Stream::default();
+        for data in reply.results[0].rows.iter().flatten().flatten() {
+            let message = Message::decode(&wire::bytea(data)).map_err(|error| error.to_string());
+            message.and_then(|message| self.apply(stream, message)).map_err(Problem::Feed)?;
+        }
+        if stream.open.is_some() {
+            return Err(Problem::Feed(format!("{peek} ended within a transaction")));
+        }
+        // The slot refuses to move backward, and the next read reports any other problem.
+        let durable = lsn::format(self.durable.position);
+        let advance = format!("SELECT pg_replication_slot_advance('{slot}', '{durable}')");
+        self.session.send(&request(&self.session, &advance)).await.map(|_| End::Closed)
     }
 
     fn crash(&mut self) {

@@ -48,6 +48,8 @@ pub enum ProgramEvent {
 #[derive(Clone, Debug)]
 pub struct ProgramHistory {
     pub namespace: Namespace,
+    /// Whether the cluster places tables in the home of their database by default.
+    pub has_homes: bool,
     pub events: Vec<ProgramEvent>,
 }
 

@@ -11,7 +11,7 @@ use crate::workload::{Problem, SECOND_NS, Session};
 
 const ROWS: u32 = 9;
 const SETUP: [&str; 2] = [
-    "create table if not exists harness_app_.spread (id int4 primary key)",
+    "create table if not exists harness_app_.spread (id int4 primary key) distributed by (id)",
     "insert into harness_app_.spread select generate_series(1, 9) on conflict do nothing",
 ];
 /// The timeout for finding out which rows are readable. It is short, because several reads hit it.

@@ -66,6 +66,8 @@ impl Runner {
             }
             let needs_marker =
                 self.history.borrow().iter().any(|execution| execution.effect == Effect::Unknown);
+            // A procedure cannot commit in a query that has another statement.
+            let needs_marker = needs_marker && !transaction[0].text.starts_with("call commit_");
             self.execute(transaction, needs_marker.then_some(self.number * 1_000_000 + k)).await?;
         }
         self.session.wait_until(|view| view.healthy_since_ns.is_some()).await?;

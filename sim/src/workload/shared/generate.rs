@@ -178,6 +178,14 @@ fn transaction(
     statements
 }
 
+/// Returns queries that return true in every committed state of a run with `features`.
+pub fn invariants(features: &Features, rng: &mut Rng) -> Vec<String> {
+    let mut templates = Template::parse(include_str!("statements.sql"), features);
+    templates.retain(|template| template.body.contains(" as holds") && !template.writes());
+    let statements = templates.iter().flat_map(|template| template.expand(features, rng));
+    statements.map(|statement| statement.text).collect()
+}
+
 /// Returns the transaction that reads all tables.
 pub(super) fn audit(features: &Features) -> Vec<Statement> {
     // A snapshot that exists on only one follower cannot serve the function of a policy.

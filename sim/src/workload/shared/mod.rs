@@ -12,7 +12,7 @@ use basalt_sqlgen::program::Reply;
 use serde::{Deserialize, Serialize};
 
 pub use client::{clients, installer};
-pub use generate::generate;
+pub use generate::{generate, invariants};
 
 /// Each table, with the query for its contents. `log` is only ever read through sums.
 pub const CONTENTS: [(&str, &str); 6] = [
@@ -72,14 +72,13 @@ pub struct Execution {
     pub effect: Effect,
 }
 
-/// Reads all tables of a copy of the database with `query`. The copy was taken between the two
-/// times, so it must look like a transaction that ran then.
+/// Reads all tables of a copy of the database with `query`, whose search path must have them. The
+/// copy was taken between the two times, so it must look like a transaction that ran then.
 pub fn read_copy(
     from_ns: u64,
     until_ns: u64,
     mut query: impl FnMut(&str) -> Result<Reply, String>,
 ) -> Result<Execution, String> {
-    query("set search_path = shared")?;
     let steps = CONTENTS.iter().map(|(_, sql)| Ok((Statement::of(sql), Ok(query(sql)?))));
     let steps = steps.collect::<Result<_, String>>()?;
     Ok(Execution {

@@ -37,6 +37,7 @@ create table item (id int primary key, $DROPPED folder int, v int check (v < 40)
 
 --:
 alter table item add foreign key (folder) references folder
+    [[;;on update cascade;;on update set null]]
     [[on delete cascade;;on delete set null;;on delete restrict;;deferrable initially deferred]];
 <<[[create index on item (v);;create index on item (folder, v desc) where v > 3;;]]~~>>;
 insert into account select g, 1 + g % 3, 100, 0 from generate_series(1, 6) g;
@@ -110,6 +111,9 @@ create procedure retry(payer int, payee int) language plpgsql set search_path = 
     <<[[set basalt.route_by = 'marker(payer)';;]]~~>> as $$ begin
     <<update account set v = v - 1 where id = payer; delete from item where id = payee;~~>>
     raise 'abandoned'; exception when others then perform transfer(payer, payee, 1); end $$;
+create procedure commit_transfer(payer int, payee int) language plpgsql as $$ begin
+    <<update account set v = 0 where id = payee; rollback;~~>>
+    perform transfer(payer, payee, 1); <<commit;~~>> end $$;
 create function put(k int, amount int) returns text language plpgsql [[;;security definer]] as $$
     begin insert into item (id, v) values (k, amount); return 'inserted';
     exception when unique_violation then update item set v = amount where id = k;

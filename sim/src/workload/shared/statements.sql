@@ -34,6 +34,17 @@ insert into folder values ($f, $n) on conflict (id) do update set n = folder.n +
 --: folder=$f item=*
 delete from folder where id = $f returning *
 
+--: folder=* item=*
+update folder set id = $f where id = 1 + $a % 3 returning *
+
+--: account=$a item=$i
+declare c cursor for select id, v from [[item order by id;;item order by v desc, id;;account
+    where id = $a for update]];
+fetch $f from c;
+update item set v = v % 20 + 1 where id = $i;
+fetch all from c;
+close c
+
 --: item=$i
 insert into item values ($i, $f, $n, '{$f,$a}', 'w$f v$a', '{"n": $f, "k$a": 0}')
     [[;;on conflict do nothing]] returning id, v
@@ -84,6 +95,9 @@ select source, sum(delta), sum(n) from log where id = $a group by 1
 
 --: routines account=$a account=$b item=$b
 call retry($a, $b)
+
+--: routines alone account=$a account=$b
+call commit_transfer($a, $b)
 
 --: routines item=*
 select [[put($i, $n);;sweep($f)]]

@@ -1,0 +1,311 @@
+//! A client that backs up the cluster, and checks that it can be restored.
+//!
+//! During the faults, it runs the real backup job against an object store that fails requests and
+//! loses responses, and kills the job at random. Between two jobs, it reads the shared tables in the
+//! snapshot of a slot, which has an exact position. Afterward, it restores the newest state and
+//! earlier ones, while the target loses responses and its instances lose power.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use basalt_core::backup::archive;
+use basalt_core::backup::backup::{Mode, Options, back_up};
+use basalt_core::backup::environment::{self, ObjectStore, Progress, run_blocking};
+use basalt_core::backup::restore;
+use basalt_core::base::{SqlError, SqlResult, SqlState, Timestamp};
+use basalt_core::runtime::{Rng, sometimes};
+use basalt_sqlgen::program::Reply;
+use bytes::Bytes;
+
+use super::dump::{self, Dump};
+use super::target::Target;
+use super::{Reference, drop_slots, statement};
+use crate::workload::feed::{begin_at_slot, request, send_once};
+use crate::workload::{Problem, SECOND_NS, Session, wire};
+
+/// The SQLSTATE with which a job is ended. It is one that the job does not retry.
+const KILLED: SqlState = SqlState::RaiseException;
+const INCREMENTAL: Options = Options { mode: Mode::Incremental, starts_over: false };
+/// The shared tables. A snapshot does not cover the definition of the view `setting`.
+const SHARED_TABLES: [&str; 5] =
+    ["shared.account", "shared.folder", "shared.item", "shared.seat", "shared.log"];
+
+/// The shared tables after the transactions up to `stamp`.
+struct Snapshot {
+    stamp: Timestamp,
+    rows: Dump,
+}
+
+/// Takes backups until the cluster is healthy, and then checks them.
+pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Problem> {
+    let (rng, may_lose_slot) = (&mut session.rng.fork("jobs"), reference.may_lose_slot);
+    let mut store =
+        FaultyStore { objects: BTreeMap::new(), rng: rng.fork("store"), is_faulty: true };
+    let mut source = Source { session, requests_left: 0, problem: None, abandoned: Vec::new() };
+    let mut snapshots = Vec::new();
+    while source.session.view().healthy_since_ns.is_none() {
+        source.requests_left = rng.range(1, 60);
+        let mode = [Mode::Full, Mode::Continuous(Duration::ZERO), Mode::Incremental]
+            [rng.below(8).min(2) as usize];
+        let options = Options { mode, starts_over: rng.below(6) == 0 };
+        let done = back_up(&mut source, &mut store, options).await;
+        source.check(done.map(drop).or_else(|error| match error.state {
+            SqlState::IoError | KILLED => Ok(()),
+            _ if may_lose_slot => Ok(()),
+            _ => Err(error),
+        }))?;
+        source.session.sleep(rng.below(SECOND_NS / 2)).await?;
+        if reference.shared.is_some() && !source.session.is_after_faults() {
+            snapshots.extend(source.snapshot().await?);
+        }
+    }
+    (source.requests_left, store.is_faulty) = (u64::MAX, false);
+    let (expected, from_ns, newest) = loop {
+        let (before, from_ns) =
+            (dump::of_source(&mut source.session).await?, source.session.now_ns());
+        let done = back_up(&mut source, &mut store, INCREMENTAL).await;
+        let backup = source.check(done)?;
+        // A transaction that its client has abandoned can still commit.
+        if dump::of_source(&mut source.session).await? == before {
+            break (before, from_ns, backup);
+        }
+    };
+    drop_slots(&mut source.session, "backup").await?;
+    source.session.close();
+    let backups = source.check(archive::list(&mut store).await)?;
+    let is_continuable = |id: &String| {
+        backups.iter().any(|of| of.id == *id && of.origin.is_incremental && of.earliest.is_some())
+    };
+    if let Some((id, cause)) =
+        source.abandoned.iter().find(|(id, _)| !may_lose_slot && is_continuable(id))
+    {
+        return Err(Problem::Feed(format!("backup {id} could not be continued: {cause}")));
+    }
+    let mut target = restore(&mut store.objects, &newest.id, None, rng).map_err(Problem::Feed)?;
+    reference.check_final_state(&mut target, &expected, from_ns, &source.session)?;
+    check_earlier_state(&mut store.objects, &reference, &snapshots, rng)
+        .and_then(|()| check_damage_is_noticed(&mut store.objects))
+        .map_err(Problem::Feed)
+}
+
+/// Returns the backups in `store` that can be restored, each with its first and last stamp.
+fn complete_backups(
+    store: &mut BTreeMap<String, Bytes>,
+) -> Result<Vec<(archive::Backup, u64, u64)>, String> {
+    let backups = run_blocking(archive::list(store)).map_err(|error| error.to_string())?;
+    let with_range = |backup: archive::Backup| {
+        backup.earliest.zip(backup.latest()).map(|(first, last)| (backup, first.0, last.0))
+    };
+    Ok(backups.into_iter().filter_map(with_range).collect())
+}
+
+/// Restores a state from the fault phase, if `reference` can judge one.
+fn check_earlier_state(
+    store: &mut BTreeMap<String, Bytes>,
+    reference: &Reference,
+    snapshots: &[Snapshot],
+    rng: &mut Rng,
+) -> Result<(), String> {
+    if reference.feed.is_none() && reference.shared.is_none() {
+        return Ok(());
+    }
+    let backups = complete_backups(store)?;
+    let mut stamps: Vec<u64> = snapshots.iter().map(|snapshot| snapshot.stamp.0).collect();
+    if let Some(feed) = reference.feed.as_ref().filter(|_| stamps.is_empty() || rng.below(2) == 0) {
+        // Stop at a commit, or just before it.
+        stamps = feed.borrow().positions().map(|position| position - rng.range(1, 2)).collect();
+    }
+    let covered = backups.iter().flat_map(|(backup, first, last)| {
+        let stamps = stamps.iter().filter(move |stamp| (first..=last).contains(stamp));
+        stamps.map(move |stamp| (backup, *stamp))
+    });
+    // The first backup was copied while the writers were busiest.
+    let (backup, stamp) = match rng.choose(&covered.collect::<Vec<_>>()) {
+        Some(chosen) if rng.below(4) != 0 => *chosen,
+        _ => (&backups[0].0, backups[0].1),
+    };
+    let (name, until) = (format!("backup {}", backup.id), Timestamp(stamp));
+    let mut target = restore(store, &backup.id, Some(until), rng)?;
+    reference.check_state(&mut target, &name, stamp + 1)?;
+    let Some(snapshot) = snapshots.iter().find(|snapshot| snapshot.stamp == until) else {
+        return Ok(());
+    };
+    sometimes!("backup: a restore is compared with a snapshot");
+    let rows = Dump::of(&[target.require(&dump::select_rows(SHARED_TABLES.into_iter()))?]);
+    snapshot.rows.compare(&rows).map_err(|problem| format!("in {name} as of {until}, {problem}"))
+}
+
+fn check_damage_is_noticed(store: &mut BTreeMap<String, Bytes>) -> Result<(), String> {
+    let (backup, ..) = complete_backups(store)?.remove(0);
+    let name = format!("{}/data-0000000001", backup.id);
+    let mut damaged = store[&name].to_vec();
+    *damaged.last_mut().expect("an object is not empty") ^= 1;
+    store.insert(name.clone(), damaged.into());
+    match run_blocking(backup.verify(store, Timestamp(0))) {
+        Err(error) if error.state == SqlState::DataCorrupted => Ok(()),
+        other => Err(format!("verifying the damaged object {name} returns {other:?}")),
+    }
+}
+
+/// Restores a backup into a new cluster.
+fn restore(
+    store: &mut BTreeMap<String, Bytes>,
+    backup: &str,
+    until: Option<Timestamp>,
+    rng: &mut Rng,
+) -> Result<Target, String> {
+    let mut target = Target::start(rng)?;
+    let options = restore::Options { backup: Some(backup.to_owned()), until };
+    run_blocking(restore::restore(&mut target, store, &options))
+        .map_err(|error| format!("restoring backup {backup} fails: {error:?}"))?;
+    Ok(target)
+}
+
+/// Decodes the reply to a [`statement`], which is a `bytea` value in text format.
+fn response(reply: Reply) -> SqlResult<Bytes> {
+    if let Some(error) = reply.error {
+        let state = SqlState::from_code(&error.sqlstate).unwrap_or(SqlState::InternalError);
+        return Err(SqlError::new(state, error.message));
+    }
+    Ok(wire::bytea(reply.value().unwrap_or_default()))
+}
+
+fn connection_failure(reason: String) -> SqlError {
+    SqlError::new(SqlState::ConnectionFailure, reason)
+}
+
+/// The simulated cluster, as a job sees it.
+struct Source {
+    session: Session,
+    /// The number of requests after which the job is killed.
+    requests_left: u64,
+    /// The failure that has ended the job, if it must also end the run.
+    problem: Option<Problem>,
+    /// The backups that could not be continued, each with the cause.
+    abandoned: Vec<(String, String)>,
+}
+
+impl Source {
+    /// Returns the result of a job that had to succeed.
+    fn check<T>(&mut self, done: SqlResult<T>) -> Result<T, Problem> {
+        self.problem.take().map_or(Ok(()), Err)?;
+        done.map_err(|error| Problem::Feed(format!("a backup fails: {error:?}")))
+    }
+
+    /// Tries to read the shared tables in the snapshot of a temporary slot.
+    async fn snapshot(&mut self) -> Result<Option<Snapshot>, Problem> {
+        let session = &mut self.session;
+        let settings = std::mem::replace(&mut session.settings, &[("replication", "database")]);
+        session.close();
+        let slot = format!("snapshot_{} TEMPORARY", session.rng.next_u64());
+        let mut snapshot = None;
+        if let Some(position) = begin_at_slot(session, &slot).await? {
+            let reply = send_once(session, &dump::select_rows(SHARED_TABLES.into_iter())).await?;
+            let stamp = Timestamp(position - 1);
+            snapshot = reply.map(|reply| Snapshot { stamp, rows: Dump::of(&[reply]) });
+        }
+        session.close();
+        session.settings = settings;
+        Ok(snapshot)
+    }
+
+    async fn send(&mut self, argument: &[u8]) -> Result<SqlResult<Bytes>, Problem> {
+        self.session.connect().await?;
+        Ok(match self.session.send(&request(&self.session, &statement(argument))).await? {
+            Err(interruption) => Err(connection_failure(interruption.reason)),
+            Ok(reply) => response(reply),
+        })
+    }
+}
+
+impl environment::Session for Source {
+    async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
+        let killed = || SqlError::new(KILLED, "the job was killed");
+        self.requests_left = self.requests_left.checked_sub(1).ok_or_else(killed)?;
+        let sent =
+            if self.problem.is_some() { Ok(Err(killed())) } else { self.send(&request).await };
+        sent.unwrap_or_else(|problem| {
+            self.problem = Some(problem);
+            Err(killed())
+        })
+    }
+
+    async fn sleep(&mut self, time: Duration) {
+        let slept = self.session.sleep(time.as_nanos() as u64 / 4).await;
+        self.problem = self.problem.take().or(slept.err());
+    }
+
+    fn report(&mut self, progress: Progress<'_>) {
+        if let Progress::Abandoned { backup, cause } = progress {
+            self.abandoned.push((backup.to_owned(), cause.to_string()));
+        }
+    }
+}
+
+impl environment::Session for Target {
+    async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
+        match self.rng.below(30) {
+            0 => {
+                sometimes!("backup: an instance loses power during a restore");
+                self.cluster.send_query(&statement(&request));
+                let ran = self.cluster.run_for(self.rng.below(SECOND_NS / 50));
+                ran.and_then(|()| self.crash()).map_err(SqlError::internal)?;
+            }
+            fate => {
+                let reply = self.cluster.query(&statement(&request)).map_err(SqlError::internal)?;
+                let response = response(wire::decode(reply))?;
+                if fate > 2 {
+                    return Ok(response);
+                }
+            }
+        }
+        Err(connection_failure("lost".to_owned()))
+    }
+
+    async fn sleep(&mut self, time: Duration) {
+        self.cluster.run_for(time.as_nanos() as u64 / 10).expect("no instance stops");
+    }
+
+    fn report(&mut self, _: Progress<'_>) {}
+}
+
+/// An object store that fails requests, before or after they take effect.
+struct FaultyStore {
+    objects: BTreeMap<String, Bytes>,
+    rng: Rng,
+    is_faulty: bool,
+}
+
+impl FaultyStore {
+    fn maybe_fail(&mut self) -> SqlResult<()> {
+        match self.is_faulty && self.rng.below(25) == 0 {
+            true => Err(SqlError::new(SqlState::IoError, "injected failure of the object store")),
+            false => Ok(()),
+        }
+    }
+}
+
+impl ObjectStore for FaultyStore {
+    async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
+        self.maybe_fail()?;
+        let is_new = self.objects.create(name, contents).await?;
+        self.maybe_fail().map(|()| is_new)
+    }
+
+    async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
+        self.maybe_fail().map(|()| BTreeMap::get(&self.objects, name).cloned())
+    }
+
+    async fn folders(&mut self) -> SqlResult<Vec<String>> {
+        self.maybe_fail().and(self.objects.folders().await)
+    }
+
+    async fn files(&mut self, folder: &str) -> SqlResult<Vec<(String, u64)>> {
+        self.maybe_fail().and(self.objects.files(folder).await)
+    }
+
+    async fn delete(&mut self, name: &str) -> SqlResult<()> {
+        self.maybe_fail()?;
+        self.objects.delete(name).await.and(self.maybe_fail())
+    }
+}

@@ -1,0 +1,87 @@
+//! The rows and definitions of a database, in a form that does not depend on its topology.
+
+use basalt_core::backup::environment::run_blocking;
+use basalt_sqlgen::program::Reply;
+
+use super::target::Target;
+use crate::workload::feed::request;
+use crate::workload::{Problem, Session};
+
+/// The permanent relations that users have created, as `c`, and their schemas, as `n`.
+const RELATIONS: &str = "pg_class c join pg_namespace n on n.oid = c.relnamespace \
+                         and c.oid >= 16384 and c.relpersistence <> 't'";
+/// The query for the relations that store rows.
+const TABLES: &str = "select format('%I.%I', n.nspname, c.relname) from {relations} \
+                      where c.relkind in ('r', 'm') and c.relispopulated";
+/// The queries for definitions. A copy keeps the OIDs of its source.
+const DEFINITIONS: [&str; 10] = [
+    "select c.oid, n.nspname, c.relname, c.relkind, c.relowner, c.relacl, c.relrowsecurity, c.relam, \
+     pg_get_expr(c.relpartbound, c.oid), case when c.relkind = 'i' then pg_get_indexdef(c.oid) \
+     when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end from {relations}",
+    "select c.relname, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.attacl \
+     from {relations} join pg_attribute a on a.attrelid = c.oid and a.attrelid >= 16384 \
+     and a.attnum > 0 and c.relkind = 'r'",
+    "select c.relname, k.conname, pg_get_constraintdef(k.oid) from {relations} \
+     join pg_constraint k on k.conrelid = c.oid",
+    "select c.relname, pg_get_expr(d.adbin, d.adrelid) from {relations} \
+     join pg_attrdef d on d.adrelid = c.oid",
+    "select pg_get_triggerdef(t.oid), t.tgenabled from {relations} \
+     join pg_trigger t on t.tgrelid = c.oid",
+    "select tablename, policyname, qual, with_check from pg_policies",
+    "select schemaname, sequencename, increment_by, last_value from pg_sequences \
+     where schemaname not like 'pg_temp%'",
+    "select oid, proname, prosrc, proacl from pg_proc where oid >= 16384",
+    "select oid, rolname from pg_roles where oid >= 16384",
+    "select oid, datname from pg_database",
+];
+
+/// A line of text for each row of some queries, in sorted order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Dump(Vec<String>);
+
+impl Dump {
+    pub fn of(replies: &[Reply]) -> Dump {
+        let rows = replies.iter().flat_map(|reply| &reply.results).flat_map(|result| &result.rows);
+        let line = |row: &Vec<Option<String>>| {
+            row.iter().map(|value| value.as_deref().unwrap_or("null")).collect::<Vec<_>>().join("|")
+        };
+        let mut lines: Vec<String> = rows.map(line).collect();
+        lines.sort_unstable();
+        Dump(lines)
+    }
+
+    /// Fails with the first line that `copy` lacks or has in excess.
+    pub fn compare(&self, copy: &Dump) -> Result<(), String> {
+        let common = self.0.iter().zip(&copy.0).take_while(|(own, copied)| own == copied).count();
+        match (self.0.get(common), copy.0.get(common)) {
+            (None, None) => Ok(()),
+            (own, copied) => Err(format!("the source has {own:?}, but the copy has {copied:?}")),
+        }
+    }
+}
+
+/// Returns one query for all rows of `tables`, each with the name of its table.
+pub fn select_rows<'a>(tables: impl Iterator<Item = &'a str>) -> String {
+    let select = |table| format!("select $${table}$$, whole_row::text from {table} whole_row");
+    tables.map(select).collect::<Vec<_>>().join(" union all ")
+}
+
+/// Dumps the default database with `query`, which must fail if the reply is an error.
+async fn read<E>(mut query: impl AsyncFnMut(&str) -> Result<Reply, E>) -> Result<Dump, E> {
+    // Definitions omit the schemas that are in the search path.
+    let definitions = format!("set local search_path = ''; {}", DEFINITIONS.join("; "));
+    let definitions = query(&definitions.replace("{relations}", RELATIONS)).await?;
+    let tables = Dump::of(&[query(&TABLES.replace("{relations}", RELATIONS)).await?]);
+    let rows = query(&select_rows(tables.0.iter().map(String::as_str))).await?;
+    Ok(Dump::of(&[definitions, rows]))
+}
+
+/// Waits until the workloads have ended, and dumps the simulated cluster.
+pub async fn of_source(session: &mut Session) -> Result<Dump, Problem> {
+    session.wait_until(|view| view.is_quiet).await?;
+    read(async |sql| session.require(&request(session, sql)).await).await
+}
+
+pub fn of_target(target: &mut Target) -> Result<Dump, String> {
+    run_blocking(read(async |sql| target.require(sql)))
+}

@@ -1,0 +1,139 @@
+//! Observers that copy the whole cluster, whatever its workloads, into another topology.
+//!
+//! - `backup`: takes backups during the faults, and restores them afterward.
+//! - `live_copy`: keeps a second cluster subscribed during the faults.
+//! - `target`: the cluster that receives a copy, whose instances also lose power.
+//! - `dump`: the rows and definitions of a cluster, as sorted lines of text.
+//!
+//! Once the workloads have ended, a copy must have the same dump as its source. Earlier states are
+//! compared at their exact positions, with the [committed history](crate::workload::feed::history)
+//! of the `feed` workload or with a snapshot of the [shared tables](crate::workload::shared).
+
+mod backup;
+mod dump;
+mod live_copy;
+mod target;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use basalt_core::backup::protocol::Request;
+use basalt_core::runtime::Rng;
+
+use crate::feature::Feature;
+use crate::plan::Plan;
+use crate::workload::feed::history::SharedHistory;
+use crate::workload::feed::replica::Replica;
+use crate::workload::shared::{self, Execution};
+use crate::workload::{Client, Problem, Session};
+use target::Target;
+
+/// Returns the observers that `plan` asks for. `feed` and `shared` are the histories of those
+/// workloads.
+pub fn clients(
+    plan: &Plan,
+    feed: &SharedHistory,
+    shared: &Rc<RefCell<Vec<Execution>>>,
+    rng: &Rng,
+) -> Vec<Client> {
+    let reference = || Reference {
+        feed: plan.feed.as_ref().map(|_| feed.clone()),
+        shared: plan.shared.as_ref().map(|_| shared.clone()),
+        invariants: match plan.shared {
+            Some(_) => shared::invariants(&plan.features, &mut rng.fork("invariants")),
+            None => Vec::new(),
+        },
+        has_one_log: !plan.topology.has_several_sets(),
+        may_lose_slot: plan.may_lose_slots(),
+    };
+    let start = |feature: Feature| {
+        Client::new(plan, feature, rng.fork(feature.name()), |session| {
+            let reference = reference();
+            async move {
+                match feature {
+                    Feature::Backup => backup::run(session, reference).await,
+                    _ => live_copy::run(session, reference).await,
+                }
+            }
+        })
+    };
+    plan.features.iter().copied().filter(|feature| feature.is_copy()).map(start).collect()
+}
+
+/// Returns the statement that executes the encoded `request`, for the simple query protocol.
+fn statement(request: &[u8]) -> String {
+    let hex: String = request
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect();
+    format!("SELECT basalt_replicate('\\x{hex}')")
+}
+
+/// Drops the slots whose names start with `prefix`. Unlike `pg_drop_replication_slot`, this does
+/// not wait until their streams have been idle for long enough to close.
+async fn drop_slots(session: &mut Session, prefix: &str) -> Result<(), Problem> {
+    let list =
+        format!("SELECT slot_name FROM pg_replication_slots WHERE slot_name LIKE '{prefix}%'");
+    let names = session.require(&session.request(&list)).await?.results.remove(0).rows;
+    for slot in names.into_iter().flatten().flatten() {
+        let drop = statement(&Request::DropSlot { slot }.encode());
+        session.require(&session.request(&drop)).await?;
+    }
+    Ok(())
+}
+
+/// The knowledge about the source with which copies are compared.
+struct Reference {
+    /// The history of the `feed` workload, if the run has it.
+    feed: Option<SharedHistory>,
+    /// The history of the `shared` workload, if the run has it.
+    shared: Option<Rc<RefCell<Vec<Execution>>>>,
+    /// The queries of the shared tables that must return true in every state.
+    invariants: Vec<String>,
+    /// Whether the source has one replica set. Only then are its commit stamps a serial order.
+    has_one_log: bool,
+    may_lose_slot: bool,
+}
+
+impl Reference {
+    /// Checks `copy`, which has exactly the transactions before `position`. The comparison with the
+    /// histories follows when they are complete. `name` describes the copy in a failure.
+    fn check_state(&self, copy: &mut Target, name: &str, position: u64) -> Result<(), String> {
+        let describe = |problem| format!("in {name} at {position:X}, {problem}");
+        if let Some(feed) = &self.feed {
+            let replica = Replica { position, tables: copy.feed_tables()?.into() };
+            replica.check().map_err(describe)?;
+            feed.borrow_mut().copies.push((name.to_owned(), position, replica.tables));
+        }
+        for query in &self.invariants {
+            if copy.require(query)?.value() != Some("t") {
+                return Err(describe(format!("this is not true: {query}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the shared tables of `copy` to their history, as a read between the two times.
+    fn record_read(&self, copy: &mut Target, from_ns: u64, until_ns: u64) -> Result<(), String> {
+        let Some(history) = &self.shared else { return Ok(()) };
+        let read = shared::read_copy(from_ns, until_ns, |sql| copy.require(sql))?;
+        history.borrow_mut().push(read);
+        Ok(())
+    }
+
+    /// Checks that `copy` equals its source, which had the dump `expected` from `from_ns` until now.
+    fn check_final_state(
+        &self,
+        copy: &mut Target,
+        expected: &dump::Dump,
+        from_ns: u64,
+        session: &Session,
+    ) -> Result<(), Problem> {
+        let checked = expected.compare(&dump::of_target(copy).map_err(Problem::Feed)?);
+        checked
+            .and_then(|()| copy.check_storage())
+            .and_then(|()| self.record_read(copy, from_ns, session.now_ns()))
+            .map_err(|problem| Problem::Feed(format!("in the final copy, {problem}")))
+    }
+}

@@ -1,0 +1,234 @@
+//! Clients that compete for advisory locks and row locks, and record when they had them.
+//!
+//! A client has certainly held a lock from the reply that granted it until it sent the release, if
+//! that release succeeded. Such periods must not overlap in true time, unless both locks are shared.
+//! Conversely, `NOWAIT`, `SKIP LOCKED` and `pg_try_advisory_lock` may refuse a lock only while
+//! another client may hold or await it. That is checked only without faults, which delay releases.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use basalt_core::runtime::Rng;
+
+use super::{Client, Problem, Session};
+use crate::check::Period;
+use crate::feature::Feature;
+use crate::plan::Plan;
+
+const CLIENTS: u64 = 4;
+/// The number of advisory locks, and of rows.
+const KEYS: u64 = 4;
+/// How long after its reply a release may take effect, in multiples of the largest latency.
+const RELEASE_HOPS: u64 = 4;
+const RELEASE_NS_MIN: u64 = 5_000_000;
+
+/// A period in which a client held, wanted or was refused a lock.
+#[derive(Clone, Copy, Debug)]
+struct LockUse {
+    client: u64,
+    is_advisory: bool,
+    /// The key, or `None` for a request that takes the first free row.
+    key: Option<u64>,
+    is_shared: bool,
+    period: Period,
+}
+
+impl LockUse {
+    fn conflicts_with(&self, other: &LockUse) -> bool {
+        self.is_advisory == other.is_advisory
+            && self.key.zip(other.key).is_none_or(|(own, other)| own == other)
+            && !(self.is_shared && other.is_shared)
+            && self.period.overlaps(other.period)
+    }
+
+    fn during(self, from_ns: u64, until_ns: u64) -> LockUse {
+        LockUse { period: Period { from_ns, until_ns }, ..self }
+    }
+}
+
+#[derive(Debug, Default)]
+struct LockHistory {
+    held: Vec<LockUse>,
+    /// The periods in which a lock may have been held or awaited.
+    claimed: Vec<LockUse>,
+    refused: Vec<LockUse>,
+}
+
+impl LockHistory {
+    /// Checks the history. `release_ns` is the longest delay of a release, if there is a bound.
+    fn check(&self, release_ns: Option<u64>) -> Result<(), String> {
+        for (at, one) in self.held.iter().enumerate() {
+            if let Some(other) = self.held[..at].iter().find(|other| one.conflicts_with(other)) {
+                return Err(format!("conflicting locks were both held: {other:?} and {one:?}"));
+            }
+        }
+        let Some(release_ns) = release_ns else { return Ok(()) };
+        for refusal in &self.refused {
+            let Period { from_ns, until_ns } = refusal.period;
+            let wanted = refusal.during(from_ns.saturating_sub(release_ns), until_ns);
+            let mut others = self.claimed.iter().filter(|claim| claim.client != refusal.client);
+            if !others.any(|claim| claim.conflicts_with(&wanted)) {
+                return Err(format!("a free lock was refused: {refusal:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the client that creates the table, if `plan` has this workload.
+pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
+    let engine = if plan.has(Feature::ColdTables) { "using vinyl" } else { "" };
+    let script = format!(
+        "create table job (id int primary key, runs int) {engine}; \
+         insert into job select g, 0 from generate_series(1, {KEYS}) g"
+    );
+    plan.has(Feature::Locks).then(|| {
+        Client::new(plan, Feature::Locks, rng, async move |mut session| {
+            session.require(&session.request(&script)).await.map(drop)
+        })
+    })
+}
+
+/// Returns the clients of the fault phase. The last one to finish checks their history.
+pub fn clients(plan: &Plan, rng: &Rng) -> Vec<Client> {
+    let history = Rc::new(RefCell::new(LockHistory::default()));
+    let release_ns = (plan.faults.is_empty() && !plan.has(Feature::Buggify))
+        .then(|| RELEASE_NS_MIN + RELEASE_HOPS * plan.topology.latency_ns_max());
+    let think_ns = plan.chaos_ms * 1_000_000 / 200;
+    let start = |client: u64| {
+        let history = history.clone();
+        let rng = rng.fork(&client.to_string());
+        Client::new(plan, Feature::Locks, rng, async move |mut session| {
+            session.think_ns = think_ns;
+            while !session.is_after_faults() {
+                attempt(&mut session, client, &history).await?;
+                session.think().await?;
+            }
+            let checked = Rc::into_inner(history).map(|all| all.into_inner().check(release_ns));
+            checked.unwrap_or(Ok(())).map_err(Problem::Violation)
+        })
+    };
+    (0..CLIENTS).filter(|_| plan.has(Feature::Locks)).map(start).collect()
+}
+
+/// Generates a request for `lock`, whose last statement returns the key if the lock is granted, and
+/// the statement that releases it. The release of a session's lock returns whether it was held.
+fn statements(lock: LockUse, rng: &mut Rng) -> (String, String) {
+    let mut choose = |texts: &[&'static str]| *rng.choose(texts).expect("not empty");
+    let begin = choose(&["begin", "begin isolation level read committed"]);
+    let key = lock.key.unwrap_or_default();
+    if lock.is_advisory {
+        let mode = if lock.is_shared { "_shared" } else { "" };
+        let (begin, scope, release) = match choose(&["", "_xact"]) {
+            "" => (String::new(), "", format!("select pg_advisory_unlock{mode}(0, {key})")),
+            scope => (format!("{begin}; "), scope, "commit".to_owned()),
+        };
+        let call = format!("advisory{scope}_lock{mode}(0, {key})");
+        return match choose(&["", "try"]) {
+            "" => (format!("{begin}select {key} from pg_{call}"), release),
+            _ => (format!("{begin}select {key} where pg_try_{call}"), release),
+        };
+    }
+    let mode = if lock.is_shared { "share" } else { choose(&["update", "no key update"]) };
+    let (rows, wait) = match lock.key {
+        Some(_) => (format!("where id = {key}"), choose(&["", "nowait", "skip locked"])),
+        None => ("order by id limit 1".to_owned(), "skip locked"),
+    };
+    let release = match lock.key.filter(|_| !lock.is_shared && rng.below(2) == 0) {
+        Some(_) => format!("update job set runs = runs + 1 where id = {key}; commit"),
+        None => "commit".to_owned(),
+    };
+    (format!("{begin}; select id from job {rows} for {mode} {wait}"), release)
+}
+
+/// Requests a random lock, and releases it after a while.
+async fn attempt(
+    session: &mut Session,
+    client: u64,
+    history: &RefCell<LockHistory>,
+) -> Result<(), Problem> {
+    session.connect().await?;
+    let (requested_ns, rng) = (session.now_ns(), &mut session.rng);
+    let (is_advisory, is_shared) = (rng.below(2) == 0, rng.below(4) == 0);
+    let key = (is_advisory || rng.below(3) != 0).then(|| rng.range(1, KEYS));
+    let period = Period { from_ns: requested_ns, until_ns: u64::MAX };
+    let wanted = LockUse { client, is_advisory, key, is_shared, period };
+    let (acquire, release) = statements(wanted, rng);
+    let reply = send(session, &acquire).await?;
+    let (granted_ns, granted) = (session.now_ns(), reply.as_ref().ok().cloned().flatten());
+    let granted: Option<u64> = granted.and_then(|key| key.parse().ok());
+    let request = wanted.during(requested_ns, granted_ns);
+    let is_answered = reply.as_ref().err().is_none_or(|reason| reason.starts_with("55P03"));
+    history.borrow_mut().claimed.push(if is_answered { request } else { wanted });
+    if is_answered {
+        let passed = key.map_or(1..=KEYS, |key| key..=key).take_while(|key| Some(*key) != granted);
+        history
+            .borrow_mut()
+            .refused
+            .extend(passed.map(|key| LockUse { key: Some(key), ..request }));
+    }
+    if granted.is_none() {
+        if !is_answered || release.ends_with("commit") && send(session, "rollback").await?.is_err()
+        {
+            session.close();
+        }
+        return Ok(());
+    }
+    session.think().await?;
+    let (lock, released_ns) = (LockUse { key: granted, ..wanted }, session.now_ns());
+    match send(session, &release).await? {
+        Ok(Some(value)) if value != "t" => {
+            return Err(Problem::Violation(format!("after {acquire}, {release} returned {value}")));
+        }
+        Ok(_) => {
+            history.borrow_mut().held.push(lock.during(granted_ns, released_ns));
+            history.borrow_mut().claimed.push(lock.during(granted_ns, session.now_ns()));
+        }
+        Err(_) => {
+            history.borrow_mut().claimed.push(lock);
+            session.close();
+        }
+    }
+    Ok(())
+}
+
+/// Sends `text` once. Returns the value of its last statement, or else why it was interrupted.
+async fn send(
+    session: &mut Session,
+    text: &str,
+) -> Result<Result<Option<String>, String>, Problem> {
+    match session.send(&session.request(text)).await? {
+        Ok(reply) if reply.error.is_some() => {
+            Err(Problem::Violation(format!("{text} failed with: {reply}")))
+        }
+        Ok(mut reply) => {
+            let row = reply.results.pop().and_then(|mut result| result.rows.pop());
+            Ok(Ok(row.and_then(|mut row| row.pop().flatten())))
+        }
+        Err(interruption) => Ok(Err(interruption.reason)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lock(client: u64, from_ns: u64, until_ns: u64) -> LockUse {
+        let period = Period { from_ns, until_ns };
+        LockUse { client, is_advisory: false, key: Some(1), is_shared: false, period }
+    }
+
+    #[test]
+    fn only_shared_locks_overlap_and_only_claimed_locks_are_refused() {
+        let holds = |held| LockHistory { held, ..LockHistory::default() }.check(None).is_ok();
+        let shared = |lock| LockUse { is_shared: true, ..lock };
+        assert!(holds(vec![lock(0, 1, 5), lock(1, 6, 9)]));
+        assert!(holds(vec![shared(lock(0, 1, 5)), shared(lock(1, 4, 9))]));
+        assert!(!holds(vec![shared(lock(0, 1, 5)), lock(1, 4, 9)]));
+        let refuses = |refusal| {
+            let (claimed, refused) = (vec![lock(0, 1, 5)], vec![refusal]);
+            LockHistory { held: Vec::new(), claimed, refused }.check(Some(2)).is_ok()
+        };
+        assert!(refuses(lock(1, 7, 9)) && !refuses(lock(1, 8, 9)) && !refuses(lock(0, 2, 3)));
+    }
+}
