@@ -24,6 +24,15 @@ jobs:
           name: sim-failures
           path: target/sim-failures
 
+  mutations:
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - run: python3 tests/mutation.py plant --seed "$GITHUB_RUN_NUMBER"
+      - run: cargo build --locked --release -p basalt-sim
+      - run: python3 tests/mutation.py measure target/release/basalt-sim
+
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 240

@@ -96,13 +96,15 @@ fn faults_that_wait_for_a_step_take_effect() {
     }
 }
 
-/// Rare branches that once had a bug, each with the features that lead to it.
+/// Rare branches that once had a bug, and comparisons that a run may skip, each with the features that lead to it.
 const REGRESSIONS: &[(&str, &[Feature])] = &[
     (SERVED_DURING_FAULT, &[Registers, Sharded, Outage]),
     (SERVED_DURING_FAULT, &[Bank, TierOutage]),
     ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls]),
     ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps]),
     ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers]),
+    ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup]),
+    ("live copy: a state is checked during the faults", &[Feed, LiveCopy]),
     ("relay: envelope forwarded", &[Mixed, Permanent]),
     ("forwarded write: lost response is found in the log", &[Notifications, Failovers]),
     ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays]),

@@ -29,6 +29,8 @@ const LAST_ERROR: &str = "SELECT last_error FROM pg_stat_subscription_stats";
 const STEP_NS: u64 = SECOND_NS / 100;
 /// The silence after which the connection counts as broken, as with a TCP keepalive.
 const SILENCE_NS_MAX: u64 = 3 * SECOND_NS;
+/// The longest that the copy may take to catch up with an idle source, by its own clock.
+const CATCH_UP_NS_MAX: u64 = 180 * SECOND_NS;
 /// The average intervals between two checks of the copy, and between two of its crashes.
 const CHECK_INTERVAL_NS: u64 = SECOND_NS / 2;
 const CRASH_INTERVAL_NS: u64 = 2 * SECOND_NS;
@@ -151,10 +153,11 @@ impl Operator {
              THEN 'passed' END FROM pg_replication_slots WHERE slot_name = 'standby'",
             position.value().unwrap_or_default()
         );
+        let deadline_ns = self.copy.cluster.now_ns + CATCH_UP_NS_MAX;
         // Each query breaks the copy's connection, so a large transaction needs longer intervals.
         for interval_ns in (0..9).map(|doublings| (SECOND_NS / 8) << doublings) {
             let until_ns = self.session.now_ns() + interval_ns;
-            while self.session.now_ns() < until_ns {
+            while self.session.now_ns() < until_ns && self.copy.cluster.now_ns < deadline_ns {
                 self.relay().await?;
             }
             match self.ask_source(&progress).await?.value() {

@@ -105,7 +105,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "check",
             "disk",
             "light_cluster",
-            "backup_client",
+            "copies",
             "network",
             "basalt",
             "world",
