@@ -78,18 +78,21 @@ impl Waiver {
     }
 
     /// Returns the largest percentage of the runs in an unconstrained sweep that may use this
-    /// waiver.
+    /// waiver. The bounds of the frequent waivers are about ten points above their measured rates.
     pub fn runs_percent_max(self) -> u64 {
         match self {
-            Waiver::Timeout | Waiver::TooManyUnknownOutcomes => 10,
-            Waiver::UndetectableFault | Waiver::Unavailable => 5,
-            Waiver::Conflict | Waiver::Fault => 80,
-            Waiver::SchemaChange => 25,
+            Waiver::Conflict => 90,
+            Waiver::Fault => 80,
+            Waiver::SchemaChange => 30,
+            Waiver::AccountsCheckedSeparately => 20,
+            Waiver::Timeout
+            | Waiver::TooManyUnknownOutcomes
+            | Waiver::UndetectableFault
+            | Waiver::Unavailable => 5,
             Waiver::Migration
             | Waiver::Interruption
             | Waiver::ResourceLimit
-            | Waiver::SnapshotTooOld
-            | Waiver::AccountsCheckedSeparately => 10,
+            | Waiver::SnapshotTooOld => 10,
         }
     }
 

@@ -13,6 +13,7 @@ use basalt_core::backup::backup::{Mode, Options, back_up};
 use basalt_core::backup::environment::{self, ObjectStore, Progress, run_blocking};
 use basalt_core::backup::restore;
 use basalt_core::base::{SqlError, SqlResult, SqlState, Timestamp};
+use basalt_core::cluster::feed_position::Position;
 use basalt_core::runtime::{Rng, sometimes};
 use basalt_sqlgen::program::Reply;
 use bytes::Bytes;
@@ -113,7 +114,8 @@ fn check_earlier_state(
     let mut stamps: Vec<u64> = snapshots.iter().map(|snapshot| snapshot.stamp.0).collect();
     if let Some(feed) = reference.feed.as_ref().filter(|_| stamps.is_empty() || rng.below(2) == 0) {
         // Stop at a commit, or just before it.
-        stamps = feed.borrow().positions().map(|position| position - rng.range(1, 2)).collect();
+        let stamp = |position| Position(position - rng.below(2)).confirmed_stamp().0;
+        stamps = feed.borrow().positions().map(stamp).collect();
     }
     let covered = backups.iter().flat_map(|(backup, first, last)| {
         let stamps = stamps.iter().filter(move |stamp| (first..=last).contains(stamp));
@@ -126,7 +128,7 @@ fn check_earlier_state(
     };
     let (name, until) = (format!("backup {}", backup.id), Timestamp(stamp));
     let mut target = restore(store, &backup.id, Some(until), rng)?;
-    reference.check_state(&mut target, &name, stamp + 1)?;
+    reference.check_state(&mut target, &name, Position::after_group(until).0)?;
     let Some(snapshot) = snapshots.iter().find(|snapshot| snapshot.stamp == until) else {
         return Ok(());
     };
@@ -201,7 +203,7 @@ impl Source {
         let mut snapshot = None;
         if let Some(position) = begin_at_slot(session, &slot).await? {
             let reply = send_once(session, &dump::select_rows(SHARED_TABLES.into_iter())).await?;
-            let stamp = Timestamp(position - 1);
+            let stamp = Position(position).confirmed_stamp();
             snapshot = reply.map(|reply| Snapshot { stamp, rows: Dump::of(&[reply]) });
         }
         session.close();

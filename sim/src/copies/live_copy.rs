@@ -119,7 +119,7 @@ impl Operator {
         let (mut check_ns, mut crash_ns, mut reads) = (0, started_ns, 0..READS_MAX);
         crash_ns += self.session.rng.below(2 * CRASH_INTERVAL_NS);
         while !self.session.view().is_quiet {
-            self.relay().await?;
+            self.step().await?;
             let (now_ns, has_faults) = (self.session.now_ns(), !self.session.is_after_faults());
             if has_faults && now_ns >= crash_ns {
                 crash_ns = now_ns + self.session.rng.below(2 * CRASH_INTERVAL_NS);
@@ -137,7 +137,9 @@ impl Operator {
                     checked = reference.record_read(&mut self.copy, 0, now_ns);
                 }
                 checked.map_err(Problem::Feed)?;
-            } else if !self.is_waiting() {
+            }
+            self.wait_for_source().await;
+            if !self.is_waiting() {
                 self.receive(pause_ns).await;
             }
         }
@@ -177,8 +179,14 @@ impl Operator {
         self.connection.as_ref().is_some_and(|connection| connection.receive.is_some())
     }
 
-    /// Runs the copy for a step, performs its network requests, and waits for the source.
     async fn relay(&mut self) -> Outcome {
+        self.step().await?;
+        self.wait_for_source().await;
+        Ok(())
+    }
+
+    /// Runs the copy for a step, and performs its network requests.
+    async fn step(&mut self) -> Outcome {
         let step_ns = if self.connection.is_some() { STEP_NS } else { 10 * STEP_NS };
         self.copy.cluster.run_for(step_ns).map_err(Problem::Feed)?;
         for (node, number, request) in self.copy.cluster.take_network_requests() {
@@ -186,10 +194,14 @@ impl Operator {
                 self.copy.cluster.complete_network_request(node, number, &result);
             }
         }
+        Ok(())
+    }
+
+    /// Waits for the input that the copy needs, or only briefly if it can proceed.
+    async fn wait_for_source(&mut self) {
         let has_input = self.connection.as_ref().is_some_and(|of| !of.unread.is_empty());
         self.receive(if self.is_waiting() && !has_input { 10 * STEP_NS } else { STEP_NS / 10 })
             .await;
-        Ok(())
     }
 
     /// Performs the request `number` of `node`. Returns its result, unless it waits for input.

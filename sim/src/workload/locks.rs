@@ -11,7 +11,6 @@ use std::rc::Rc;
 use basalt_core::runtime::Rng;
 
 use super::{Client, Problem, Session};
-use crate::check::Period;
 use crate::feature::Feature;
 use crate::plan::Plan;
 
@@ -30,7 +29,9 @@ struct LockUse {
     /// The key, or `None` for a request that takes the first free row.
     key: Option<u64>,
     is_shared: bool,
-    period: Period,
+    from_ns: u64,
+    /// The end of the period, or `u64::MAX` if the release has not been confirmed.
+    until_ns: u64,
 }
 
 impl LockUse {
@@ -38,11 +39,11 @@ impl LockUse {
         self.is_advisory == other.is_advisory
             && self.key.zip(other.key).is_none_or(|(own, other)| own == other)
             && !(self.is_shared && other.is_shared)
-            && self.period.overlaps(other.period)
+            && self.from_ns.max(other.from_ns) <= self.until_ns.min(other.until_ns)
     }
 
     fn during(self, from_ns: u64, until_ns: u64) -> LockUse {
-        LockUse { period: Period { from_ns, until_ns }, ..self }
+        LockUse { from_ns, until_ns, ..self }
     }
 }
 
@@ -64,7 +65,7 @@ impl LockHistory {
         }
         let Some(release_ns) = release_ns else { return Ok(()) };
         for refusal in &self.refused {
-            let Period { from_ns, until_ns } = refusal.period;
+            let LockUse { from_ns, until_ns, .. } = *refusal;
             let wanted = refusal.during(from_ns.saturating_sub(release_ns), until_ns);
             let mut others = self.claimed.iter().filter(|claim| claim.client != refusal.client);
             if !others.any(|claim| claim.conflicts_with(&wanted)) {
@@ -151,8 +152,8 @@ async fn attempt(
     let (requested_ns, rng) = (session.now_ns(), &mut session.rng);
     let (is_advisory, is_shared) = (rng.below(2) == 0, rng.below(4) == 0);
     let key = (is_advisory || rng.below(3) != 0).then(|| rng.range(1, KEYS));
-    let period = Period { from_ns: requested_ns, until_ns: u64::MAX };
-    let wanted = LockUse { client, is_advisory, key, is_shared, period };
+    let wanted =
+        LockUse { client, is_advisory, key, is_shared, from_ns: requested_ns, until_ns: u64::MAX };
     let (acquire, release) = statements(wanted, rng);
     let reply = send(session, &acquire).await?;
     let (granted_ns, granted) = (session.now_ns(), reply.as_ref().ok().cloned().flatten());
@@ -214,8 +215,7 @@ mod tests {
     use super::*;
 
     fn lock(client: u64, from_ns: u64, until_ns: u64) -> LockUse {
-        let period = Period { from_ns, until_ns };
-        LockUse { client, is_advisory: false, key: Some(1), is_shared: false, period }
+        LockUse { client, is_advisory: false, key: Some(1), is_shared: false, from_ns, until_ns }
     }
 
     #[test]
