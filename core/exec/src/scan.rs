@@ -272,9 +272,10 @@ impl<'p> TableScanExec<'p> {
         if let (Some(top), ScanState::Range { request, prefix, position, .. }) =
             (&self.top_n, &mut self.state)
         {
-            // Scan backward only within one bucket or index. Across all buckets each one is
-            // small, and a forward scan is faster.
-            position.backwards = top.order.is_reversed && is_in_key_order(request);
+            // Across all buckets in memory, each one is small and a forward scan is faster. On
+            // disk, it would read the whole first bucket before the range narrows.
+            let is_on_disk = self.plan.table.is_cold() && !context.reader.is_remote();
+            position.backwards = top.order.is_reversed && (is_in_key_order(request) || is_on_disk);
             top.narrow(prefix, &mut request.range);
         }
         Ok(())

@@ -2,6 +2,10 @@
 //!
 //! A cursor loads blocks lazily. After a miss it is unchanged, so the same call can be repeated once
 //! the blocks are in memory.
+//!
+//! Rows are sorted by bucket first, so a range of primary keys is a separate scan in every bucket.
+//! Such a scan skips the runs whose files have no primary key in that range. If keys grow with time,
+//! those are nearly all runs.
 
 use std::rc::Rc;
 
@@ -40,6 +44,29 @@ impl ScanOptions {
 
     fn is_before_start(&self, key: &[u8]) -> bool {
         key < self.start.as_slice()
+    }
+
+    /// Returns the start and the end of the primary keys that a scan of rows selects, or `None` if
+    /// it covers more than one bucket.
+    fn row_keys(&self) -> Option<(&[u8], Option<&[u8]>)> {
+        let (bucket, start) = self.start.split_first_chunk()?;
+        let (last_bucket, end) = self.end.as_ref()?.split_first_chunk()?;
+        match u16::from_be_bytes(*last_bucket).checked_sub(u16::from_be_bytes(*bucket))? {
+            0 => Some((start, Some(end))),
+            1 if end.is_empty() => Some((start, None)),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the `run` of a tree of rows may have an entry in the range.
+    fn may_find_rows(&self, run: &Run) -> bool {
+        let Some((start, end)) = self.row_keys() else { return true };
+        let files = run.files[run.lower_bound(&self.start)..].iter().map(|file| &file.meta);
+        files.take_while(|meta| !self.is_past_end(&meta.first_key)).any(|meta| {
+            meta.row_keys.as_ref().is_none_or(|(lowest, highest)| {
+                start <= highest.as_slice() && end.is_none_or(|end| lowest.as_slice() < end)
+            })
+        })
     }
 
     /// Returns the position after `at` in scan order. It wraps around before the first position.
@@ -81,7 +108,9 @@ pub struct Cursor {
 
 impl Cursor {
     pub fn new(tree: &Tree, options: ScanOptions) -> Cursor {
-        let runs = tree.runs().map(|run| RunCursor::new(run.clone(), &options)).collect();
+        let runs =
+            tree.runs().filter(|run| tree.kind != TreeKind::Rows || options.may_find_rows(run));
+        let runs = runs.map(|run| RunCursor::new(run.clone(), &options)).collect();
         Cursor { options, kind: tree.kind, dropped: tree.dropped.clone(), runs, current: None }
     }
 

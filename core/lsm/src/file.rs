@@ -131,6 +131,9 @@ pub struct FileMeta {
     pub root: BlockHandle,
     pub first_key: Vec<u8>,
     pub last_key: Vec<u8>,
+    /// The lowest and highest primary key in any bucket, including those of tombstones. It is `None`
+    /// in the file of an index, and in a file of format 1.
+    pub row_keys: Option<(Vec<u8>, Vec<u8>)>,
     /// The number of entries, including tombstones.
     pub entries: u64,
     pub tombstones: u64,
@@ -144,6 +147,16 @@ pub struct FileMeta {
 }
 
 impl FileMeta {
+    /// Widens the range of primary keys to include `key`.
+    pub(crate) fn add_row_key(&mut self, key: &[u8]) {
+        let (lowest, highest) = self.row_keys.get_or_insert_with(|| (key.to_vec(), key.to_vec()));
+        if key < lowest.as_slice() {
+            key.clone_into(lowest);
+        } else if key > highest.as_slice() {
+            key.clone_into(highest);
+        }
+    }
+
     /// Returns the range of buckets that may have a value in the file.
     pub fn buckets(&self) -> std::ops::RangeInclusive<BucketId> {
         BucketId(self.first_bucket)..=BucketId(self.last_bucket)
@@ -152,6 +165,12 @@ impl FileMeta {
 
 impl Wire for FileMeta {
     fn write(&self, w: &mut Writer) {
+        // An encoded root is never empty, so an empty field announces the optional keys.
+        if let Some((lowest, highest)) = &self.row_keys {
+            w.bytes(&[]);
+            w.bytes(lowest);
+            w.bytes(highest);
+        }
         w.bytes(&self.root.encode());
         w.bytes(&self.first_key);
         w.bytes(&self.last_key);
@@ -163,10 +182,16 @@ impl Wire for FileMeta {
     }
 
     fn read(r: &mut Reader) -> CodecResult<FileMeta> {
+        let (mut root, mut row_keys) = (r.bytes()?, None);
+        if root.is_empty() {
+            row_keys = Some((r.bytes()?.to_vec(), r.bytes()?.to_vec()));
+            root = r.bytes()?;
+        }
         let meta = FileMeta {
-            root: BlockHandle::decode(&r.bytes()?),
+            root: BlockHandle::decode(&root),
             first_key: r.bytes()?.to_vec(),
             last_key: r.bytes()?.to_vec(),
+            row_keys,
             entries: r.varint_as::<u32>()?.into(),
             tombstones: r.varint_as::<u32>()?.into(),
             bucket_count: r.varint_as::<u32>()?.into(),
@@ -175,6 +200,7 @@ impl Wire for FileMeta {
             last_bucket: r.u16()?,
         };
         let is_valid = meta.first_key <= meta.last_key
+            && meta.row_keys.as_ref().is_none_or(|(lowest, highest)| lowest <= highest)
             && meta.first_bucket <= meta.last_bucket
             && meta.root.offset <= u64::from(u32::MAX);
         if is_valid { Ok(meta) } else { r.invalid("file description is inconsistent") }

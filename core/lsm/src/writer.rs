@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use basalt_base::BucketId;
 use basalt_runtime::WorkKind;
 
 use crate::block::{Block, BlockBuilder, BlockHandle, FramePosition};
@@ -39,6 +40,9 @@ impl RunWriter {
     pub fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
         let file = self.current.get_or_insert_with(|| FileBuilder::new(&self.space, key));
         assert!(key > file.data.last_key(), "keys are added out of order");
+        if self.kind == TreeKind::Rows {
+            file.meta.add_row_key(key.get(size_of::<BucketId>()..).unwrap_or_default());
+        }
         file.meta.entries += 1;
         match value {
             Some(value) => file.add_bucket(self.kind.bucket_of(key, value).0),

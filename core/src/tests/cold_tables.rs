@@ -140,6 +140,23 @@ fn rows_leave_memory_and_survive_a_restart() {
 }
 
 #[test]
+fn newest_keys_are_found_without_reading_the_older_files() {
+    let mut session = Session::new();
+    session.load();
+    let mut blocks = |sql: &str, result: &str| {
+        let count = |of: ColdStatistics| of.cache_hits + of.cache_misses;
+        let before = count(statistics(&session.world, 0));
+        session.expect(sql, result);
+        count(statistics(&session.world, 0)) - before
+    };
+    let all = blocks(TOTALS, LOADED);
+    assert_eq!(blocks("select v from t where id > 600", "SELECT 0"), 0);
+    let newest = blocks("select v from t order by id desc limit 2", "600\n599\n");
+    let oldest = blocks("select v from t order by id limit 2", "1\n2\n");
+    assert!(newest.max(oldest) < all * 2 / 3, "{newest} and {oldest} of {all} blocks");
+}
+
+#[test]
 fn deleted_rows_and_dropped_tables_free_their_files() {
     for statement in ["delete from t", "truncate t", "drop table t"] {
         let mut session = Session::new();
