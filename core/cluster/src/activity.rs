@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{
-    DatabaseId, GroupId, InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags,
+    DatabaseId, GroupId, IndexId, InstanceId, TableId, TransactionId, UserId, wire_struct,
+    wire_tags,
 };
 use basalt_types::bucket::BucketUsage;
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
@@ -38,6 +39,8 @@ pub struct Activity {
     /// The row counts of each table on the shards that the reporting instances lead, including
     /// deleted rows that are not yet garbage collected.
     pub rows: BTreeMap<TableId, BucketUsage>,
+    /// The reads of each table on all replicas of the reporting instances.
+    pub scans: ScansByPath,
     pub counts: BTreeMap<DatabaseId, ActivityCounters>,
     /// The last [`LOAD_SAMPLES_MAX`] load samples of each instance, oldest first.
     pub loads: BTreeMap<InstanceId, Vec<LoadSample>>,
@@ -49,6 +52,24 @@ pub struct Activity {
     pub replication: ReplicationActivity,
     /// The statistics of statements and buckets. They are empty unless they were requested.
     pub statistics: Statistics,
+}
+
+/// The counters of each table and the index through which it was read. `None` stands for sequential
+/// scans.
+pub type ScansByPath = BTreeMap<(TableId, Option<IndexId>), ScanCounters>;
+
+/// The number of scans and lookups through one access path, and of the keys that they examined.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScanCounters {
+    pub scans: u64,
+    pub rows: u64,
+}
+
+impl ScanCounters {
+    pub fn add(&mut self, other: ScanCounters) {
+        self.scans = self.scans.saturating_add(other.scans);
+        self.rows = self.rows.saturating_add(other.rows);
+    }
 }
 
 /// The disk and memory use of one instance's cold tables, and its counters since it started.
@@ -180,6 +201,7 @@ pub static EMPTY: Activity = Activity {
     table_locks: Vec::new(),
     advisory: Vec::new(),
     rows: BTreeMap::new(),
+    scans: BTreeMap::new(),
     counts: BTreeMap::new(),
     loads: BTreeMap::new(),
     migrations: Vec::new(),
@@ -367,6 +389,7 @@ wire_struct!(Activity {
     table_locks,
     advisory,
     rows,
+    scans,
     counts,
     loads,
     routing,
@@ -418,6 +441,7 @@ wire_struct!(RoutingCounters {
 });
 wire_struct!(AdvisoryLockStatus { pid, lock, waits_since, blockers });
 wire_struct!(TableLockStatus { transaction, pid, table, mode, waits_since, blockers });
+wire_struct!(ScanCounters { scans, rows });
 wire_struct!(LoadSample { statements, mean_us, p99_us });
 wire_struct!(ActivityCounters { commits, rollbacks, deadlocks, sessions, sessions_terminated });
 wire_struct!(Backend {
@@ -459,6 +483,9 @@ impl Activity {
         self.advisory.extend(other.advisory);
         for (table, rows) in other.rows {
             self.rows.entry(table).or_default().add(rows);
+        }
+        for (path, counters) in other.scans {
+            self.scans.entry(path).or_default().add(counters);
         }
         self.loads.extend(other.loads);
         self.migrations.extend(other.migrations);

@@ -1,4 +1,5 @@
-//! An estimate of the recent accesses to each bucket, for finding hot spots.
+//! An estimate of the recent accesses to each bucket, for finding hot spots, and the counts of the
+//! scans of each table and index.
 //!
 //! Only about one access in [`SAMPLE_INTERVAL`] is recorded, so the others cost a decrement. The
 //! gaps between samples vary, because a fixed one would always hit the same step of a repeated
@@ -10,9 +11,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{BucketId, TableId};
+use basalt_cluster::activity::{ScanCounters, ScansByPath};
 use basalt_cluster::statistics::BucketRates;
+use basalt_exec::{ScanRequest, ScanSource};
 use basalt_runtime::Mono;
+use basalt_storage::Store;
 use basalt_types::RowWrite;
+use basalt_types::schema::TableDef;
 
 /// The mean number of reads, or of written rows, per sample.
 const SAMPLE_INTERVAL: u64 = 32;
@@ -37,6 +42,7 @@ pub struct BucketLoad {
     starts: Option<(Mono, Mono)>,
     examined: Cell<u64>,
     scanned_buckets: Cell<u64>,
+    scans: RefCell<ScansByPath>,
 }
 
 impl BucketLoad {
@@ -56,19 +62,72 @@ impl BucketLoad {
     }
 
     #[inline]
-    pub fn count_examined(&self, keys: usize) {
+    fn count_examined(&self, keys: usize) {
         self.examined.set(self.examined.get().wrapping_add(keys as u64));
     }
 
+    /// Returns the counts of the scans so far. Those of lookups by primary key are sampled.
+    pub fn scans(&self) -> ScansByPath {
+        self.scans.borrow().clone()
+    }
+
+    /// Counts a batch of the scan `request` that has examined `keys`. `is_first` tells whether the
+    /// scan began with it.
+    pub fn count_scan(&self, request: &ScanRequest<'_>, is_first: bool, keys: usize) {
+        self.count_examined(keys);
+        let is_whole = request.range.start.is_empty() && request.range.end.is_none();
+        let index = match request.source {
+            ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => Some(id),
+            ScanSource::AllBuckets | ScanSource::Bucket(_) if is_whole => None,
+            _ => Some(request.table.primary_key_id),
+        };
+        let counters = ScanCounters { scans: is_first.into(), rows: keys as u64 };
+        self.scans.borrow_mut().entry((request.table.id, index)).or_default().add(counters);
+    }
+
+    /// Discards the counts of the tables and indexes that `store` no longer has.
+    pub fn forget_dropped(&mut self, store: &Store) {
+        self.scans.get_mut().retain(|(table, index), _| {
+            store.table(*table).is_some_and(|table| {
+                let is_known = |id| table.indexes.iter().any(|index| index.id == id);
+                index.is_none_or(|id| id == table.primary_key_id || is_known(id))
+            })
+        });
+    }
+
+    /// Records the lookup of one row by its primary key.
     #[inline]
-    pub fn record_read(&self, table: TableId, bucket: BucketId) {
-        match self.skipped_reads.get().checked_sub(1) {
-            Some(left) => self.skipped_reads.set(left),
-            None => {
-                self.count(table, bucket, |counts| counts.reads += SAMPLE_INTERVAL);
-                self.skipped_reads.set(self.next_gap());
-            }
+    pub fn record_lookup(&self, table: &TableDef, bucket: BucketId) {
+        self.count_examined(1);
+        if !self.skips_read() {
+            self.sample_lookup(table, bucket);
         }
+    }
+
+    #[cold]
+    fn sample_lookup(&self, table: &TableDef, bucket: BucketId) {
+        self.sample_read(table.id, bucket);
+        let counters = ScanCounters { scans: SAMPLE_INTERVAL, rows: SAMPLE_INTERVAL };
+        let path = (table.id, Some(table.primary_key_id));
+        self.scans.borrow_mut().entry(path).or_default().add(counters);
+    }
+
+    /// Records a read of `bucket` other than a [lookup](BucketLoad::record_lookup).
+    pub fn record_read(&self, table: TableId, bucket: BucketId) {
+        if !self.skips_read() {
+            self.sample_read(table, bucket);
+        }
+    }
+
+    /// Counts a read toward the gap between two samples, or returns false if the gap is over.
+    #[inline]
+    fn skips_read(&self) -> bool {
+        self.skipped_reads.get().checked_sub(1).map(|left| self.skipped_reads.set(left)).is_some()
+    }
+
+    fn sample_read(&self, table: TableId, bucket: BucketId) {
+        self.count(table, bucket, |counts| counts.reads += SAMPLE_INTERVAL);
+        self.skipped_reads.set(self.next_gap());
     }
 
     pub fn record_writes(&mut self, mut writes: &[RowWrite]) {
@@ -100,13 +159,15 @@ impl BucketLoad {
         add(current.entry((table, bucket)).or_default());
     }
 
-    /// Starts a new window if the current one is over at `now`.
-    pub fn advance(&mut self, now: Mono) {
+    /// Starts a new window if the current one is over at `now`, and returns whether it was.
+    pub fn advance(&mut self, now: Mono) -> bool {
         let (_, start) = *self.starts.get_or_insert((now, now));
-        if now.since(start) >= WINDOW {
+        let is_over = now.since(start) >= WINDOW;
+        if is_over {
             self.previous = self.current.take();
             self.starts = Some((start, now));
         }
+        is_over
     }
 
     /// Returns the rates of the `count` busiest buckets at `now`.

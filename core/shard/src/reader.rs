@@ -267,8 +267,7 @@ impl<'a> StoreReader<'a> {
             }
             return point_query::send(plan, row.as_deref(), sink);
         }
-        load.record_read(table, bucket);
-        load.count_examined(1);
+        load.record_lookup(&plan.table, bucket);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             if let Some(row) = own.row(table, bucket, key) {
@@ -405,8 +404,7 @@ impl Reader for StoreReader<'_> {
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
         let ShardReplica { store, load, .. } = self.owner_of(table, bucket)?;
-        load.record_read(table.id, bucket);
-        load.count_examined(1);
+        load.record_lookup(table, bucket);
         if let Some(own) = self.overlay
             && let Some(row) = own.row(table.id, bucket, key)
         {
@@ -456,7 +454,8 @@ impl Reader for StoreReader<'_> {
         }
         let table = request.table.id;
         bucket.into_iter().for_each(|bucket| shard.load.record_read(table, bucket));
-        let count = |examined: &usize| shard.load.count_examined(*examined);
+        let is_first = position.after.is_none();
+        let count = |examined: &usize| shard.load.count_scan(request, is_first, *examined);
         if request.inverted_index().is_some() {
             return self.scan_inverted(shard, request, position, limit, rows).inspect(count);
         }
@@ -521,7 +520,7 @@ impl Reader for StoreReader<'_> {
             }
         };
         let scanned = batch.scanned;
-        shard.load.count_examined(scanned);
+        count(&scanned);
         if !is_full {
             position.done = true;
         }

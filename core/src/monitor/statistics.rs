@@ -69,8 +69,10 @@ impl State {
         if let Some(ring) = &self.ring {
             self.monitor.statements.sync_log_threshold(&ring.state);
         }
-        if let Some(shard) = &mut self.shard {
-            shard.load.advance(self.now.mono);
+        if let Some(shard) = &mut self.shard
+            && shard.load.advance(self.now.mono)
+        {
+            shard.load.forget_dropped(&shard.store);
         }
     }
 }

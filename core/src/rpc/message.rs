@@ -460,6 +460,7 @@ mod tests {
         ResponseKind::Activity(Box::new(Activity {
             replication: Default::default(),
             statistics: statistics(),
+            scans: [((TableId(16_384), None), Default::default())].into(),
             table_locks: Vec::new(),
             migrations: Vec::new(),
             cold: [(InstanceId(2), Default::default())].into(),

@@ -5,6 +5,7 @@
 
 use basalt_base::TableId;
 use basalt_catalog::databases::DatabaseDef;
+use basalt_cluster::activity::ScanCounters;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Float8, Int4, Int8, Name, Oid, Text, TimestampTz};
 use basalt_types::schema::TableDef;
@@ -197,6 +198,12 @@ fn blocks(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |id: TableId, schema: &str, name: &str| {
         let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
+        let (mut sequential, mut indexed) = (ScanCounters::default(), ScanCounters::default());
+        let paths = view.activity.scans.range((id, None)..);
+        for ((_, index), counters) in paths.take_while(|((table, _), _)| *table == id) {
+            if index.is_some() { &mut indexed } else { &mut sequential }.add(*counters);
+        }
+        row.extend([sequential.scans, sequential.rows, indexed.scans, indexed.rows].map(bigint));
         row.resize(TABLE_STAT_COLUMNS.len(), Datum::Null);
         // No replica set reports a table whose creation has not committed.
         row[LIVE_ROWS_POSITION] = bigint(view.activity.rows.get(&id).map_or(0, |usage| usage.rows));

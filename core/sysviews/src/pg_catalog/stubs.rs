@@ -102,8 +102,8 @@ static ROWS: &[(&str, RowsFn)] = rows! {
 
     "pg_catalog.pg_stat_wal": |_| vec![Vec::new()],
     "pg_catalog.pg_stat_ssl": connections,
-    "pg_catalog.pg_stat_all_indexes": indexes,
-    "pg_catalog.pg_stat_user_indexes": indexes,
+    "pg_catalog.pg_stat_all_indexes": index_usage,
+    "pg_catalog.pg_stat_user_indexes": index_usage,
     "pg_catalog.pg_statio_all_indexes": indexes,
     "pg_catalog.pg_statio_user_indexes": indexes,
     "pg_catalog.pg_statio_all_sequences": sequences,
@@ -227,15 +227,24 @@ fn connections(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     view.activity.backends.iter().map(|backend| vec![("pid", Datum::Int4(backend.pid))]).collect()
 }
 
+fn index_names(table: &TableDef, index: &super::IndexInfo<'_>) -> SparseRow {
+    let mut row = relation_names(table);
+    row.extend([("indexrelid", Datum::Oid(index.oid)), ("indexrelname", name(index.name))]);
+    row
+}
+
 fn indexes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+    all_indexes(view).map(|(table, index)| index_names(table, &index)).collect()
+}
+
+fn index_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |(table, index): (&TableDef, super::IndexInfo<'_>)| {
-        vec![
-            ("relid", Datum::Oid(table.id.0)),
-            ("indexrelid", Datum::Oid(index.oid)),
-            ("schemaname", name(&table.schema)),
-            ("relname", name(&table.name)),
-            ("indexrelname", name(index.name)),
-        ]
+        let counters = view.activity.scans.get(&(table.id, Some(basalt_base::IndexId(index.oid))));
+        let (scans, rows) = counters.map_or((0, 0), |counters| (counters.scans, counters.rows));
+        let counts = [("idx_scan", scans), ("idx_tup_read", rows), ("idx_tup_fetch", rows)];
+        let mut row = index_names(table, &index);
+        row.extend(counts.map(|(column, count)| (column, crate::virtual_table::bigint(count))));
+        row
     };
     all_indexes(view).map(row).collect()
 }
