@@ -4,6 +4,7 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::{EvalContext, Expr};
+use basalt_plan::Physical;
 use basalt_plan::logical::{CorrelatedParam, JoinKind};
 use basalt_plan::physical::DependentJoin;
 use basalt_types::{Datum, KeyOrder};
@@ -45,6 +46,16 @@ pub fn leading_left_columns(
 ) -> &[(usize, KeyOrder)] {
     let end = columns.iter().position(|(at, _)| *at >= left_width);
     &columns[..end.unwrap_or(columns.len())]
+}
+
+/// Returns the number of rows of `left` that are expected to yield `count` rows of a join with
+/// `joined_rows` in total. It is at most `count`, because an estimate may be far too low.
+pub fn left_rows_for(count: usize, left: &Physical, joined_rows: f64) -> usize {
+    let left_rows = left.estimated_rows();
+    if left_rows == 0.0 || left_rows >= joined_rows {
+        return count;
+    }
+    (count as f64 * left_rows / joined_rows).ceil() as usize
 }
 
 /// Returns the parameter values for one run of a correlated subplan: a copy of the statement's
@@ -165,10 +176,11 @@ impl Operator for ApplyExec<'_> {
     }
 
     fn start_small(&mut self, count: usize) {
-        self.left.start_small(count);
+        self.left.start_small(left_rows_for(count, &self.plan.left, self.plan.rows));
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
+        let wanted = left_rows_for(wanted, &self.plan.left, self.plan.rows);
         self.left.push_top_n(leading_left_columns(columns, self.plan.left_width), wanted)
     }
 

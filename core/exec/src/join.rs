@@ -16,24 +16,51 @@ use basalt_expr::Expr;
 use basalt_plan::Physical;
 use basalt_plan::logical::JoinKind;
 use basalt_plan::physical::{HashJoin, NestedLoop};
+use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
-use super::apply::leading_left_columns;
-use super::operator::{ExecNode, Operator, Row, RowInput, open};
+use super::apply::{leading_left_columns, left_rows_for};
+use super::operator::{BATCH_ROWS, ExecNode, Operator, Row, RowInput, open};
 use crate::hash_table::{KeyBatch, KeyTable};
+use crate::vectorized_plan::BatchOutput;
 use matcher::{JoinMatcher, join_key};
 use sort_merge::SortMergeJoin;
+use vectorized::VectorizedHashJoin;
+
+/// The estimated number of rows on either side from which a hash join is vectorized.
+const VECTORIZED_ROWS_MIN: f64 = 1_024.0;
 
 /// The probe (left) input of a join, consumed one row at a time.
 struct ProbeInput<'p> {
+    plan: &'p Physical,
     operator: ExecNode<'p>,
     pending: VecDeque<Row>,
+    /// The estimated number of joined rows.
+    joined_rows: f64,
+    /// Whether the join's consumer is expected to stop early.
+    may_stop: bool,
 }
 
 impl<'p> ProbeInput<'p> {
-    fn new(plan: &'p Physical) -> ProbeInput<'p> {
-        ProbeInput { operator: open(plan), pending: VecDeque::new() }
+    fn new(plan: &'p Physical, joined_rows: f64) -> ProbeInput<'p> {
+        let (operator, pending) = (open(plan), VecDeque::new());
+        ProbeInput { plan, operator, pending, joined_rows, may_stop: false }
+    }
+
+    /// Returns whether the rows that `matcher` has joined should be returned before another batch
+    /// is read, because they may be enough for the consumer.
+    fn should_pause(&self, matcher: &JoinMatcher<'_>) -> bool {
+        self.may_stop
+            && self.pending.is_empty()
+            && matcher.current.is_none()
+            && !matcher.ready.is_empty()
+    }
+
+    /// Tells the left input that the consumer will probably stop after `count` joined rows.
+    fn start_small(&mut self, count: usize) {
+        self.may_stop |= count < BATCH_ROWS;
+        self.operator.start_small(left_rows_for(count, self.plan, self.joined_rows));
     }
 
     /// Passes the next left input row to `matcher`, unless it is still joining the previous one.
@@ -67,7 +94,11 @@ impl<'p> ProbeInput<'p> {
         // A full join emits unmatched right rows last, so skipping left rows would change its
         // result.
         let columns = if matcher.kind == JoinKind::Full { &[] } else { columns };
-        self.operator.push_top_n(leading_left_columns(columns, matcher.left_width), wanted)
+        let columns = leading_left_columns(columns, matcher.left_width);
+        let wanted = left_rows_for(wanted, self.plan, self.joined_rows);
+        let usable = self.operator.push_top_n(columns, wanted);
+        self.may_stop |= usable > 0;
+        usable
     }
 
     fn row(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Row>>> {
@@ -81,7 +112,8 @@ impl<'p> ProbeInput<'p> {
     }
 }
 
-/// The row-at-a-time hash join operator, for joins with equality keys.
+/// The operator for joins with equality keys. It joins one row at a time, unless its inputs are
+/// large and all its rows are needed.
 pub struct HashJoinExec<'p> {
     plan: &'p HashJoin,
     left: ProbeInput<'p>,
@@ -109,6 +141,9 @@ pub struct HashJoinExec<'p> {
     to_spill: VecDeque<Row>,
     /// Whether the left input is exhausted. Only tracked for the sort-merge fallback.
     left_done: bool,
+    is_started: bool,
+    /// The join that runs in place of this one, and the positions of all its columns.
+    vectorized: Option<Box<(VectorizedHashJoin<'p>, Vec<ColumnIndex>)>>,
 }
 
 /// The indexes of the build rows that share a key.
@@ -137,7 +172,7 @@ impl<'p> HashJoinExec<'p> {
     pub fn new(plan: &'p HashJoin) -> HashJoinExec<'p> {
         let condition = plan.condition.as_ref();
         HashJoinExec {
-            left: ProbeInput::new(&plan.left),
+            left: ProbeInput::new(&plan.left, plan.rows),
             right: Some(RowInput::new(open(&plan.right))),
             table: KeyTable::default(),
             rows: Vec::new(),
@@ -150,8 +185,24 @@ impl<'p> HashJoinExec<'p> {
             sort_merge: None,
             to_spill: VecDeque::new(),
             left_done: false,
+            is_started: false,
+            vectorized: None,
             plan,
         }
+    }
+
+    /// Opens the vectorized form of the join, if there is one and it pays.
+    fn vectorize(&self) -> Option<(VectorizedHashJoin<'p>, Vec<ColumnIndex>)> {
+        let HashJoin { left, right, left_width, right_width, .. } = self.plan;
+        let is_large =
+            [left, right].iter().any(|side| side.estimated_rows() >= VECTORIZED_ROWS_MIN);
+        if self.left.may_stop
+            || !is_large && !basalt_runtime::buggify!("exec: a small join is vectorized")
+        {
+            return None;
+        }
+        let width = ColumnIndex::try_from(left_width + right_width).ok()?;
+        Some((VectorizedHashJoin::open(self.plan)?, (0..width).collect()))
     }
 
     fn build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
@@ -235,7 +286,7 @@ impl HashJoinExec<'_> {
 impl HashJoinExec<'_> {
     /// Joins rows until an output batch is ready or the left input is exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        while self.matcher.has_capacity() {
+        while self.matcher.has_capacity() && !self.left.should_pause(&self.matcher) {
             if !ready!(self.left.feed(&mut self.matcher, context))? {
                 self.matcher.finish();
                 break;
@@ -256,16 +307,39 @@ impl HashJoinExec<'_> {
 
 impl Operator for HashJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if !std::mem::replace(&mut self.is_started, true) && context.hosted.is_none() {
+            self.vectorized = self.vectorize().map(Box::new);
+        }
+        while let Some((join, columns)) = self.vectorized.as_deref_mut() {
+            let joined = join.next_with(columns, context, |batch, _| batch.to_rows(columns.len()));
+            match ready!(joined)? {
+                None => return Poll::Ready(Ok(None)),
+                Some(BatchOutput::Batch(rows) | BatchOutput::Rows(rows)) if !rows.is_empty() => {
+                    return Poll::Ready(Ok(Some(rows)));
+                }
+                Some(_) => {}
+            }
+        }
         ready!(self.build(context))?;
         if let Some(sort_merge) = &mut self.sort_merge {
             return Self::next_sort_merge(sort_merge, &mut self.left, &mut self.left_done, context);
+        }
+        if self.matcher.may_skip_left(context) {
+            return Poll::Ready(Ok(None));
         }
         let joined = ready!(self.fill(context));
         Poll::Ready(self.matcher.take_batch(joined))
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.sort_merge.as_ref().map_or(0, |sort_merge| sort_merge.disk_bytes())
+        match self.vectorized.as_deref() {
+            Some((join, _)) => join.disk_bytes(),
+            None => self.sort_merge.as_ref().map_or(0, |sort_merge| sort_merge.disk_bytes()),
+        }
+    }
+
+    fn start_small(&mut self, count: usize) {
+        self.left.start_small(count);
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
@@ -289,7 +363,7 @@ impl<'p> NestedLoopJoinExec<'p> {
     pub fn new(plan: &'p NestedLoop) -> NestedLoopJoinExec<'p> {
         let condition = plan.condition.as_ref();
         NestedLoopJoinExec {
-            left: ProbeInput::new(&plan.left),
+            left: ProbeInput::new(&plan.left, plan.rows),
             right: Some(RowInput::new(open(&plan.right))),
             matcher: JoinMatcher::new(plan.kind, condition, plan.left_width, plan.right_width),
         }
@@ -306,7 +380,7 @@ impl<'p> NestedLoopJoinExec<'p> {
 impl NestedLoopJoinExec<'_> {
     /// Joins rows until an output batch is ready or the left input is exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        while self.matcher.has_capacity() {
+        while self.matcher.has_capacity() && !self.left.should_pause(&self.matcher) {
             if !ready!(self.left.feed(&mut self.matcher, context))? {
                 self.matcher.finish();
                 break;
@@ -320,8 +394,15 @@ impl NestedLoopJoinExec<'_> {
 impl Operator for NestedLoopJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         ready!(self.build(context))?;
+        if self.matcher.may_skip_left(context) {
+            return Poll::Ready(Ok(None));
+        }
         let joined = ready!(self.fill(context));
         Poll::Ready(self.matcher.take_batch(joined))
+    }
+
+    fn start_small(&mut self, count: usize) {
+        self.left.start_small(count);
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {

@@ -125,8 +125,8 @@ impl TopNScan {
     }
 }
 
-/// The minimum size of the first batch of a scan that may stop early.
-const FIRST_STEP_ROWS_MIN: usize = 16;
+/// The minimum size of a batch that costs a round trip, or whose rows others may have locked.
+const COSTLY_STEP_ROWS_MIN: usize = 16;
 
 /// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
 /// paths.
@@ -335,6 +335,9 @@ impl<'p> TableScanExec<'p> {
                 if position.after.is_none() && is_unordered && position.claim_mode.is_none() {
                     position.index_use = crate::IndexUse::Optional;
                 }
+                if context.reader.is_remote() || position.claim_mode.is_some() {
+                    self.step_rows = self.step_rows.max(COSTLY_STEP_ROWS_MIN);
+                }
                 let limit = context.slice.batch_rows().min(self.step_rows);
                 self.step_rows = limit * 2;
                 position.is_paged = self.plan.is_paged && self.top_n.is_some();
@@ -404,7 +407,7 @@ impl Operator for TableScanExec<'_> {
     }
 
     fn start_small(&mut self, count: usize) {
-        self.step_rows = count.clamp(FIRST_STEP_ROWS_MIN, BATCH_ROWS);
+        self.step_rows = count.clamp(1, BATCH_ROWS);
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {

@@ -1,15 +1,15 @@
-//! Vectorized execution of plan subtrees: table scans, motions, and hash joins of such subtrees.
+//! Vectorized execution of plan subtrees: table scans, motions and hash joins.
 
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
-use basalt_expr::{EvalContext, Expr};
-use basalt_plan::Physical;
+use basalt_expr::EvalContext;
+use basalt_plan::{Physical, plain_columns};
 use basalt_types::SqlType;
 use basalt_types::schema::ColumnIndex;
 
 use super::ExecContext;
-use super::operator::{Operator, Row};
+use super::operator::{ExecNode, Operator, Row, open};
 use super::scan::TableScanExec;
 use crate::exchange::ReceiveExec;
 use crate::join::vectorized::VectorizedHashJoin;
@@ -47,6 +47,8 @@ enum BatchSource<'p> {
     Table(Box<TableScanExec<'p>>),
     /// The rows of a motion, which the consumer converts to columns if it needs them.
     Motion(ReceiveExec<'p>),
+    /// The rows of an operator that has no vectorized form, as the input of a join.
+    Rows(ExecNode<'p>),
     /// A hash join, and the positions of the joined row's columns to output.
     Join(Box<VectorizedHashJoin<'p>>, Vec<ColumnIndex>),
 }
@@ -71,13 +73,8 @@ impl<'p> BatchInput<'p> {
                 (BatchSource::Join(Box::new(join), columns.collect::<Option<_>>()?), types)
             }
             Physical::Project { input, exprs } => {
-                let mut input = BatchInput::open(input)?;
+                let (positions, mut input) = (plain_columns(exprs)?, BatchInput::open(input)?);
                 let BatchSource::Join(_, columns) = &mut input.source else { return None };
-                let column = |expr: &Expr| match expr {
-                    Expr::Column { index, .. } => Some(*index),
-                    _ => None,
-                };
-                let positions: Vec<usize> = exprs.iter().map(column).collect::<Option<_>>()?;
                 *columns = positions.iter().map(|at| columns[*at]).collect();
                 input.types = positions.iter().map(|at| input.types[*at]).collect();
                 input.plans.push(plan);
@@ -86,6 +83,16 @@ impl<'p> BatchInput<'p> {
             _ => return None,
         };
         Some(BatchInput { source, types, plans: vec![plan], started: false })
+    }
+
+    /// Opens the input of a join, which may also be executed row by row. Returns `None` if the
+    /// types of its columns are unknown.
+    pub fn open_any(plan: &'p Physical) -> Option<BatchInput<'p>> {
+        let types = plan.output_types()?;
+        BatchInput::open(plan).or_else(|| {
+            let source = BatchSource::Rows(open(plan));
+            Some(BatchInput { source, types, plans: Vec::new(), started: false })
+        })
     }
 
     /// Returns the types of the output columns.
@@ -116,6 +123,8 @@ impl<'p> BatchInput<'p> {
             BatchSource::Motion(receive) => {
                 receive.next(context).map_ok(|rows| rows.map(BatchOutput::Rows))
             }
+            BatchSource::Rows(node) =>
+                node.next(context).map_ok(|rows| rows.map(BatchOutput::Rows)),
             BatchSource::Join(join, columns) => join.next_with(columns, context, consume),
         })?;
         if let Some(BatchOutput::Rows(rows)) = &output {

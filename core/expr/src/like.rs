@@ -13,6 +13,9 @@
 //! A literal segment is found in linear time. A segment with `_` is tried at every position, which
 //! costs up to text length × segment length and is charged to the [`StepBudget`].
 
+use std::borrow::Borrow;
+use std::cell::OnceCell;
+
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use crate::step_budget::StepBudget;
@@ -58,18 +61,51 @@ pub fn matches(
     escape: Option<char>,
     budget: &StepBudget,
 ) -> SqlResult<bool> {
-    let (mut segment, mut more) = Segment::split_first(pattern, escape);
-    let Some(mut rest) = segment.strip_prefix(text) else { return Ok(false) };
-    while let Some(pattern) = more {
-        (segment, more) = Segment::split_first(pattern, escape);
-        if more.is_none() && !segment.dangling {
+    match_segments(text, segments(pattern, escape), budget)
+}
+
+/// A pattern that is parsed once, to match many texts.
+pub struct LikePattern(Vec<Segment>);
+
+impl LikePattern {
+    pub fn new(pattern: &str, escape: Option<char>) -> LikePattern {
+        LikePattern(segments(pattern, escape).collect())
+    }
+
+    /// Returns whether `text` matches the pattern. Fails as [`matches()`] does.
+    pub fn matches(&self, text: &str, budget: &StepBudget) -> SqlResult<bool> {
+        match_segments(text, self.0.iter(), budget)
+    }
+}
+
+/// Parses the segments of `pattern` on demand. There is at least one.
+fn segments(pattern: &str, escape: Option<char>) -> impl Iterator<Item = Segment> {
+    let mut rest = Some(pattern);
+    std::iter::from_fn(move || {
+        let (segment, more) = Segment::split_first(rest?, escape);
+        rest = more;
+        Some(Segment { is_last: more.is_none(), ..segment })
+    })
+}
+
+fn match_segments(
+    text: &str,
+    mut segments: impl Iterator<Item = impl Borrow<Segment>>,
+    budget: &StepBudget,
+) -> SqlResult<bool> {
+    let first = segments.next().expect("a pattern has a segment");
+    let Some(mut rest) = first.borrow().strip_prefix(text) else { return Ok(false) };
+    let mut dangling = first.borrow().dangling;
+    for segment in segments {
+        let segment: &Segment = segment.borrow();
+        if segment.is_last && !segment.dangling {
             return Ok(segment.is_suffix_of(rest));
         }
         let Some(after) = segment.find(rest, budget)? else { return Ok(false) };
-        rest = after;
+        (rest, dangling) = (after, segment.dangling);
     }
     // The last segment has matched, so no text may remain.
-    match (segment.dangling, rest.is_empty()) {
+    match (dangling, rest.is_empty()) {
         (true, false) => Err(dangling_escape()),
         (dangling, nothing_left) => Ok(nothing_left && !dangling),
     }
@@ -82,6 +118,9 @@ struct Segment {
     chars: Vec<Option<char>>,
     /// Whether the segment ends with an escape character that has nothing to escape.
     dangling: bool,
+    is_last: bool,
+    /// The characters as a string, or `None` if one is `_`.
+    literal: OnceCell<Option<String>>,
 }
 
 impl Segment {
@@ -122,9 +161,8 @@ impl Segment {
 
     /// Returns the text after the leftmost match of the segment, or `None` if there is no match.
     fn find<'t>(&self, text: &'t str, budget: &StepBudget) -> SqlResult<Option<&'t str>> {
-        let plain: Option<String> = self.chars.iter().copied().collect();
-        if let Some(plain) = plain {
-            return Ok(text.find(&plain).map(|at| &text[at + plain.len()..]));
+        if let Some(plain) = self.literal.get_or_init(|| self.chars.iter().copied().collect()) {
+            return Ok(text.find(plain).map(|at| &text[at + plain.len()..]));
         }
         let mut from = text.chars();
         loop {

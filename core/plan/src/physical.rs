@@ -521,6 +521,19 @@ impl Physical {
         }
     }
 
+    /// Returns the estimated number of rows of this node, or of the nearest one below that has an
+    /// estimate. Returns 0 if none does, as in a fragment that was received from its coordinator.
+    pub fn estimated_rows(&self) -> f64 {
+        match self {
+            Physical::Scan(scan) => scan.estimate.rows,
+            Physical::HashJoin(HashJoin { rows, .. })
+            | Physical::NestedLoop(NestedLoop { rows, .. })
+            | Physical::DependentJoin(DependentJoin { rows, .. })
+            | Physical::Aggregate(HashAggregate { rows, .. }) => *rows,
+            _ => self.inputs().into_iter().map(Physical::estimated_rows).sum(),
+        }
+    }
+
     /// Returns the types of the output columns, or `None` for a node that does not record them.
     pub fn output_types(&self) -> Option<Vec<SqlType>> {
         match self {
@@ -530,6 +543,7 @@ impl Physical {
             Physical::Receive(receive) => receive.types.clone(),
             Physical::Project { exprs, .. } => Some(exprs.iter().map(Expr::ty).collect()),
             Physical::HashJoin(HashJoin { kind, left, right, .. })
+            | Physical::NestedLoop(NestedLoop { kind, left, right, .. })
             | Physical::DependentJoin(DependentJoin { kind, left, right, .. }) => {
                 let right = if kind.is_left_only() { Vec::new() } else { right.output_types()? };
                 Some([left.output_types()?, right].concat())

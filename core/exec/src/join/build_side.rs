@@ -216,7 +216,20 @@ impl BuildTable {
             }
         };
         next.iter_mut().zip(has_key).filter(|(_, has)| !has).for_each(|(next, _)| *next = NO_LINK);
+        if matches!(self.slots, Slots::Hashed { .. }) {
+            next.iter_mut().zip(&keys).for_each(|(link, key)| self.skip_collisions(link, *key));
+        }
         Ok(Probe { keys, next, row: 0, has_match: false })
+    }
+
+    /// Moves `link` past the first few rows of its chain whose keys differ from `key`.
+    fn skip_collisions(&self, link: &mut u32, key: i64) {
+        for _ in 0..COLLISIONS_SKIPPED_MAX {
+            match link.checked_sub(1) {
+                Some(row) if self.keys[row as usize] != key => *link = self.next[row as usize],
+                _ => return,
+            }
+        }
     }
 
     /// Continues `probe` by testing up to `limit` candidate right rows, and returns the (left,
@@ -251,6 +264,19 @@ impl BuildTable {
 }
 
 impl Probe {
+    /// Removes the left rows that certainly have no match, and returns the positions of the others.
+    /// Does nothing and returns `None` if most rows would remain.
+    pub fn drop_unmatched(&mut self) -> Option<Vec<u32>> {
+        let rows = (0..).zip(&self.next).filter(|(_, link)| **link != NO_LINK);
+        let rows: Vec<u32> = rows.map(|(row, _)| row).collect();
+        if rows.len() > self.next.len() / 2 {
+            return None;
+        }
+        self.keys = rows.iter().map(|row| self.keys[*row as usize]).collect();
+        self.next.retain(|link| *link != NO_LINK);
+        Some(rows)
+    }
+
     /// Returns whether all left rows have been probed.
     pub fn is_done(&self) -> bool {
         self.row == self.next.len()
@@ -259,6 +285,10 @@ impl Probe {
 
 /// The overhead in bytes per build row, in addition to its columns.
 const ROW_BYTES: usize = size_of::<i64>() + size_of::<bool>() + size_of::<u32>();
+
+/// The number of hash collisions that the lookup of a key skips. Longer chains are searched in time
+/// slices.
+const COLLISIONS_SKIPPED_MAX: usize = 4;
 
 /// Direct addressing is used if the key range needs at most this many slots per row.
 const SLOTS_PER_ROW_MAX: usize = 4;

@@ -72,6 +72,14 @@ impl<'p> JoinMatcher<'p> {
         Ok(())
     }
 
+    /// Returns whether the left input need not be read, given all right rows.
+    pub fn may_skip_left(&self, context: &ExecContext<'_>) -> bool {
+        self.right.is_empty()
+            && matches!(self.kind, JoinKind::Inner | JoinKind::Semi)
+            // The dry run that routes a statement has no rows, but must reach all its scans.
+            && !context.reader.spans_replica_sets()
+    }
+
     /// Makes `row` the current left row.
     pub fn begin(&mut self, row: Row) {
         self.ready_bytes += row_bytes(&row);

@@ -135,8 +135,7 @@ impl KeyedBatch {
 }
 
 impl<'p> VectorizedHashJoin<'p> {
-    /// Opens a vectorized join. Returns `None` if the join or an input requires row-at-a-time
-    /// execution.
+    /// Opens a vectorized join. Returns `None` if the join requires row-at-a-time execution.
     pub fn open(plan: &'p HashJoin) -> Option<VectorizedHashJoin<'p>> {
         let condition = plan.condition.as_ref();
         let is_supported = match plan.kind {
@@ -148,7 +147,7 @@ impl<'p> VectorizedHashJoin<'p> {
         if !is_supported || !keys.all(vectorized::cannot_fail) {
             return None;
         }
-        let (left, right) = (BatchInput::open(&plan.left)?, BatchInput::open(&plan.right)?);
+        let (left, right) = (BatchInput::open_any(&plan.left)?, BatchInput::open_any(&plan.right)?);
         Some(VectorizedHashJoin {
             plan,
             stage: Stage::Collect,
@@ -185,6 +184,9 @@ impl<'p> VectorizedHashJoin<'p> {
         if self.fallback.is_some() {
             let rows = ready!(self.next_sort_merge(columns, context))?;
             return Poll::Ready(Ok(rows.map(BatchOutput::Rows)));
+        }
+        if self.table.len() == 0 && self.plan.kind == JoinKind::Inner {
+            return Poll::Ready(Ok(None));
         }
         if self.pending_pairs.is_none() {
             let Some(pairs) = ready!(self.next_pairs(context))? else {
@@ -305,16 +307,39 @@ impl<'p> VectorizedHashJoin<'p> {
                     return Poll::Ready(Ok(Some(pairs)));
                 }
             }
-            match ready!(KeyedBatch::next(&mut self.left, &self.plan.left_keys, context))? {
-                Some(side) => {
-                    let longest = side.longest_bytes() + self.table.longest_bytes();
-                    self.pairs_max = (BATCH_BYTES / longest.max(1)).max(1);
-                    self.probe = self.table.probe(&side.keys)?;
-                    self.batch = side.columns;
-                }
-                None => return Poll::Ready(Ok(None)),
-            }
+            let Some((side, probe)) = ready!(self.next_probe(context))? else {
+                return Poll::Ready(Ok(None));
+            };
+            let longest = side.longest_bytes() + self.table.longest_bytes();
+            self.pairs_max = (BATCH_BYTES / longest.max(1)).max(1);
+            (self.batch, self.probe) = (side.columns, probe);
         }
+    }
+
+    /// Reads the next left batch and looks up its keys. Returns `None` at the end. An inner join
+    /// decodes the other columns only of the rows that can have a match.
+    fn next_probe(
+        &mut self,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<Option<(KeyedBatch, Probe)>>> {
+        let (table, plan, types) = (&self.table, self.plan, self.left.types().to_vec());
+        let found = self.left.next_with(context, |batch, eval| {
+            let keys = plan.left_keys.iter().map(|key| vectorized::eval(key, batch, eval));
+            let mut probe = table.probe(&keys.collect::<SqlResult<Vec<_>>>()?)?;
+            let candidates = (plan.kind == JoinKind::Inner).then(|| probe.drop_unmatched());
+            let candidates = candidates.flatten().map(|rows| batch.take(&rows));
+            let batch = candidates.as_ref().unwrap_or(batch);
+            Ok((KeyedBatch::from_batch(batch, &types, &[], eval)?, probe))
+        });
+        Poll::Ready(Ok(match ready!(found)? {
+            None => None,
+            Some(BatchOutput::Batch(probed)) => Some(probed),
+            Some(BatchOutput::Rows(rows)) => {
+                let side = KeyedBatch::from_rows(rows, &types, &plan.left_keys, &context.eval)?;
+                let probe = table.probe(&side.keys)?;
+                Some((side, probe))
+            }
+        }))
     }
 
     fn joined(&self, pairs: RowPairs) -> Batch<'_> {

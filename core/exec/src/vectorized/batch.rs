@@ -221,6 +221,21 @@ impl<'a> Batch<'a> {
         Batch { rows, columns: self.columns, decoded: RefCell::new(decoded.collect()) }
     }
 
+    /// Returns a batch of the rows at the given positions. Its columns are decoded again.
+    pub fn take(&self, positions: &[u32]) -> Batch<'a> {
+        fn pick<T: Copy>(values: &[T], positions: &[u32]) -> Vec<T> {
+            positions.iter().map(|at| values[*at as usize]).collect()
+        }
+        let rows = match &self.rows {
+            BatchRows::Stored(layout, rows) => BatchRows::Stored(layout, pick(rows, positions)),
+            BatchRows::Joined(JoinedRows { left, right, pairs }) => {
+                let pairs = (pick(&pairs.0, positions), pick(&pairs.1, positions));
+                BatchRows::Joined(JoinedRows { left, right, pairs })
+            }
+        };
+        Batch { rows, columns: self.columns, decoded: RefCell::default() }
+    }
+
     /// Maps a column number in an expression to its position in the underlying rows.
     fn column_position(&self, number: usize) -> usize {
         // An out-of-range number maps to a position that is also out of range.

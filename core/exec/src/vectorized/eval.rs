@@ -10,11 +10,16 @@ use std::rc::Rc;
 use basalt_base::SqlResult;
 use basalt_expr::context::NoRow;
 use basalt_expr::function::Function;
+use basalt_expr::like::LikePattern;
+use basalt_expr::operator::OperatorAction;
+use basalt_expr::step_budget::{COMPARISON_STEPS, SHORT_LIST_MAX};
+use basalt_expr::tree::CaseArm;
 use basalt_expr::{CompareOp, EvalContext, Expr};
+use basalt_types::datetime::DAY_MICROS;
 use basalt_types::{Datum, SqlType, compare};
 
 use super::batch::Batch;
-use super::vector::{DIGITS_LIMIT, Values, Vector, is_integer, is_text, text_at};
+use super::vector::{DIGITS_LIMIT, Values, Vector, filter_values, is_integer, is_text, text_at};
 
 /// Returns the rows of a batch that satisfy `condition`. Each operand of an AND is evaluated only
 /// on the rows that passed the preceding ones.
@@ -106,41 +111,171 @@ fn eval_vectorized(
             let values = values.iter().map(|value| !value).collect();
             Some(Vector::new(SqlType::Bool, Values::Bools(values), input.nulls().to_vec()))
         }
-        // AND and OR must short-circuit, so evaluate all operands only if none can fail.
-        Expr::And(operands) | Expr::Or(operands) if operands.iter().all(cannot_fail) => {
-            if operands.len() > basalt_expr::step_budget::SHORT_LIST_MAX {
-                context.budget.charge((operands.len() * batch.len()) as u64)?;
+        Expr::And(operands) | Expr::Or(operands) => {
+            if operands.len() > SHORT_LIST_MAX {
+                let steps = if operands.iter().all(cannot_fail) { 1 } else { COMPARISON_STEPS };
+                context.budget.charge((operands.len() * batch.len()) as u64 * steps)?;
             }
             eval_and_or(operands, matches!(expr, Expr::Or(_)), batch, context)?
+        }
+        Expr::InList { .. } | Expr::AnyArray { .. } => eval_short_list(expr, batch, context)?,
+        Expr::Like { input, pattern, escape: None, negated, case_insensitive: false } => {
+            match fixed_value(pattern, context) {
+                Some(Datum::Text(pattern)) => {
+                    eval_like(&*eval(input, batch, context)?, &pattern, *negated, context)?
+                }
+                _ => None,
+            }
+        }
+        Expr::Case { operand: None, arms, otherwise, ty } => {
+            Some(eval_case(arms, otherwise.as_deref(), *ty, batch, context)?)
         }
         _ => None,
     };
     Ok(whole.map(Rc::new))
 }
 
-/// Evaluates the AND (`decisive` is false) or OR (`decisive` is true) of `operands` for each row of
-/// `batch`, with three-valued logic. Returns `None` if an operand is not a plain boolean vector, in
-/// which case evaluation must proceed row by row.
+/// Returns the value of `expr` if it is a constant, or a parameter whose subquery has not failed.
+fn fixed_value(expr: &Expr, context: &EvalContext<'_>) -> Option<Datum> {
+    let is_fixed = matches!(expr, Expr::Constant { .. } | Expr::Param { .. });
+    is_fixed.then(|| expr.eval(&NoRow, context).ok())?
+}
+
+/// The state of an AND or an OR for each row of a batch, with three-valued logic.
+struct Connective {
+    /// The value of an operand that decides the result: false for AND, and true for OR.
+    decisive: bool,
+    decided: Vec<bool>,
+    /// Whether any operand was NULL.
+    nulls: Vec<bool>,
+}
+
+impl Connective {
+    fn new(decisive: bool, rows: usize) -> Connective {
+        Connective { decisive, decided: vec![false; rows], nulls: vec![false; rows] }
+    }
+
+    /// Adds an `operand` that has a value for each of `rows`. Returns `None` if it is not a plain
+    /// boolean vector.
+    fn add(&mut self, operand: &Vector, rows: impl Iterator<Item = usize>) -> Option<()> {
+        let Values::Bools(values) = operand.values() else { return None };
+        for (at, (value, row)) in values.iter().zip(rows).enumerate() {
+            let is_null = operand.is_null(at);
+            self.nulls[row] |= is_null;
+            self.decided[row] |= !is_null && *value == self.decisive;
+        }
+        Some(())
+    }
+
+    fn finish(mut self) -> Vector {
+        self.nulls.iter_mut().zip(&self.decided).for_each(|(null, decided)| *null &= !decided);
+        let values = self.decided.iter().map(|decided| *decided == self.decisive).collect();
+        Vector::new(SqlType::Bool, Values::Bools(values), self.nulls)
+    }
+}
+
+/// Evaluates the AND (`decisive` is false) or OR (`decisive` is true) of `operands`. An operand that
+/// can fail is evaluated only for the rows that the earlier ones have left undecided.
 fn eval_and_or(
     operands: &[Expr],
     decisive: bool,
     batch: &Batch<'_>,
     context: &EvalContext<'_>,
 ) -> SqlResult<Option<Vector>> {
-    let mut decided = vec![false; batch.len()];
-    let mut nulls = vec![false; batch.len()];
+    let mut result = Connective::new(decisive, batch.len());
     for operand in operands {
-        let operand = eval(operand, batch, context)?;
-        let Values::Bools(values) = operand.values() else { return Ok(None) };
-        for (row, value) in values.iter().enumerate() {
-            let is_null = operand.is_null(row);
-            nulls[row] |= is_null;
-            decided[row] |= !is_null && *value == decisive;
+        let added = if cannot_fail(operand) || !result.decided.contains(&true) {
+            result.add(&*eval(operand, batch, context)?, 0..batch.len())
+        } else {
+            let rows = (0..).zip(&result.decided).filter(|(_, decided)| !**decided);
+            let rows: Vec<u32> = rows.map(|(row, _)| row).collect();
+            let values = eval(operand, &batch.take(&rows), context)?;
+            result.add(&values, rows.iter().map(|row| *row as usize))
+        };
+        if added.is_none() {
+            return Ok(None);
         }
     }
-    nulls.iter_mut().zip(&decided).for_each(|(null, decided)| *null &= !decided);
-    let values = decided.iter().map(|decided| *decided == decisive).collect();
-    Ok(Some(Vector::new(SqlType::Bool, Values::Bools(values), nulls)))
+    Ok(Some(result.finish()))
+}
+
+/// Evaluates `IN`, `ANY` or `ALL` with one comparison per value. Returns `None` unless the values
+/// are fixed and few.
+fn eval_short_list(
+    expr: &Expr,
+    batch: &Batch<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Option<Vector>> {
+    let (input, op, all, values): (_, _, _, Option<Vec<(SqlType, Datum)>>) = match expr {
+        Expr::InList { input, list, negated } if list.len() <= SHORT_LIST_MAX => {
+            let values = list.iter().map(|value| Some((value.ty(), fixed_value(value, context)?)));
+            let op = if *negated { CompareOp::Ne } else { CompareOp::Eq };
+            (input, op, *negated, values.collect())
+        }
+        Expr::AnyArray { left, op: OperatorAction::Compare(op), array, all } => {
+            let values = match (array.ty().element(), fixed_value(array, context)) {
+                (Some(ty), Some(Datum::Array(values))) if values.len() <= SHORT_LIST_MAX => {
+                    Some(values.iter().map(|value| (ty, value.clone())).collect())
+                }
+                _ => None,
+            };
+            (left, *op, *all, values)
+        }
+        _ => return Ok(None),
+    };
+    let Some(values) = values else { return Ok(None) };
+    let (input, mut result) = (eval(input, batch, context)?, Connective::new(!all, batch.len()));
+    let added = values.iter().try_for_each(|(ty, value)| {
+        let holds = eval_comparison(op, &input, &Vector::repeated(*ty, value, batch.len()))?;
+        result.add(&holds, 0..batch.len())
+    });
+    Ok(added.map(|()| result.finish()))
+}
+
+/// Matches each string of `input` with `pattern`, which is parsed once. Returns `None` if the
+/// strings have no vectorized representation.
+fn eval_like(
+    input: &Vector,
+    pattern: &str,
+    negated: bool,
+    context: &EvalContext<'_>,
+) -> SqlResult<Option<Vector>> {
+    let Values::Texts { text, ends } = input.values() else { return Ok(None) };
+    context.budget.charge((text.len() + ends.len() * pattern.len()) as u64)?;
+    let pattern = LikePattern::new(pattern, Some('\\'));
+    let matches = |row: usize| {
+        Ok(!input.is_null(row)
+            && pattern.matches(text_at(text, ends, row), context.budget)? != negated)
+    };
+    let values = (0..ends.len()).map(matches).collect::<SqlResult<_>>()?;
+    Ok(Some(Vector::new(SqlType::Bool, Values::Bools(values), input.nulls().to_vec())))
+}
+
+/// Evaluates a CASE of type `ty` without an operand. Each condition and each result is evaluated
+/// only for the rows that reach it.
+fn eval_case(
+    arms: &[CaseArm],
+    otherwise: Option<&Expr>,
+    ty: SqlType,
+    batch: &Batch<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Vector> {
+    let mut values = vec![Datum::Null; batch.len()];
+    let mut assign = |rows: &[u32], result: &Expr| -> SqlResult<()> {
+        let results = eval(result, &batch.take(rows), context)?;
+        rows.iter().enumerate().for_each(|(at, row)| values[*row as usize] = results.datum(at));
+        Ok(())
+    };
+    let mut remaining: Vec<u32> = (0..batch.len() as u32).collect();
+    for arm in arms {
+        context.budget.charge(remaining.len() as u64)?;
+        let holds = condition_holds(&arm.when, &batch.take(&remaining), context)?;
+        assign(&filter_values(&remaining, &holds), &arm.then)?;
+        let mut holds = holds.into_iter();
+        remaining.retain(|_| holds.next() != Some(true));
+    }
+    otherwise.map_or(Ok(()), |result| assign(&remaining, result))?;
+    Ok(Vector::from_datums(ty, values))
 }
 
 /// Returns whether evaluating the expression can never raise an error. The test is conservative.
@@ -351,6 +486,15 @@ fn either_null(left: &Vector, right: &Vector) -> Vec<bool> {
 
 /// Compares two vectors elementwise. Returns `None` if their types have no vectorized comparison.
 fn eval_comparison(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
+    match (left.ty(), right.ty()) {
+        (SqlType::Date, SqlType::Timestamp) => {
+            return eval_comparison(op, &midnights(left)?, right);
+        }
+        (SqlType::Timestamp, SqlType::Date) => {
+            return eval_comparison(op, left, &midnights(right)?);
+        }
+        _ => {}
+    }
     let is_comparable = left.ty() == right.ty()
         || is_integer(left.ty()) && is_integer(right.ty())
         || is_text(left.ty()) && is_text(right.ty());
@@ -376,6 +520,13 @@ fn eval_comparison(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vecto
         _ => return None,
     };
     Some(Vector::new(SqlType::Bool, Values::Bools(values), either_null(left, right)))
+}
+
+/// Converts dates to timestamps. Returns `None` if a date is infinite or too large for that.
+fn midnights(dates: &Vector) -> Option<Vector> {
+    let Values::Integers(days) = dates.values() else { return None };
+    let micros = days.iter().map(|days| days.checked_mul(DAY_MICROS)).collect::<Option<_>>()?;
+    Some(Vector::new(SqlType::Timestamp, Values::Integers(micros), dates.nulls().to_vec()))
 }
 
 /// Compares two slices elementwise, with one loop per operator to avoid dispatching per row.

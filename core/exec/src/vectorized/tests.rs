@@ -3,13 +3,15 @@
 use basalt_base::SqlResult;
 use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::STEPS_MAX;
+use basalt_expr::tree::CaseArm;
 use basalt_expr::{CompareOp, Expr, function};
+use basalt_types::datetime::DAY_MICROS;
 use basalt_types::{Datum, Numeric, RowLayout, SqlType};
 use proptest::prelude::*;
 
 use super::*;
 
-const TYPES: [SqlType; 8] = [
+const TYPES: [SqlType; 10] = [
     SqlType::Int4,
     SqlType::Int8,
     SqlType::Float8,
@@ -18,6 +20,8 @@ const TYPES: [SqlType; 8] = [
     SqlType::Text,
     SqlType::Bpchar,
     SqlType::Bool,
+    SqlType::Date,
+    SqlType::Timestamp,
 ];
 
 fn value(ty: SqlType) -> BoxedStrategy<Datum> {
@@ -33,6 +37,11 @@ fn value(ty: SqlType) -> BoxedStrategy<Datum> {
             prop_oneof![4 => (-300..300i64).prop_map(numeric(2)), 1 => any::<i64>().prop_map(numeric(7))].boxed()
         }
         SqlType::Bool => any::<bool>().prop_map(Datum::Bool).boxed(),
+        SqlType::Date => prop_oneof![9 => -1..2, 1 => Just(i32::MAX)].prop_map(Datum::Date).boxed(),
+        SqlType::Timestamp => {
+            let some = prop::sample::select(vec![-1, 0, 1, DAY_MICROS, i64::MAX]);
+            some.prop_map(Datum::Timestamp).boxed()
+        }
         _ => "[ab ]{0,3}".prop_map(Datum::text).boxed(),
     };
     prop_oneof![1 => Just(Datum::Null), 6 => known].boxed()
@@ -77,10 +86,25 @@ fn expr() -> impl Strategy<Value = Expr> {
         (6, 5),
         (7, 7),
         (0, 0),
+        (8, 9),
+        (9, 8),
     ]);
     let leaf = (pairs, ops).prop_map(move |((a, b), op)| same(a, b, op));
+    let list = (0..TYPES.len()).prop_flat_map(move |at| {
+        let constant = value(TYPES[at]).prop_map(move |value| Expr::constant(value, TYPES[at]));
+        (prop::collection::vec(constant, 1..4), any::<bool>()).prop_map(move |(list, negated)| {
+            Expr::InList { input: Box::new(column(at)), list, negated }
+        })
+    });
+    let like = ("[ab%_]{0,4}", 5..7usize, any::<bool>()).prop_map(move |(pattern, at, negated)| {
+        let pattern = Box::new(Expr::constant(Datum::text(pattern), SqlType::Text));
+        let (input, escape, case_insensitive) = (Box::new(column(at)), None, false);
+        Expr::Like { input, pattern, escape, negated, case_insensitive }
+    });
     let condition = prop_oneof![
         leaf,
+        list,
+        like,
         (0..8usize)
             .prop_map(move |at| Expr::IsNull { input: Box::new(column(at)), negated: at % 2 == 0 })
     ];
@@ -92,7 +116,23 @@ fn expr() -> impl Strategy<Value = Expr> {
             inner.prop_map(|input| Expr::Not(Box::new(input))),
         ]
     });
-    prop_oneof![condition, call]
+    // The quotient fails for a zero, unless a condition keeps that row from it.
+    let function = function::named("int4div").next().expect("a function of this name");
+    let quotient = move || Expr::Call { function, args: vec![column(0), column(0)] };
+    let case = (condition.clone(), condition.clone(), any::<bool>());
+    let case = case.prop_map(move |(first, second, has_else)| Expr::Case {
+        operand: None,
+        arms: vec![
+            CaseArm { when: first, then: column(0) },
+            CaseArm { when: second, then: quotient() },
+        ],
+        otherwise: has_else.then(|| Box::new(Expr::constant(Datum::Int4(7), SqlType::Int4))),
+        ty: SqlType::Int4,
+    });
+    let guarded = condition.clone().prop_map(move |guard| {
+        Expr::Or(vec![guard, Expr::IsNull { input: Box::new(quotient()), negated: false }])
+    });
+    prop_oneof![2 => condition, 2 => call, 1 => case, 1 => guarded]
 }
 
 proptest! {
@@ -113,7 +153,7 @@ proptest! {
             let whole = whole.map(|values| (0..rows.len()).map(|row| values.datum(row)).collect::<Vec<_>>());
             // Compare the debug output, so that NaN equals NaN.
             prop_assert_eq!(format!("{whole:?}"), format!("{one_by_one:?}"));
-            if expr.ty() == SqlType::Bool {
+            if expr.ty() == SqlType::Bool && whole.is_ok() {
                 let holds = |row: &&Vec<Datum>| expr.eval_condition(*row, context).unwrap();
                 let expected: Vec<&Vec<Datum>> = rows.iter().filter(holds).collect();
                 let retained = select(&expr, batch, context).unwrap().to_rows(TYPES.len()).unwrap();
