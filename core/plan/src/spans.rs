@@ -373,7 +373,11 @@ impl Key<'_> {
                     || combinations.saturating_mul(count) <= COMBINATIONS_MAX;
                 fits.then_some((count, at, restriction))
             });
-            if let Some((count, at, restriction)) = fixing.min_by_key(|(count, ..)| *count) {
+            // NULL is often far more common than any value.
+            let breadth = |(count, _, restriction): &(usize, usize, Restriction<'_>)| {
+                (*count, matches!(restriction, Restriction::NotDistinct(_)))
+            };
+            if let Some((count, at, restriction)) = fixing.min_by_key(breadth) {
                 combinations = combinations.saturating_mul(count);
                 span.prefix.push(match restriction {
                     Restriction::NotDistinct(value) => KeyValues::NotDistinct(value.clone()),

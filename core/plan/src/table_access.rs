@@ -33,6 +33,8 @@ pub struct TableAccess {
     /// Whether the statement reads [one page](crate::Prepared::with_buckets) of a table, and its
     /// transaction will go on to read the others.
     pub is_page: bool,
+    /// Whether the statement is a query that is expected to need several time slices.
+    pub is_long: bool,
     /// Whether the replica sets that own the target rows execute the statement's DML plan. Only
     /// [`distributed`](crate::Prepared::distributed) sets this.
     pub writes_at_owners: bool,

@@ -254,6 +254,10 @@ fn plan_statement(
         oversized: None,
     };
     let mut prepared = planner.statement(bound, prepared);
+    prepared.access.is_long = matches!(prepared.plan, Plan::Query(_))
+        && prepared.access.relations.writes.is_empty()
+        && !prepared.access.locks_any_rows()
+        && planner.estimator.expects_long_run();
     prepared.basis.0 = planner.estimator.basis(context.user).map(Box::new);
     Ok(prepared)
 }

@@ -73,9 +73,11 @@ pub fn try_run(
     }
 }
 
-/// Returns whether `statement` is expected to wait, so that [`try_attempt`] could not complete it.
+/// Returns whether `statement` is expected to wait or to outlast a time slice, so that the work of
+/// [`try_attempt`] would be lost.
 pub fn needs_fiber(statement: Statement<'_>) -> bool {
-    statement.prepared.access.effects.may_wait || statement.reads_activity()
+    let access = &statement.prepared.access;
+    access.effects.may_wait || access.is_long || statement.reads_activity()
 }
 
 /// Tries to complete a new `attempt` within the current turn, as [`try_run`] does.

@@ -18,6 +18,7 @@ const SCHEMA: &str = "
     ) distributed by (orders);
     create index on customer (region);
     create index on customer (name);
+    create index on customer (upper(email));
     create index on orders (status);
     create index on orders (customer, created);
     create index on orders (created);
@@ -211,6 +212,47 @@ fn large_offset_stops_an_ordered_scan() {
         session.examine("select id from t order by id desc offset 17000 limit 2");
     assert_eq!(result, "id\n282999\n282998\nSELECT 2");
     assert!(examined < 20_000, "{examined} rows");
+}
+
+#[test]
+fn long_query_reads_its_rows_once() {
+    let mut session = shop(1);
+    session.expect("analyze", "ANALYZE");
+    let (_, examined) = session.examine("select count(*) from orders where created > 100");
+    // The 2,400 rows are in about 1,700 buckets, and a discarded time slice would add 2,048.
+    assert!(examined < 4_500, "{examined} rows and buckets");
+}
+
+#[test]
+fn anti_join_without_an_index_scans_its_inner_table_once() {
+    let mut session = shop(1);
+    session.expect("analyze", "ANALYZE");
+    let query = "select count(*) from customer c where id between 1 and 20
+        and not exists (select from item i where i.quantity = c.id)";
+    let (_, examined) = session.examine(query);
+    assert!(examined < 10_000, "{examined} rows and buckets");
+}
+
+#[test]
+fn join_with_no_rows_on_one_side_does_not_read_the_other() {
+    let query = "select from orders o join customer c on c.region = o.total where c.email = 'none'";
+    assert!(shop(1).examine(query).1 < 10);
+}
+
+#[test]
+fn scans_of_tables_and_indexes_are_counted_on_all_replica_sets() {
+    let mut session = Session::in_world(replica_sets(2));
+    session.expect("create table t (id int primary key, v int, w int)", "CREATE TABLE");
+    session.expect("create index used on t (v); create index unused on t (w)", "CREATE INDEX");
+    session.expect("insert into t select g, g, g from generate_series(1, 500) g", "INSERT 0 500");
+    session.expect("select sum(id) from t", "125250");
+    session.expect("select sum(id) from t where v between 1 and 10", "55");
+    let table = "select seq_scan > 0, seq_tup_read >= 500, idx_scan > 0 from pg_stat_user_tables
+        where relname = 't'";
+    session.expect(table, "t | t | t\nSELECT 1");
+    let indexes = "select indexrelname, idx_scan > 0, idx_tup_read from pg_stat_user_indexes
+        where indexrelname like '%used' order by 1";
+    session.expect(indexes, "unused | f | 0\nused | t | 10\n");
 }
 
 #[test]

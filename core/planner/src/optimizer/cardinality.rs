@@ -26,6 +26,8 @@ const WORKING_TABLE_ROWS: f64 = 10.0;
 const SET_ROWS: f64 = 10.0;
 /// The largest number of guards on estimates that each execution of a statement evaluates.
 const GUARDS_MAX: usize = 8;
+/// The cost from which a query is unlikely to finish in one time slice.
+const LONG_RUN_COST: f64 = 4_000.0;
 
 /// The estimator of one statement.
 pub struct Estimator<'a> {
@@ -37,6 +39,8 @@ pub struct Estimator<'a> {
     guards: RefCell<Vec<Guard>>,
     /// Whether any decision has depended on an estimate.
     has_choice: Cell<bool>,
+    /// The total cost of the plans so far.
+    cost: Cell<f64>,
 }
 
 impl<'a> Estimator<'a> {
@@ -48,12 +52,24 @@ impl<'a> Estimator<'a> {
             null_guards: RefCell::default(),
             guards: RefCell::default(),
             has_choice: Cell::new(false),
+            cost: Cell::new(0.0),
         }
     }
 
     /// Records that the plan could be different with other estimates.
     pub fn record_choice(&self) {
         self.has_choice.set(true);
+    }
+
+    /// Records the `cost` of one of the statement's plans.
+    pub fn record_cost(&self, cost: f64) {
+        self.cost.update(|total| total + cost);
+    }
+
+    /// Returns whether the plans so far are expected to read many rows of a large table.
+    pub fn expects_long_run(&self) -> bool {
+        self.cost.get() >= LONG_RUN_COST
+            && self.profiles.borrow().values().any(|profile| profile.rows > SMALL_TABLE_ROWS)
     }
 
     /// Returns the basis of the plans so far, which are for `user`, or `None` if there was no
@@ -324,15 +340,38 @@ impl<'a> Estimator<'a> {
         self.selectivity(&others, column) / values
     }
 
-    /// Returns the profile of an output column in its source table, ignoring filters.
+    /// Returns `column`, the profile of the table column `at`, with only as many distinct values as
+    /// a scan's `conditions` on it allow. A restriction on both sides of a join would otherwise
+    /// count twice.
+    fn restricted(&self, column: ColumnProfile, at: usize, conditions: &[Expr]) -> ColumnProfile {
+        let (mut distinct, mut bounds) = (column.distinct, Vec::new());
+        for condition in conditions {
+            match Restriction::of(condition).filter(|(restricted, _)| *restricted == at) {
+                Some((_, Restriction::Compare(CompareOp::Eq, _))) => distinct = 1.0,
+                Some((_, Restriction::Compare(..))) => bounds.push(condition.clone()),
+                Some((_, Restriction::List(values))) => {
+                    distinct = distinct.min(self.catalog.known_values().list_length(values));
+                }
+                _ => {}
+            }
+        }
+        let in_range = column.distinct * self.selectivity(&bounds, &|_| column.clone());
+        ColumnProfile { distinct: distinct.min(in_range).max(1.0), ..column }
+    }
+
+    /// Returns the profile of an output column in its source table, ignoring the conditions on
+    /// other columns.
     pub fn column(&self, plan: &Logical, at: usize) -> ColumnProfile {
         let of_expr = |input: &Logical, expr: &Expr| match expr {
             Expr::Column { index, .. } => self.column(input, *index),
             _ => ColumnProfile::UNKNOWN,
         };
         match plan {
-            Logical::Scan(Scan { relation: Relation::Table(table), columns, .. }) => {
-                self.table_profile(table).column(table, columns[at])
+            Logical::Scan(Scan {
+                relation: Relation::Table(table), columns, conditions, ..
+            }) => {
+                let column = self.table_profile(table).column(table, columns[at]);
+                self.restricted(column, columns[at], conditions)
             }
             Logical::Filter { input, .. }
             | Logical::Window { input, .. }

@@ -6,9 +6,9 @@
 //!   └── Scan c                        └── Scan c  w = $1
 //! ```
 //!
-//! A *restriction* limits a column to one value or to a list of values, which may be constants or
-//! parameters. A copy lets the other scan use a key, and above all confines it to the buckets of those
-//! values. Copies are redundant, so they are added only to table scans and the join keeps its
+//! A *restriction* limits a column to one value, a list of values or a range, given by constants or
+//! parameters. A copy lets the other scan use a key, and above all confines it to the buckets of
+//! those values. Copies are redundant, so they are added only to table scans and the join keeps its
 //! conditions.
 //!
 //! An equality never holds for NULL. It is therefore enough to know that a column is NULL or
@@ -99,8 +99,9 @@ fn restricted_column(condition: &Expr) -> Option<usize> {
     let fits =
         |column: &Expr, value: &Expr| is_fixed(value) && is_key_compatible(column.ty(), value.ty());
     let column: &Expr = match condition {
-        Expr::Compare { op: CompareOp::Eq, left, right } if fits(left, right) => left,
-        Expr::Compare { op: CompareOp::Eq, left, right } if fits(right, left) => right,
+        Expr::Compare { op: CompareOp::Ne, .. } => return None,
+        Expr::Compare { left, right, .. } if fits(left, right) => left,
+        Expr::Compare { left, right, .. } if fits(right, left) => right,
         Expr::InList { input, list, negated: false }
             if list.len() <= LIST_LENGTH_MAX && list.iter().all(|value| fits(input, value)) =>
         {
@@ -222,11 +223,35 @@ fn restrict_scan(scan: &mut Scan, column: usize, restriction: &Expr) -> bool {
             *part = Expr::Column { index, ty, typmod };
         }
     });
-    // A list adds little to another restriction, and nothing is narrower than an equality.
-    let is_equality = |condition: &Expr| matches!(condition, Expr::Compare { .. });
+    let breadth = Breadth::of(&condition);
+    let adds_to = |known: Expr| {
+        let known_breadth = Breadth::of(&known);
+        breadth < known_breadth || known_breadth == Breadth::Range && known != condition
+    };
+    // A range selects no bucket, so it pays only as the bound of a key.
+    let indexed = table.indexes.iter().filter_map(|index| index.declared_columns().first());
+    let mut leading = indexed.map(|key| key.column).chain(table.primary_key.first().copied());
     let is_new = restricted_column(&condition) == Some(index)
-        && restrictions_among(&scan.conditions, index)
-            .all(|known| is_equality(&condition) && !is_equality(&known));
+        && (breadth != Breadth::Range || leading.any(|key| usize::from(key) == index))
+        && restrictions_among(&scan.conditions, index).all(adds_to);
     scan.conditions.extend(is_new.then_some(condition));
     is_new
+}
+
+/// The kinds of restrictions, narrowest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Breadth {
+    Value,
+    List,
+    Range,
+}
+
+impl Breadth {
+    fn of(restriction: &Expr) -> Breadth {
+        match restriction {
+            Expr::Compare { op: CompareOp::Eq, .. } => Breadth::Value,
+            Expr::Compare { .. } => Breadth::Range,
+            _ => Breadth::List,
+        }
+    }
 }

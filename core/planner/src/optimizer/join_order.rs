@@ -20,9 +20,10 @@ use basalt_plan::cost::{self, Estimate};
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::selectivity::ColumnProfile;
 use basalt_plan::{Logical, is_hashable, plain_columns};
+use basalt_types::SqlType;
 
 use super::cardinality::joined_rows;
-use super::lookup::{Lookup, plan_lookup};
+use super::lookup::{Lookup, plan_lookup, push_to_scans};
 use super::search::{Goal, Planned, Search, renumber};
 
 const EXHAUSTIVE_INPUTS_MAX: usize = 10;
@@ -211,9 +212,22 @@ impl Graph {
         expr.columns().fold(0, |set, column| set | 1 << self.owners[column])
     }
 
+    /// Returns the columns that all joined rows satisfy an equality on, and that are therefore not
+    /// NULL.
+    fn equated_columns(&self) -> Vec<usize> {
+        let operands = self.conditions.iter().filter_map(|condition| match &condition.expr {
+            Expr::Compare { op: CompareOp::Eq, left, right } if condition.join_of.is_none() => {
+                Some([left.column_position(), right.column_position()])
+            }
+            _ => None,
+        });
+        operands.flatten().flatten().collect()
+    }
+
     /// Plans each input for all rows, and for `goal` if it can drive the join. Returns the
     /// estimates.
     fn plan_inputs(&mut self, search: &Search<'_>, goal: Option<Goal>) -> Vec<Leaf> {
+        let join_keys = self.equated_columns();
         let plan_input = |input: &mut Input| {
             let own = input.first..input.first + input.plan.width();
             let mut plan = input.plan.clone();
@@ -228,8 +242,14 @@ impl Graph {
                     && matches!(input.role, Role::Inner)
                     && search.may_try_again(&input.plan)
             });
-            let driving =
-                goal.map(|goal| search.plan(input.chosen[1].insert(input.plan.clone()), &goal));
+            let driving = goal.map(|goal| {
+                // A scan in the order of a join key could start with NULLs, which match nothing.
+                let key =
+                    goal.order.first().filter(|(at, _)| join_keys.contains(&(own.start + at)));
+                let plan = key.and_then(|(at, _)| without_nulls(&input.plan, *at));
+                let plan = plan.unwrap_or_else(|| input.plan.clone());
+                search.plan(input.chosen[1].insert(plan), &goal)
+            });
             Leaf { all, driving: driving.filter(|of| of.is_ordered).map(|of| of.estimate) }
         };
         self.inputs.iter_mut().map(plan_input).collect()
@@ -299,6 +319,19 @@ impl Graph {
     fn selectivity(&self, conditions: &[usize]) -> f64 {
         conditions.iter().map(|at| self.conditions[*at].selectivity).product()
     }
+}
+
+/// Returns `plan` without the rows that are NULL in `column`, or `None` if its scans cannot omit
+/// them.
+fn without_nulls(plan: &Logical, column: usize) -> Option<Logical> {
+    let (mut plan, ty) = (plan.clone(), plan.types()[column]);
+    // `IS NOT NULL` would also reject a row value with a NULL field.
+    let is_row = matches!(ty, SqlType::Composite(_) | SqlType::Record);
+    if is_row || plan.is_volatile() || plan.strongest_lock().is_some() {
+        return None;
+    }
+    let not_null = Expr::IsNull { input: Box::new(Expr::column(column, ty)), negated: true };
+    push_to_scans(&mut plan, &not_null).then_some(plan)
 }
 
 /// Returns the right columns of a join whose conditions `on` all equate one with an expression over
@@ -542,7 +575,8 @@ impl Enumerator<'_> {
             self.lookups
                 .insert(key.clone(), plan_lookup(self.search, &input.plan, input.first, &on));
         }
-        self.lookups[&key].as_ref().map(|lookup| lookup.cost)
+        let lookup = self.lookups[&key].as_ref()?;
+        Some(if step.kind.is_left_only() { lookup.first_match_cost } else { lookup.cost })
     }
 }
 

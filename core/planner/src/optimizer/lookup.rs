@@ -33,6 +33,8 @@ pub struct Lookup {
     pub is_enforced: Vec<bool>,
     /// The cost for one outer row.
     pub cost: f64,
+    /// The cost of finding out whether an outer row has any match.
+    pub first_match_cost: f64,
 }
 
 /// Plans the `inner` side of a join for one outer row. Its columns start at position `first` of the
@@ -87,11 +89,35 @@ pub fn plan_lookup(
     if arguments.is_empty() {
         return None;
     }
-    let mut cost = search.plan(&mut plan, &Goal::ALL).estimate.total;
-    if search.estimator.catalog.is_distributed() {
-        cost += remote_cost(&mut plan, inner);
+    let estimate = search.plan(&mut plan, &Goal::ALL).estimate;
+    let is_distributed = search.estimator.catalog.is_distributed();
+    let cost = estimate.total + if is_distributed { remote_cost(&mut plan, inner) } else { 0.0 };
+    // A remote lookup fetches a whole page, and a condition of the join may reject any row.
+    let stops_early =
+        !is_distributed && !is_enforced.contains(&false) && seeks_by_key(&plan, &arguments);
+    let first_match_cost = if stops_early { estimate.limited(1.0).total } else { cost };
+    Some(Lookup { plan, arguments, is_enforced, cost, first_match_cost })
+}
+
+/// Returns whether the first scan of `plan` searches a key for one of the `arguments`. Any other
+/// scan has to read all its rows to find that there is no match.
+fn seeks_by_key(plan: &Logical, arguments: &[CorrelatedParam]) -> bool {
+    let scan = match plan {
+        Logical::Scan(scan) => scan,
+        Logical::Project { input, .. } => return seeks_by_key(input, arguments),
+        Logical::Join(join) => {
+            return !join.arguments.is_empty() && seeks_by_key(&join.left, arguments);
+        }
+        _ => return false,
+    };
+    let Relation::Table(table) = &scan.relation else { return false };
+    let conditions = substitute_index_exprs(table, scan.conditions.clone());
+    let path = scan.choice.and_then(|choice| path_through(table, choice.key, &conditions));
+    let mut is_found = false;
+    for at in path.into_iter().flat_map(|path| path.enforced) {
+        conditions[at].walk(&mut |part| is_found |= arguments.iter().any(|of| of.param == *part));
     }
-    Some(Lookup { plan, arguments, is_enforced, cost })
+    is_found
 }
 
 /// Returns the cost of the messages for one execution of `plan`, the lookup form of `inner`.

@@ -10,21 +10,30 @@ use std::collections::BTreeSet;
 
 use basalt_expr::Expr;
 use basalt_expr::tree::Truth;
+use basalt_plan::access_path::substitute_index_exprs;
 use basalt_plan::logical::Scan;
 use basalt_types::schema::{ColumnIndex, TableDef};
 
-/// Returns scans with disjoint results that together have the rows of `scan`. Returns `None` unless
-/// it has an `OR` whose branches all read indexed columns of `table`, and not all the same ones.
-pub fn expand(scan: &Scan, table: &TableDef) -> Option<Vec<Scan>> {
+/// The number of conditions of one scan whose expansions are compared.
+const EXPANSIONS_MAX: usize = 4;
+
+/// Returns the ways to divide `scan` into scans with disjoint results. There is one for each `OR`
+/// whose branches all read indexed columns of `table`, and not all the same ones.
+pub fn expansions(scan: &Scan, table: &TableDef) -> Vec<Vec<Scan>> {
     if scan.locking.is_some_and(|locking| locking.skipping_mode().is_some())
         || scan.conditions.iter().any(Expr::is_volatile)
     {
-        return None;
+        return Vec::new();
     }
-    let (at, groups) = scan.conditions.iter().enumerate().find_map(|(at, condition)| {
+    let all = scan.conditions.iter().enumerate().filter_map(|(at, condition)| {
         let Expr::Or(branches) = condition else { return None };
-        Some((at, group_by_keys(branches, table)?))
-    })?;
+        Some(expand(scan, at, group_by_keys(branches, table)?))
+    });
+    all.take(EXPANSIONS_MAX).collect()
+}
+
+/// Returns one scan for each of the `groups` of branches of the condition at position `at`.
+fn expand(scan: &Scan, at: usize, groups: Vec<Expr>) -> Vec<Scan> {
     let mut earlier: Vec<Expr> = Vec::new();
     let to_scan = |group: Expr| {
         let mut conditions = scan.conditions.clone();
@@ -34,7 +43,7 @@ pub fn expand(scan: &Scan, table: &TableDef) -> Option<Vec<Scan>> {
         earlier.push(Expr::IsTruth { input: Box::new(group), truth: Truth::True, negated: true });
         Scan { conditions, ..scan.clone() }
     };
-    Some(groups.into_iter().map(to_scan).collect())
+    groups.into_iter().map(to_scan).collect()
 }
 
 /// Combines the `branches` that read the same key columns of `table`, and so can use the same
@@ -48,8 +57,8 @@ fn group_by_keys(branches: &[Expr], table: &TableDef) -> Option<Vec<Expr>> {
             || table.indexes.iter().flat_map(|index| &index.columns).any(|key| key.column == at)
     };
     let mut groups: Vec<(BTreeSet<usize>, Vec<Expr>)> = Vec::new();
-    for branch in branches {
-        let keys: BTreeSet<usize> = branch.columns().filter(is_key).collect();
+    for (branch, indexed) in branches.iter().zip(substitute_index_exprs(table, branches.to_vec())) {
+        let keys: BTreeSet<usize> = indexed.columns().filter(is_key).collect();
         match groups.iter_mut().find(|(known, _)| *known == keys) {
             _ if keys.is_empty() => return None,
             Some((_, group)) => group.push(branch.clone()),

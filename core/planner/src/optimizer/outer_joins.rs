@@ -16,23 +16,32 @@ use basalt_plan::logical::{Join, JoinKind};
 
 type Columns = BTreeSet<usize>;
 
+/// Sets of columns. A row is needed only if each set has a column that is not NULL. For example,
+/// `a = 1 AND (b = 2 OR c = 3)` requires `{a}` and `{b, c}`.
+type Required = Vec<Columns>;
+
+/// The number of sets that each side of an `OR` contributes, because their pairs multiply.
+const SETS_MAX: usize = 8;
+
 /// Turns outer joins into inner joins, and full joins into left joins, where no result changes.
 pub fn simplify_outer_joins(plan: &mut Logical) {
-    simplify(plan, Columns::new());
+    simplify(plan, Required::new());
 }
 
-/// Simplifies `plan`, whose rows are not needed if they are NULL in any of the `required` columns.
-fn simplify(plan: &mut Logical, mut required: Columns) {
+/// Simplifies `plan`, of which only the rows with the `required` columns are needed.
+fn simplify(plan: &mut Logical, mut required: Required) {
     match plan {
         Logical::Filter { input, conditions } => {
             required.extend(conditions.iter().flat_map(required_by));
             simplify(input, required);
         }
         Logical::Project { input, exprs } if !exprs.iter().any(Expr::is_volatile) => {
-            simplify(input, required.iter().flat_map(|at| nulled_by(&exprs[*at])).collect());
+            let below = |set: &Columns| any_of(set.iter().map(|at| each_of(&exprs[*at])));
+            simplify(input, required.iter().flat_map(below).collect());
         }
         Logical::Mark(mark) => {
-            required.remove(&mark.input.width());
+            let column = mark.input.width();
+            required.retain(|set| !set.contains(&column));
             simplify(&mut mark.input, required);
             simplify_outer_joins(&mut mark.subquery);
         }
@@ -42,10 +51,11 @@ fn simplify(plan: &mut Logical, mut required: Columns) {
     }
 }
 
-fn simplify_join(join: &mut Join, mut required: Columns) {
+fn simplify_join(join: &mut Join, mut required: Required) {
     let width = join.left.width();
-    let needs_left = required.first().is_some_and(|at| *at < width);
-    let needs_right = required.last().is_some_and(|at| *at >= width);
+    let is_left = |set: &Columns| set.iter().all(|at| *at < width);
+    let is_right = |set: &Columns| set.iter().all(|at| *at >= width);
+    let (needs_left, needs_right) = (required.iter().any(is_left), required.iter().any(is_right));
     join.kind = match join.kind {
         JoinKind::Left if needs_right => JoinKind::Inner,
         JoinKind::Full if needs_left && needs_right => JoinKind::Inner,
@@ -53,31 +63,52 @@ fn simplify_join(join: &mut Join, mut required: Columns) {
         kind => kind,
     };
     // The conditions remove rows only from a side that the join does not preserve.
-    let removes = |at: &usize| match join.kind {
+    let removes = |set: &Columns| match join.kind {
         JoinKind::Inner | JoinKind::Semi => true,
-        JoinKind::Left | JoinKind::Anti => *at >= width,
+        JoinKind::Left | JoinKind::Anti => is_right(set),
         JoinKind::Full => false,
     };
     if join.kind == JoinKind::Full {
         required.clear();
     }
     required.extend(join.on.iter().flat_map(required_by).filter(removes));
-    let right = required.split_off(&width).into_iter().map(|at| at - width).collect();
+    let right = required.iter().filter(|set| is_right(set));
+    let right = right.map(|set| set.iter().map(|at| at - width).collect()).collect();
+    required.retain(is_left);
     simplify(&mut join.left, required);
     simplify(&mut join.right, right);
 }
 
-/// Returns the columns that cannot be NULL if `condition` is true.
-fn required_by(condition: &Expr) -> Columns {
+/// Returns the requirements that a row meets if `condition` is true.
+fn required_by(condition: &Expr) -> Required {
     match condition {
         Expr::And(all) => all.iter().flat_map(required_by).collect(),
-        Expr::Or(any) => any.iter().map(required_by).reduce(|a, b| &a & &b).unwrap_or_default(),
+        Expr::Or(any) => any_of(any.iter().map(required_by)),
         Expr::IsNull { input, negated: true }
         | Expr::AnyArray { left: input, op: OperatorAction::Compare(_), all: false, .. } => {
-            nulled_by(input)
+            each_of(input)
         }
-        other => nulled_by(other),
+        other => each_of(other),
     }
+}
+
+/// Returns the requirements that a row meets if `expr` is not NULL.
+fn each_of(expr: &Expr) -> Required {
+    nulled_by(expr).into_iter().map(|at| Columns::from([at])).collect()
+}
+
+/// Returns the requirements that a row meets if it meets any of the `alternatives`.
+fn any_of(alternatives: impl Iterator<Item = Required>) -> Required {
+    let smallest = |mut sets: Required| {
+        sets.sort_by(|a, b| a.len().cmp(&b.len()).then_with(|| a.cmp(b)));
+        sets.dedup();
+        sets.truncate(SETS_MAX);
+        sets
+    };
+    let either = |first: Required, second: Required| {
+        smallest(first.iter().flat_map(|a| second.iter().map(move |b| a | b)).collect())
+    };
+    alternatives.map(smallest).reduce(either).unwrap_or_default()
 }
 
 /// Returns the columns that make `expr` NULL if they are NULL.

@@ -27,6 +27,7 @@ use basalt_plan::cost::{self, Estimate};
 use basalt_plan::logical::{
     AggregateCall, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan, SetKind, SortKey,
 };
+use basalt_plan::spans::equal_value;
 use basalt_plan::{Logical, plain_columns};
 use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::{Datum, KeyOrder, SqlType};
@@ -94,6 +95,14 @@ pub struct Planned {
     pub is_ordered: bool,
 }
 
+impl Planned {
+    /// Returns the properties of these rows followed by the `other` ones.
+    fn followed_by(self, other: Planned) -> Planned {
+        let estimate = self.estimate.followed_by(other.estimate);
+        Planned { estimate, is_ordered: self.is_ordered && other.is_ordered }
+    }
+}
+
 /// The state of the search for one plan.
 pub struct Search<'a> {
     pub estimator: &'a Estimator<'a>,
@@ -106,7 +115,8 @@ pub struct Search<'a> {
 /// unused parameter number.
 pub fn search(plan: &mut Logical, estimator: &Estimator<'_>, params: &Cell<usize>) {
     let first = params.get();
-    Search { estimator, params, steps: Cell::new(0) }.plan(plan, &Goal::ALL);
+    let planned = Search { estimator, params, steps: Cell::new(0) }.plan(plan, &Goal::ALL);
+    estimator.record_cost(planned.estimate.total);
     // Every lookup copies all parameters, so those of rejected alternatives must not remain.
     let mut used = Vec::new();
     plan.rewrite_exprs(&mut |expr| {
@@ -176,10 +186,7 @@ impl Search<'_> {
         };
         let inputs = plan.inputs_mut().into_iter();
         let inputs = inputs.map(|input| self.plan_input(input, below.clone(), goal));
-        let inputs = inputs.reduce(|first, second| Planned {
-            estimate: first.estimate.followed_by(second.estimate),
-            is_ordered: first.is_ordered && second.is_ordered,
-        });
+        let inputs = inputs.reduce(Planned::followed_by);
         let rows = self.estimator.rows(plan);
         match inputs {
             Some(inputs) => Planned { estimate: inputs.estimate.streamed(per_row, rows), ..inputs },
@@ -214,21 +221,19 @@ impl Search<'_> {
     /// Plans a scan of the rows that `table` itself stores.
     pub fn plan_stored_scan(&self, plan: &mut Logical, table: &TableRef, goal: &Goal) -> Planned {
         let Logical::Scan(scan) = plan else { unreachable!("the plan is a scan") };
-        let (planned, rank) = self.choose_path(scan, table, goal);
-        let Some(mut branches) = or_expansion::expand(scan, table) else { return planned };
-        self.estimator.record_choice();
-        let all = branches.iter_mut().map(|branch| self.choose_path(branch, table, goal));
-        let (mut union, mut union_rank) = (None::<Planned>, 0.0);
-        for (branch, rank) in all {
-            union_rank += rank;
-            union = Some(union.map_or(branch, |known| Planned {
-                estimate: known.estimate.followed_by(branch.estimate),
-                is_ordered: known.is_ordered && branch.is_ordered,
-            }));
+        let (mut best, mut best_rank) = self.choose_path(scan, table, goal);
+        for mut branches in or_expansion::expansions(scan, table) {
+            self.estimator.record_choice();
+            let all = branches.iter_mut().map(|branch| self.choose_path(branch, table, goal));
+            let union = all.reduce(|(first, first_rank), (second, second_rank)| {
+                (first.followed_by(second), first_rank + second_rank)
+            });
+            if let Some(union) = union.filter(|(_, rank)| *rank < best_rank) {
+                (best, best_rank) = union;
+                *plan = union_all(branches.into_iter().map(Logical::Scan).collect());
+            }
         }
-        let Some(union) = union.filter(|_| union_rank < rank) else { return planned };
-        *plan = union_all(branches.into_iter().map(Logical::Scan).collect());
-        union
+        best
     }
 
     /// Chooses the access path of `scan`. Also returns the cost by which it was chosen.
@@ -315,7 +320,11 @@ impl Search<'_> {
         Planned { estimate, is_ordered: goal.order.is_empty() }
     }
 
-    fn plan_sort(&self, input: &mut Logical, keys: &[SortKey], goal: &Goal) -> Planned {
+    fn plan_sort(&self, input: &mut Logical, keys: &mut Vec<SortKey>, goal: &Goal) -> Planned {
+        // A leading key with a single value would hide the order of the others from the scans.
+        if let Some(first) = keys.iter().position(|key| !is_constant(input, &key.expr)) {
+            keys.drain(..first);
+        }
         let order = keys.iter().map_while(|key| Some((key.expr.column_position()?, key.order())));
         let below =
             Goal { order: order.collect(), fraction: goal.fraction, consumer: Consumer::TopNSort };
@@ -398,6 +407,34 @@ impl Search<'_> {
             Logical::Aggregate(group),
             Estimate::new(1.0, goal.cost(planned.estimate, true), 0.0),
         ))
+    }
+}
+
+/// Returns whether `expr` is a column that has equal values in all rows of `plan`.
+fn is_constant(plan: &Logical, expr: &Expr) -> bool {
+    let Expr::Column { index: at, ty, .. } = *expr else { return false };
+    let through = |input, below: Option<&Expr>| {
+        below.is_some_and(|below| below.ty() == ty && is_constant(input, below))
+    };
+    match plan {
+        Logical::Scan(Scan { relation: Relation::Table(table), columns, conditions, .. }) => {
+            table.columns[columns[at]].ty == ty
+                && equal_value(table, columns[at] as ColumnIndex, conditions).is_some()
+        }
+        Logical::Filter { input, .. } | Logical::Distinct { input, .. } => is_constant(input, expr),
+        Logical::Project { input, exprs } => through(input, exprs.get(at)),
+        Logical::Aggregate(group) if group.sets.is_none() => {
+            through(&group.input, group.keys.get(at))
+        }
+        Logical::Join(join) => match at.checked_sub(join.left.width()) {
+            None => join.kind != JoinKind::Full && is_constant(&join.left, expr),
+            Some(at) => {
+                join.kind == JoinKind::Inner
+                    && join.arguments.is_empty()
+                    && is_constant(&join.right, &Expr::column(at, ty))
+            }
+        },
+        _ => false,
     }
 }
 

@@ -68,3 +68,10 @@ select o.id from orders o left join customer c on c.id = o.customer
     join item i on i.orders = o.id where i.product = 30;
 select count(*) from orders o, lateral (select * from customer c where c.id = o.customer) c
     where o.id between 10 and 30;
+select c.id, o.id from customer c left join orders o on o.customer = c.id
+    where o.created = 77 or o.id = 5;
+select o.id from orders o join customer c on c.id = o.customer where c.id < 6 and c.id > 2;
+select o.id from orders o join item i on i.orders = o.id where o.id between 7 and 9;
+select * from orders where (status = 'done' or total = 5) and (customer = 7 or created = 100);
+select * from orders where status = 'done' order by status, created limit 10;
+select * from customer where email = 'c7' or upper(email) = 'C8';
