@@ -3,13 +3,14 @@
     cargo build --profile dist -p basalt-server
     tests/python -m tests.bench.shapes [--users 50000] [--replica-sets 1] [--only TEXT]
 
-Prepares each statement of shapes.sql on both servers, and prints the rows that it examines and the
-server's CPU time per execution. Fails if any result differs. Needs postgres, initdb and psql on
-PATH.
+Prepares each statement of shapes.sql on both servers, as a driver does, and prints the rows that it
+examines and the server's CPU time per execution. Fails if any result differs. Needs postgres,
+initdb and psql on PATH.
 """
 
 import argparse
 import pathlib
+import re
 import statistics
 import sys
 import time
@@ -17,6 +18,10 @@ import time
 from tests.bench import shop
 
 SLOW_RATIO = 3
+# PostgreSQL settles on a plan after five executions, and Basalt builds key directories on demand.
+WARM_UP_RUNS = 7
+# A server is idle if it uses less than this share of a core for this long.
+IDLE_SHARE, IDLE_SECONDS = 0.05, 0.05
 
 
 def shapes():
@@ -25,7 +30,21 @@ def shapes():
     text = " ".join(line.strip() for line in lines if not line.startswith("--"))
     for statement in filter(None, map(str.strip, text.split(";"))):
         query, _, arguments = statement.partition(" \\bind ")
-        yield query, f"({arguments})" if arguments else ""
+        yield query, arguments
+
+
+def prepare(connection, name, query, arguments):
+    """Prepares `query`, and returns a function that executes it and returns the result."""
+    values = [value.strip("'").encode() for value in re.findall(r"'[^']*'|[^, ]+", arguments)]
+    connection.execute(f"PREPARE {name} AS {query}")
+    return lambda: connection.pgconn.exec_prepared(name.encode(), values)
+
+
+def sorted_rows(result):
+    """Returns the rows of `result` as text, in an order that does not depend on the plan."""
+    assert not result.error_message, result.error_message
+    rows, columns = range(result.ntuples), range(result.nfields)
+    return sorted(repr([result.get_value(row, at) for at in columns]) for row in rows)
 
 
 def cpu_nanoseconds(pids):
@@ -34,11 +53,20 @@ def cpu_nanoseconds(pids):
     return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
 
 
-def microseconds(connection, pids, statement, seconds):
-    """Repeats `statement` for about `seconds`, and returns the server's CPU time per execution."""
+def wait_until_idle(pids):
+    """Waits for the end of the background work that the first executions have started."""
+    while True:
+        before = cpu_nanoseconds(pids)
+        time.sleep(IDLE_SECONDS)
+        if cpu_nanoseconds(pids) - before < IDLE_SECONDS * 1e9 * IDLE_SHARE * len(pids):
+            return
+
+
+def microseconds(execute, pids, seconds):
+    """Repeats `execute` for about `seconds`, and returns the server's CPU time per execution."""
     before, end, count = cpu_nanoseconds(pids), time.monotonic() + seconds, 0
     while count < 3 or time.monotonic() < end:
-        connection.execute(statement, prepare=False)
+        execute()
         count += 1
     return (cpu_nanoseconds(pids) - before) / count / 1000
 
@@ -54,24 +82,24 @@ def main():
     options = parser.parse_args()
     ratios, differences = [], 0
     with shop.running(options.users, options.replica_sets) as (postgres, basalt, cluster):
-        servers = [
-            (postgres, [postgres.info.backend_pid]),
-            (basalt, [node.process.pid for node in cluster.nodes]),
-        ]
+        pids = [postgres.info.backend_pid], [node.process.pid for node in cluster.nodes]
         print(
             "    rows examined      CPU microseconds\nPostgreSQL  Basalt  PostgreSQL  Basalt  ratio"
         )
         for number, (query, arguments) in enumerate(shapes()):
             if options.only not in query:
                 continue
-            statement, results = f"EXECUTE shape{number} {arguments}", []
+            name = f"shape{number}"
+            runs = [prepare(server, name, query, arguments) for server in (postgres, basalt)]
+            for execute in runs * WARM_UP_RUNS:
+                execute()
+            wait_until_idle(pids[1])
             before = shop.rows_examined(cluster)
-            for connection, _ in servers:
-                connection.execute(f"PREPARE shape{number} AS {query}")
-                results.append(sorted(connection.execute(statement).fetchall(), key=repr))
+            results = [sorted_rows(execute()) for execute in runs]
             examined = shop.rows_examined(cluster) - before
+            statement = f"EXECUTE {name} ({arguments})" if arguments else f"EXECUTE {name}"
             needed = shop.rows_examined_by_postgres(postgres, statement)
-            theirs, ours = (microseconds(*server, statement, options.seconds) for server in servers)
+            theirs, ours = (microseconds(*server, options.seconds) for server in zip(runs, pids))
             ratios.append(ours / theirs)
             print(
                 f"{needed:10}{examined:8}{theirs:12.0f}{ours:8.0f}{ratios[-1]:7.2f}  {query[:120]}"

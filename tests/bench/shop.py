@@ -14,6 +14,16 @@ from tests.harness.cluster import Cluster
 from tests.harness.postgres import Postgres
 
 STEP = 20_000
+# The least number of entries in a page of PostgreSQL's indexes, and the most pages in a search.
+ENTRIES_PER_PAGE = 200
+PAGES_PER_SEARCH = 3
+# The first column of each index that has several, by PostgreSQL's name for the index.
+LEADING_COLUMNS = {
+    "items_pkey": "order_id",
+    "products_category_price_idx": "category",
+    "events_kind_created_at_idx": "kind",
+    "events_user_id_created_at_idx": "user_id",
+}
 TABLES = """
     CREATE TABLE users (
         id int PRIMARY KEY, tenant int NOT NULL, email text NOT NULL UNIQUE, name text NOT NULL,
@@ -102,6 +112,24 @@ def rows_examined(cluster):
     return sum(int(pattern.search(node.get("/metrics")).group(1)) for node in cluster.nodes)
 
 
+def skipped_entries(node):
+    """Returns a lower bound for the entries that a node of PostgreSQL has rejected within an index.
+
+    A condition without the first column of the index is tested on every entry. The plan does not
+    count those entries, only their pages.
+    """
+    leading = LEADING_COLUMNS.get(node.get("Index Name"))
+    if not leading or f"({leading} " in node.get("Index Cond", f"({leading} "):
+        return 0
+
+    def pages(node):
+        return node["Shared Hit Blocks"] + node["Shared Read Blocks"]
+
+    own = pages(node) - sum(map(pages, node.get("Plans", [])))
+    rows = node["Actual Rows"] + node.get("Rows Removed by Filter", 0)
+    return max(0, own - (rows + PAGES_PER_SEARCH) * node["Actual Loops"]) * ENTRIES_PER_PAGE
+
+
 def rows_in_plan(node):
     """Returns the number of rows that the scans in PostgreSQL's analyzed JSON plan have read."""
     own = 0
@@ -110,12 +138,13 @@ def rows_in_plan(node):
         rejected += node.get("Rows Removed by Index Recheck", 0)
         # The counts are rounded averages per loop, and a search that finds nothing is work too.
         own = max(1, node["Actual Rows"] + rejected) * node["Actual Loops"]
-    return own + sum(rows_in_plan(child) for child in node.get("Plans", []))
+    return own + skipped_entries(node) + sum(map(rows_in_plan, node.get("Plans", [])))
 
 
 def rows_examined_by_postgres(connection, query):
     """Runs `query` on PostgreSQL and returns the number of rows that its scans read."""
-    plan = connection.execute(f"EXPLAIN (ANALYZE, TIMING OFF, FORMAT JSON) {query}").fetchone()[0]
+    explain = "EXPLAIN (ANALYZE, BUFFERS, TIMING OFF, FORMAT JSON)"
+    plan = connection.execute(f"{explain} {query}").fetchone()[0]
     return rows_in_plan(plan[0]["Plan"])
 
 
