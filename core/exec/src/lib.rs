@@ -101,7 +101,7 @@ pub use constraint_locks::ConstraintLocks;
 pub use host::Host;
 pub use memory::{Memory, Pool};
 pub use prefetch::announce_inserted_nextval;
-pub use sink::{NullSink, RowSink};
+pub use sink::{Flow, NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
 pub use storage_reader::{
     FirstRows, IndexUse, KeyProbe, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink,

@@ -23,10 +23,30 @@ pub trait RowSink {
         Poll::Ready(Ok(()))
     }
 
+    /// Returns the demand of the sink's reader, or `None` if the rows so far should not be
+    /// [released](RowSink::release) yet. A change wakes the task.
+    fn flow(&self) -> Option<Flow> {
+        None
+    }
+
+    /// Passes the rows so far to the reader, whose flow must be open. The statement can then fail,
+    /// but must not restart.
+    fn release(&mut self) {}
+
     /// Consumes the given columns of an encoded row as one result row.
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         self.row(&project(row, columns)?)
     }
+}
+
+/// The demand of the reader of a running statement's rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    Open,
+    /// The reader has enough rows for now.
+    Paused,
+    /// The reader needs no further rows.
+    Closed,
 }
 
 /// Collects the rows in memory.

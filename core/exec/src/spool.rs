@@ -71,8 +71,9 @@ impl SpoolSpace {
     }
 }
 
-/// A sequence of byte blocks. All blocks are added before the first is read. A pending `poll_*` call
-/// wakes the polling task when it can make progress.
+/// A sequence of byte blocks. Blocks can be added after others were read, provided that
+/// [`Spool::poll_flush`] has completed before each read. A pending `poll_*` call wakes the polling
+/// task when it can make progress.
 #[derive(Debug)]
 pub struct Spool {
     files: Option<SpillSpace>,
@@ -151,6 +152,19 @@ impl Spool {
     pub fn clear(&mut self) {
         self.memory.shrink_to(0);
         (self.blocks, self.bytes, self.disk, self.popped) = (Vec::new(), 0, None, 0);
+    }
+
+    /// Returns whether no block has been written to disk.
+    pub fn is_in_memory(&self) -> bool {
+        self.disk.as_ref().is_none_or(|disk| disk.unwritten == disk.first)
+    }
+
+    /// Removes and returns all blocks, which must be [in memory](Spool::is_in_memory).
+    pub fn take_all(&mut self) -> impl Iterator<Item = Bytes> + use<> {
+        assert!(self.is_in_memory(), "blocks on disk would be lost");
+        let blocks = std::mem::take(&mut self.blocks);
+        self.clear();
+        blocks.into_iter().flatten()
     }
 
     /// Writes the blocks that are due on disk. Returns `Ready` once none is left waiting.

@@ -14,6 +14,7 @@ use crate::cursors::{BINARY, CursorRows, duplicate};
 use crate::engine::{Engine, Interrupt, LockReleaseScope, Notice, Tag};
 use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
+use crate::producer::{Owner, Query};
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::runner::{self, Caller, Frontend};
 
@@ -223,6 +224,23 @@ impl<E: Engine> Frontend for ClientFrontend<'_, E> {
             .materialize(prepared, params, BINARY, usize::MAX)
             .await
             .map(CursorRows::Spooled)
+    }
+
+    async fn open_cursor_rows(
+        &mut self,
+        name: &str,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+    ) -> SqlResult<CursorRows> {
+        if !self.session.may_suspend(prepared) {
+            return self.materialize(prepared, params).await;
+        }
+        self.session.check_may_run(prepared)?;
+        let (formats, encoding) = (ResultFormats::all(BINARY.format), BINARY.encoding);
+        let query =
+            Query { prepared: prepared.clone(), params: params.to_vec(), formats, encoding };
+        let rows = self.session.start_producer(Owner::Cursor(name.to_owned()), query).await?;
+        Ok(CursorRows::Spooled(rows))
     }
 
     fn require_transaction(&mut self) -> SqlResult<()> {

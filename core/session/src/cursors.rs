@@ -1,9 +1,10 @@
 //! SQL cursors, which fetch the rows of a query incrementally in either direction.
 //!
-//! The query reads its tables when the cursor is declared, and its result is kept until the cursor
-//! is closed. The cursor is therefore insensitive to later changes, and any row can be fetched
-//! again. Rows are locked, and volatile functions run, only when the rows are first fetched. A
-//! cursor is positioned before the first row, on a row, or after the last row:
+//! The query reads the snapshot of its `DECLARE`, and its result is kept until the cursor is closed.
+//! The cursor is therefore insensitive to later changes, and any row can be fetched again. A large
+//! query stays [suspended](crate::producer) between fetches. Rows are locked, and volatile
+//! functions run, only when the rows are first fetched. A cursor is positioned before the first
+//! row, on a row, or after the last row:
 //!
 //! ```text
 //!              FETCH 2       FETCH ALL       FETCH PRIOR

@@ -19,6 +19,7 @@ use crate::output_queue::{OutputSegment, outcome_unknown};
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::runner;
 use crate::spooled_rows::SpooledRows;
+use crate::streamed_rows::{ClientOutlet, Outlet, StreamedRows, is_streamable};
 use crate::transaction::Transaction;
 
 /// A statement to execute, with its parameters, result formats and limits.
@@ -81,8 +82,8 @@ pub(super) async fn send_result(
     sent.map_err(|error| if is_committed { outcome_unknown() } else { error })
 }
 
-/// Runs a statement and leaves all its rows in `spooled`, or all in the reply buffer if they are
-/// less than a block and `always_spools` is not set.
+/// Runs a statement and leaves its rows in `spooled`. Unless `always_spools` is set, it streams the
+/// first rows of a large query to the client, and leaves less than a block in the reply buffer.
 async fn run_into<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
@@ -109,7 +110,7 @@ async fn run_into<E: Engine>(
         .with_style_changes(&context.values.style_changes);
     let attempt =
         if must_wait { FastPathResult::MustWait } else { engine.try_execute(&call, &mut rows) };
-    let mut outcome = match attempt {
+    let outcome = match attempt {
         FastPathResult::Done(outcome) => outcome,
         FastPathResult::MustWait => {
             rows.restart();
@@ -117,27 +118,52 @@ async fn run_into<E: Engine>(
             client.submit_output();
             mark = client.out.bytes.len();
             let OutputSegment { bytes, memory, .. } = &mut client.out;
-            let mut rows = RowWriter::new(bytes, columns, presentation, limit, memory)
+            let writer = RowWriter::new(bytes, columns, presentation, limit, memory)
                 .with_overflow(spooled, result_bytes)
                 .with_style_changes(&context.values.style_changes);
+            let output_bytes = client.sessions.limits.output_bytes;
+            let outlet: &dyn Outlet = &ClientOutlet { shared: &shared, output_bytes };
+            let outlet = (!always_spools && is_streamable(prepared)).then_some(outlet);
+            let mut rows = StreamedRows::new(writer, outlet);
             let running = async {
                 let began = engine.now();
                 let outcome = engine.execute(&call, &mut rows).await;
                 match (&prepared.analyze, &outcome.result) {
                     (Some(AnalyzeOptions { json: false, summary: true, .. }), Ok(_)) => {
                         engine.timer(engine.now()).await;
-                        append_execution_time(outcome, engine.now() - began, &mut rows)
+                        append_execution_time(outcome, engine.now() - began, &mut rows.writer)
                     }
                     _ => outcome,
                 }
             };
-            wait(engine, &shared, &client.sessions, timeout, running).await
+            let mut outcome = wait(engine, &shared, &client.sessions, timeout, running).await;
+            shared.waits_for_capacity.set(false);
+            if rows.finish(&mut outcome) {
+                // The preamble has left the buffer with the first rows.
+                client.end_reply();
+                mark = 0;
+            }
+            outcome
         }
     };
     if always_spools || spooled.count() > 0 {
         spooled.push_last(&client.out.bytes[mark..]);
         client.out.truncate(mark);
     }
+    conclude(client, engine, context, prepared, outcome, mark)
+}
+
+/// Records the `outcome` of `prepared` in its transaction, and applies it to the reply that starts
+/// at offset `mark` of the reply buffer.
+#[inline(always)]
+pub(super) fn conclude<E: Engine>(
+    client: &mut ClientStream,
+    engine: &E,
+    context: &SessionContext,
+    prepared: &Prepared,
+    mut outcome: Outcome,
+    mark: usize,
+) -> SqlResult<Tag> {
     match &context.transaction {
         None => client.count_transaction(outcome.result.is_ok()),
         Some(transaction) if transaction.is_read_committed() && is_plain_query(prepared) => {
@@ -171,7 +197,7 @@ pub(super) async fn collect<E: Engine>(
 
 /// Gives the transaction of `context` the isolation level of its settings, which a query fixes.
 #[inline]
-fn enter_statement(context: &SessionContext, prepared: &Prepared) {
+pub(super) fn enter_statement(context: &SessionContext, prepared: &Prepared) {
     if let Some(transaction) = &context.transaction {
         let settings = &mut *context.settings.borrow_mut();
         transaction.enter_statement(settings.is_read_committed());

@@ -22,6 +22,7 @@ use crate::engine::Tag;
 use crate::insert_batch::BatchState;
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
+use crate::producer::{Owner, Query};
 use crate::result_rows::{ResultFormats, may_have_text};
 use crate::retry::{RetryPolicy, RetryScope};
 use crate::transaction_block::in_failed_block;
@@ -274,6 +275,17 @@ impl<E: Engine> Session<E> {
         wanted: usize,
     ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
+        if self.may_suspend(prepared) {
+            let Portal { params, formats, .. } = self.portals.get_mut(name)?;
+            let (prepared, params, formats) = (prepared.clone(), params.clone(), formats.clone());
+            let query = Query { prepared, params, formats, encoding: self.client.encoding };
+            let rows = Box::new(self.start_producer(Owner::Portal(name.to_owned()), query).await?);
+            self.client.statement_rows = rows.count();
+            let tag = Tag { command: "SELECT", rows: None };
+            self.portals.get_mut(name)?.state =
+                PortalState::Suspended { rows, deferred: None, tag };
+            return Ok(());
+        }
         let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
         let is_per_row = calls_per_row(prepared, &deferred_functions(&*self.engine, &self.context))
             || locks_per_row(prepared, wanted);
@@ -307,8 +319,12 @@ impl<E: Engine> Session<E> {
         self.queue_channel_actions().await
     }
 
-    /// Computes up to `wanted` deferred rows of the portal `name`, unless it has rows ready.
+    /// Computes further rows of the portal `name`, unless it has rows ready. Of deferred rows, it
+    /// computes at most `wanted`.
     pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
+        if self.producer.is_some() {
+            self.produce_for_portal(name).await?;
+        }
         let state = &mut self.portals.get_mut(name)?.state;
         let PortalState::Suspended { rows, deferred: Some(_), .. } = state else { return Ok(()) };
         if self.context.transaction.is_none() {

@@ -27,6 +27,7 @@
 //! | `portal`, `cursors` | prepared statements, portals and cursors |
 //! | `deferred_rows`, `deferred_locks`, `locking_query` | the work that waits for a fetch |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
+//! | `streamed_rows`, `producer` | the rows that leave a running query, and the queries that wait for a fetch |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
 //! | `statement_timing` | the reporting of statements for statistics and the slow statement log |
@@ -86,6 +87,7 @@ pub mod output_queue;
 pub mod pid;
 mod planning;
 mod portal;
+mod producer;
 mod query_text;
 mod replication;
 mod replication_client;
@@ -102,6 +104,7 @@ mod spooled_rows;
 mod statement_metadata;
 pub mod statement_snapshot;
 mod statement_timing;
+mod streamed_rows;
 pub mod temporary_tables;
 #[cfg(test)]
 mod tests;

@@ -32,6 +32,7 @@ use crate::insert_batch::BatchState;
 use crate::lifecycle::AuthenticatedClient;
 use crate::login::{Role, SessionDatabase};
 use crate::portal::{Portals, Statements};
+use crate::producer::Producer;
 use crate::result_rows::ResultFormats;
 use crate::runner::{self, Caller};
 use crate::temporary_tables::TempTables;
@@ -51,6 +52,8 @@ pub(super) struct Session<E> {
     /// The value of the settings' change counter when they were last reported to the client.
     reported_settings_version: u64,
     pub(super) portals: Portals,
+    /// The query that is suspended between two fetches, if any.
+    pub(super) producer: Option<Box<Producer>>,
     pub(super) batch: BatchState,
     share: TurnQuota,
     /// The defaults from `ALTER DATABASE … SET` and `ALTER ROLE … SET`, until they are applied.
@@ -124,6 +127,7 @@ impl<E: Engine> Session<E> {
             applied_settings_version: 0,
             reported_settings_version: 0,
             portals: Portals::default(),
+            producer: None,
             batch: BatchState::None,
             share: TurnQuota::default(),
             role_settings: database.settings,

@@ -350,6 +350,17 @@ impl OutputQueue {
         written.clear();
     }
 
+    /// Appends `messages` that depend on no commit. All earlier replies must be final.
+    pub fn append_final(&mut self, messages: &[u8]) {
+        assert!(self.is_confirmed(), "rows are released after a reply that may be retracted");
+        if self.phase == Phase::Open {
+            self.bytes.extend_from_slice(messages);
+            // The output limit bounds these bytes even if the pool has no room for them.
+            drop(self.memory.reserve(messages.len()));
+            self.ticket.request();
+        }
+    }
+
     /// Marks the output as complete. The connection closes once everything has been drained.
     pub fn finish(&mut self) {
         if self.phase == Phase::Open {

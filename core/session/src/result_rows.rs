@@ -14,6 +14,7 @@ use basalt_pgwire::{Encoding, Format, Formats};
 use basalt_plan::ResultColumn;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, FormatSettings, RowRef, SqlType, binary_format, text_format};
+use bytes::Bytes;
 
 use crate::spooled_rows::SpooledRows;
 
@@ -128,6 +129,24 @@ impl<'a> RowWriter<'a> {
     /// Returns the number of rows written so far.
     pub fn rows(&self) -> u64 {
         self.rows
+    }
+
+    /// Returns the size in bytes of the rows that [`RowWriter::release`] would pass on, or `None` if
+    /// there is no overflow or it has rows on disk.
+    pub(crate) fn releasable_bytes(&self) -> Option<usize> {
+        let Overflow { rows, .. } = self.overflow.as_ref().filter(|of| of.rows.is_in_memory())?;
+        Some(rows.bytes() + self.out.len() - self.start)
+    }
+
+    /// Empties the buffer and the overflow, and calls `send` with their messages in order.
+    pub(crate) fn release(&mut self, send: impl FnMut(Bytes)) {
+        let overflow = self.overflow.as_mut().expect("the rows are releasable");
+        let (preamble, last) = self.out.split_at(self.start);
+        let [preamble, last] = [preamble, last].map(|bytes| [Bytes::copy_from_slice(bytes)]);
+        let blocks = preamble.into_iter().chain(overflow.rows.take_all()).chain(last);
+        blocks.filter(|block| !block.is_empty()).for_each(send);
+        self.start = 0;
+        self.clear_buffer();
     }
 
     fn check_width(&self, width: usize) -> SqlResult<()> {

@@ -89,6 +89,34 @@ impl SpooledRows {
         self.bytes = 0;
     }
 
+    /// Returns whether no row has been written to disk.
+    pub fn is_in_memory(&self) -> bool {
+        self.spool.is_in_memory()
+    }
+
+    /// Removes and returns all blocks. They must be in memory, and none may have been read.
+    pub fn take_all(&mut self) -> impl Iterator<Item = Bytes> + use<> {
+        let blocks = self.spool.take_all();
+        self.clear();
+        blocks
+    }
+
+    /// Adds the last rows, which are those of `rest`.
+    ///
+    /// # Errors
+    /// As [`Spool::push`], [`Spool::poll_flush`] and [`Spool::poll_pop`].
+    pub async fn append(&mut self, mut rest: SpooledRows) -> SqlResult<()> {
+        if self.count() == 0 {
+            *self = rest;
+            return Ok(());
+        }
+        while !rest.is_exhausted() {
+            self.push(&rest.take(usize::MAX).await?.0)?;
+            poll_fn(|_| self.poll_flush()).await?;
+        }
+        Ok(())
+    }
+
     /// Writes the blocks that are due on disk, as [`Spool::poll_flush`] does.
     pub fn poll_flush(&mut self) -> Poll<SqlResult<()>> {
         self.spool.poll_flush()

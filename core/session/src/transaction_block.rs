@@ -155,6 +155,7 @@ impl<E: Engine> Session<E> {
     /// an explicit one enters the failed state.
     pub(super) fn abort_block(&mut self) {
         self.batch = Default::default();
+        self.cancel_producer();
         let Some(block) = &mut self.block else { return };
         self.context.transaction = None;
         match block.state {
@@ -171,6 +172,7 @@ impl<E: Engine> Session<E> {
 
     /// Rolls back and ends the current block.
     pub(super) fn roll_back(&mut self) {
+        self.cancel_producer();
         let Some(block) = self.take_block() else { return };
         self.engine.roll_back(&block.transaction);
         self.client.shared.status.set_transaction(None);
@@ -191,6 +193,9 @@ impl<E: Engine> Session<E> {
     }
 
     async fn commit_block(&mut self) -> SqlResult<Tag> {
+        if self.producer.is_some() {
+            Box::pin(self.stop_producer()).await.inspect_err(|_| self.roll_back())?;
+        }
         self.fire_deferred_triggers(true).await.inspect_err(|_| self.roll_back())?;
         let Some(block) = self.take_block() else { return Ok(tag("COMMIT")) };
         let timeout = self.settings.borrow().timeouts().statement;
@@ -298,6 +303,8 @@ impl<E: Engine> Session<E> {
         if self.block.is_none() {
             // The previous transaction in the same query string may still fail to commit.
             self.wait_for_barriers().await?;
+        } else if self.producer.is_some() {
+            Box::pin(self.settle_producer(prepared)).await?;
         }
         if standalone_command(&prepared.plan).is_some() {
             return self.commit_implicit_keeping_portals().await;

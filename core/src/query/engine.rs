@@ -201,7 +201,7 @@ impl Engine for InstanceEngine {
         let state = &mut *self.instance.borrow_mut();
         leave_snapshot_to_write(call);
         if needs_host(call.prepared)
-            || definitions::may_postdate_snapshot(call)
+            || definitions::may_postdate_snapshot(call.prepared, call.context)
             || state.must_wait_for_catalog(call.prepared)
         {
             return FastPathResult::MustWait;

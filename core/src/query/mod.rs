@@ -17,7 +17,8 @@
 //! [followers](crate::follower).
 //!
 //! A statement that must wait does so on a [`fiber`], and continues where it stopped. It runs again
-//! only after a conflict, once its [`side_effects`] have been rolled back.
+//! only after a conflict, once its [`side_effects`] have been rolled back. A large local query
+//! starts [`streaming`] its rows before it ends.
 
 pub mod attempt;
 mod blind_update;
@@ -53,4 +54,5 @@ pub mod side_effects;
 pub mod state;
 pub mod statement;
 mod steps;
+mod streaming;
 pub mod waiting_functions;

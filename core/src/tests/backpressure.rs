@@ -10,7 +10,8 @@ use super::*;
 const STALLED: ConnId = ConnId(7);
 const OTHER: ConnId = ConnId(8);
 /// A query that returns 30 MiB, which is most of the 40 MiB statement memory budget in these tests.
-const LONG: &str = "select repeat('x', 1048576) from generate_series(1, 30)";
+/// It is not streamed, because it may wait.
+const LONG: &str = "select repeat('x', 1048576) from pg_sleep(0), generate_series(1, 30)";
 
 /// Returns one instance with a 40 MiB statement memory budget and two clients, of which [`STALLED`]
 /// does not read.

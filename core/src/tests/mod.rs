@@ -84,6 +84,7 @@ mod statement_atomicity;
 mod statement_runner;
 mod statement_snapshots;
 mod statistics;
+mod streaming;
 mod suspension;
 mod temporary_tables;
 mod tiers;

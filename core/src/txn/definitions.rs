@@ -53,11 +53,11 @@ fn fail(outcome: &mut Outcome, rows: &mut dyn RowSink, error: SqlError) {
     outcome.result = Err(error);
 }
 
-/// Returns whether `call` uses a definition that may be newer than its transaction's snapshot. It must
-/// then end with [`finish_statement`].
-pub fn may_postdate_snapshot(call: &Call<'_>) -> bool {
-    let reads = &call.prepared.access.relations.definition_reads;
-    tracking(call.context, reads).is_some_and(|transaction| {
+/// Returns whether `prepared` uses a definition that may be newer than the snapshot of the
+/// transaction of `context`. It must then end with [`finish_statement`].
+pub fn may_postdate_snapshot(prepared: &Prepared, context: &SessionContext) -> bool {
+    let reads = &prepared.access.relations.definition_reads;
+    tracking(context, reads).is_some_and(|transaction| {
         let known = transaction.definitions.borrow();
         known.as_ref().is_some_and(|known| !known.is_fixed && !reads.held_in(&known.snapshot))
     })
@@ -73,7 +73,7 @@ pub async fn finish_statement(
 ) {
     if let Some(transaction) = call.context.transaction.as_deref()
         && depends_on_plan(outcome)
-        && may_postdate_snapshot(call)
+        && may_postdate_snapshot(call.prepared, call.context)
         && !has_fixed_snapshot(transaction)
         && let Err(error) =
             Box::pin(validate_participants(instance, transaction, call.interrupt)).await

@@ -85,7 +85,10 @@ pub async fn open_cursor(
         }
         None => {
             let effects_before = routines.side_effects.get();
-            let rows = frontend.materialize(query, params).await?;
+            let rows = match name.filter(|_| !is_complete) {
+                Some(name) => frontend.open_cursor_rows(name, query, params).await?,
+                None => frontend.materialize(query, params).await?,
+            };
             let eager_work = EagerWork::of(frontend, query, effects_before, rows.count() as usize);
             (rows, eager_work.filter(|_| !is_complete))
         }

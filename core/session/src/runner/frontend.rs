@@ -89,6 +89,18 @@ pub trait Frontend {
         Ok(CursorRows::Values(rows))
     }
 
+    /// Like [`Frontend::materialize`], for the cursor `name`, which ends with its transaction. The
+    /// caller may return only the first rows, and must then add the others before they are fetched.
+    async fn open_cursor_rows(
+        &mut self,
+        name: &str,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+    ) -> SqlResult<CursorRows> {
+        let _ = name;
+        self.materialize(prepared, params).await
+    }
+
     /// Makes the rest of the statement run in one transaction, if none is in progress.
     fn require_transaction(&mut self) -> SqlResult<()>;
 

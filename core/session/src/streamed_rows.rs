@@ -1,0 +1,122 @@
+//! Results whose first rows leave the statement while it is still running.
+//!
+//! A statement may restart at any time, so its rows are normally buffered until it ends. Between the
+//! time slices of a large query, the engine can instead [release](RowSink::release) the rows so far
+//! to an [`Outlet`], and wait while that has no room. The query can then no longer restart.
+
+use std::task::Poll;
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_exec::{Flow, RowSink};
+use basalt_plan::{Plan, Prepared};
+use basalt_types::schema::ColumnIndex;
+use basalt_types::{Datum, RowRef};
+use bytes::Bytes;
+
+use crate::engine::Outcome;
+use crate::handle::SessionShared;
+use crate::result_rows::RowWriter;
+
+/// The size in bytes up to which a result is not streamed, so that its query can still be retried.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
+
+/// Returns whether `prepared` is a query that has no effect besides its rows.
+pub(crate) fn is_streamable(prepared: &Prepared) -> bool {
+    let (access, effects) = (&prepared.access, &prepared.access.effects);
+    matches!(prepared.plan, Plan::Query(_))
+        && prepared.hosted.is_none()
+        && prepared.analyze.is_none()
+        && access.relations.writes.is_empty()
+        && !access.locks_any_rows()
+        && !prepared.depends_on_demand()
+        && !(effects.may_wait || effects.has_lasting_effects || effects.exports_snapshot)
+}
+
+/// The receiver of released rows.
+pub(crate) trait Outlet {
+    /// Returns whether more rows are wanted. A change wakes the task that runs the statement.
+    fn flow(&self) -> Flow;
+
+    /// Takes a block of whole messages.
+    fn send(&self, messages: Bytes);
+}
+
+/// A client's output queue. All earlier replies in it must be final.
+pub(crate) struct ClientOutlet<'a> {
+    pub shared: &'a SessionShared,
+    /// The number of unread bytes above which the statement pauses.
+    pub output_bytes: usize,
+}
+
+impl Outlet for ClientOutlet<'_> {
+    fn flow(&self) -> Flow {
+        let is_full = self.shared.output.borrow().pending() > self.output_bytes;
+        self.shared.waits_for_capacity.set(is_full);
+        if is_full { Flow::Paused } else { Flow::Open }
+    }
+
+    fn send(&self, messages: Bytes) {
+        self.shared.output.borrow_mut().append_final(&messages);
+    }
+}
+
+/// A sink that encodes rows, and can release them to an outlet.
+pub(crate) struct StreamedRows<'a> {
+    pub writer: RowWriter<'a>,
+    /// The outlet, or `None` if all rows must wait for the end of the statement.
+    outlet: Option<&'a dyn Outlet>,
+    buffered_bytes_max: usize,
+    has_released: bool,
+}
+
+impl<'a> StreamedRows<'a> {
+    /// Creates a sink for `writer`, which must have an overflow. Any messages that precede the rows
+    /// in its buffer are released with the first of them.
+    pub fn new(writer: RowWriter<'a>, outlet: Option<&'a dyn Outlet>) -> StreamedRows<'a> {
+        let is_eager = outlet.is_some()
+            && basalt_runtime::buggify!("session: a small result is released early");
+        let buffered_bytes_max = if is_eager { 0 } else { BUFFERED_BYTES_MAX };
+        StreamedRows { writer, outlet, buffered_bytes_max, has_released: false }
+    }
+
+    /// Ends the statement, and returns whether it has released any rows. If so, an error in its
+    /// `outcome` no longer asks for a retry.
+    pub fn finish(self, outcome: &mut Outcome) -> bool {
+        if let Err(SqlError { retry_reason, .. }) = &mut outcome.result
+            && self.has_released
+        {
+            *retry_reason = None;
+        }
+        self.has_released
+    }
+}
+
+impl RowSink for StreamedRows<'_> {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        self.writer.row(values)
+    }
+
+    fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
+        self.writer.stored(row, columns)
+    }
+
+    fn restart(&mut self) {
+        self.writer.restart();
+    }
+
+    fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
+        self.writer.poll_ready()
+    }
+
+    fn flow(&self) -> Option<Flow> {
+        let is_due = |bytes| self.has_released || bytes > self.buffered_bytes_max;
+        let flow = self.outlet?.flow();
+        (flow == Flow::Closed || self.writer.releasable_bytes().is_some_and(is_due)).then_some(flow)
+    }
+
+    fn release(&mut self) {
+        let outlet = self.outlet.expect("the sink has a flow");
+        self.has_released = true;
+        self.writer.release(|messages| outlet.send(messages));
+    }
+}

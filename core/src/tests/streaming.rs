@@ -1,0 +1,205 @@
+//! Tests of results whose rows are sent while the query runs, and of cursors and portals that
+//! compute their rows on demand.
+
+use basalt_pgwire::client::{self, BindRequest};
+use bytes::BytesMut;
+
+use super::spill::temporary_files;
+use super::*;
+
+const READER: ConnId = ConnId(7);
+const OTHER: ConnId = ConnId(8);
+const ROWS: u64 = 20_000;
+/// A query that returns 20 MB.
+const WIDE: &str = "select 'v' || v, repeat('x', 1000) from t";
+const COMPLETE: &str = "SELECT 20000";
+const NO_RESTART: &str = "could not restart a query that has already returned rows";
+
+/// Adds the table `t` and two clients to the first instance of `world`.
+fn with_table(mut world: World) -> World {
+    world.run(Duration::from_secs(2));
+    for conn in [READER, OTHER] {
+        world.connect(0, conn);
+    }
+    let fill = format!("insert into t select g, 0 from generate_series(1, {ROWS}) g");
+    let create = "create table t (id int primary key, v int); create table log (n int)";
+    world.expect(
+        0,
+        OTHER,
+        &[(create, "CREATE TABLE"), (&fill, "INSERT 0"), ("analyze", "ANALYZE")],
+    );
+    world
+}
+
+fn one_instance() -> World {
+    let mut world = World::new();
+    world.add(1);
+    with_table(world)
+}
+
+/// Calls `run` and asserts that the instance examines less than half of the table meanwhile.
+#[track_caller]
+fn assert_reads_part(world: &mut World, run: impl FnOnce(&mut World)) {
+    let count = |world: &World| world.state(0, |s| s.shard.as_ref().unwrap().load.examined());
+    let before = count(world);
+    run(world);
+    let examined = count(world) - before;
+    assert!((1..ROWS / 2).contains(&examined), "{examined} rows");
+}
+
+/// Sends [`WIDE`] from a client that does not read, and asserts that the query waits for it.
+fn stall(world: &mut World) {
+    world.nodes[0].unread.insert(READER, 0);
+    assert_reads_part(world, |world| assert!(world.returns(0, READER, WIDE, "v0")));
+    assert_eq!(temporary_files(world), 0);
+}
+
+/// Lets the stalled client read, and asserts that its response contains `text`.
+#[track_caller]
+fn resume(world: &mut World, text: &str) {
+    world.resume_reading(0, READER);
+    world.run(Duration::from_secs(1));
+    assert!(world.is_ready(0, READER) && world.received(0, READER, text), "no {text}");
+    assert_nothing_held(world);
+}
+
+fn assert_nothing_held(world: &mut World) {
+    world.run(Duration::from_secs(1));
+    let memory = |s: &State| s.query.resources.results.used() + s.query.resources.memory.used();
+    assert_eq!((world.state(0, memory), temporary_files(world)), (0, 0));
+}
+
+#[test]
+fn query_waits_for_its_client_and_keeps_its_snapshot() {
+    let mut world = one_instance();
+    stall(&mut world);
+    world.expect(0, OTHER, &[("update t set v = 1 where id % 10 = 0", "UPDATE 2000")]);
+    assert_eq!(temporary_files(&mut world), 0);
+    resume(&mut world, COMPLETE);
+    assert!(!world.received(0, READER, "v1"));
+}
+
+#[test]
+fn waiting_query_runs_to_its_end_if_it_retains_too_many_versions() {
+    let mut world = one_instance();
+    stall(&mut world);
+    world.expect(0, OTHER, &[("update t set v = 1", "UPDATE"); 6]);
+    assert!(world.state(0, |s| s.query.resources.results.used()) > 0);
+    world.expect(0, OTHER, &[("truncate t", "TRUNCATE")]);
+    resume(&mut world, COMPLETE);
+    assert!(!world.received(0, READER, "v1"));
+}
+
+#[test]
+fn waiting_query_ends_with_its_client_or_a_cancel_request() {
+    let mut world = one_instance();
+    stall(&mut world);
+    let cancel = "select pg_cancel_backend(pid) from pg_stat_activity
+                  where query like '%repeat%' and pid <> pg_backend_pid()";
+    world.expect(0, OTHER, &[(cancel, "SELECT 1")]);
+    resume(&mut world, "C57014");
+    stall(&mut world);
+    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: READER })));
+    assert_nothing_held(&mut world);
+}
+
+#[test]
+fn query_that_has_sent_rows_fails_instead_of_restarting() {
+    let mut world = with_table(three_instances());
+    if world.leaders(GroupId(1)) != [0] {
+        world.transfer_leadership(GroupId(1), 0);
+    }
+    stall(&mut world);
+    world.transfer_leadership(GroupId(1), 1);
+    resume(&mut world, NO_RESTART);
+
+    let mut world = one_instance();
+    stall(&mut world);
+    world.expect(0, OTHER, &[("truncate t", "TRUNCATE")]);
+    resume(&mut world, NO_RESTART);
+}
+
+#[test]
+fn cursor_computes_rows_as_they_are_fetched() {
+    let mut world = one_instance();
+    let declare = format!("begin; declare c scroll cursor for {WIDE}");
+    for (end, tag) in [("close c; commit", "COMMIT"), ("commit", "COMMIT"), ("abort", "ROLLBACK")] {
+        let statements = [
+            (declare.as_str(), "DECLARE CURSOR"),
+            ("fetch 10 from c", "FETCH 10"),
+            ("move 3000 in c", "MOVE 3000"),
+            ("move backward all in c", "MOVE 3009"),
+            (end, tag),
+        ];
+        assert_reads_part(&mut world, |world| world.expect(0, READER, &statements));
+        assert_nothing_held(&mut world);
+    }
+}
+
+#[test]
+fn cursor_does_not_see_later_writes_of_its_transaction() {
+    let mut world = one_instance();
+    let declare = "begin; update t set v = 7 where id = 1;
+                   declare c cursor for select 'v' || v, repeat('x', 100) from t";
+    let statements = [(declare, "DECLARE CURSOR"), ("update t set v = 1", "UPDATE 20000")];
+    world.expect(0, READER, &statements);
+    world.expect(0, READER, &[("fetch all from c", "FETCH 20000")]);
+    assert!(world.received(0, READER, "v7") && !world.received(0, READER, "v1"));
+}
+
+#[test]
+fn error_in_a_late_row_fails_the_fetch_that_needs_it() {
+    let mut world = one_instance();
+    let declare = "declare c cursor for
+                   select 1 / (20000 - g), repeat('x', 100) from generate_series(1, 20000) g, log";
+    let statements = [
+        ("insert into log values (1)", "INSERT 0 1"),
+        ("begin; savepoint s", "SAVEPOINT"),
+        (declare, "DECLARE CURSOR"),
+        ("fetch 5 from c", "FETCH 5"),
+        ("move all in c", "C22012"),
+        ("rollback to s", "ROLLBACK"),
+        (declare, "DECLARE CURSOR"),
+        ("rollback to s; select count(*) from t; commit", "COMMIT"),
+    ];
+    world.expect(0, READER, &statements);
+    assert_nothing_held(&mut world);
+}
+
+#[test]
+fn serializable_transaction_depends_on_the_rows_of_a_cursor_that_it_closed_early() {
+    let mut world = one_instance();
+    for end in ["close c", "rollback to s"] {
+        let read = format!(
+            "begin isolation level serializable; savepoint s;
+             declare c cursor for {WIDE}; fetch 1 from c; {end}; insert into log values (1)"
+        );
+        world.expect(0, READER, &[(&read, "INSERT 0 1")]);
+        world.expect(0, OTHER, &[("update t set v = v + 1", "UPDATE 20000")]);
+        world.expect(0, READER, &[("commit", "C40001")]);
+    }
+}
+
+#[test]
+fn portal_in_a_transaction_block_computes_rows_as_they_are_fetched() {
+    let mut world = one_instance();
+    let fetch = |world: &mut World, mut message: BytesMut, max_rows| {
+        client::execute(&mut message, "p", max_rows);
+        client::sync(&mut message);
+        world.send(0, READER, message.to_vec());
+        world.run(Duration::from_secs(1));
+        assert!(world.is_ready(0, READER) && world.received(0, READER, "v0"));
+    };
+    world.expect(0, READER, &[("begin", "BEGIN")]);
+    let mut open = BytesMut::new();
+    client::parse(&mut open, "", WIDE, &[]);
+    client::bind(&mut open, BindRequest { portal: "p", ..BindRequest::default() });
+    assert_reads_part(&mut world, |world| {
+        fetch(world, open, 100);
+        fetch(world, BytesMut::new(), 2900);
+    });
+    fetch(&mut world, BytesMut::new(), 0);
+    assert!(world.received(0, READER, "SELECT 17000"));
+    world.expect(0, READER, &[("commit", "COMMIT")]);
+    assert_nothing_held(&mut world);
+}
