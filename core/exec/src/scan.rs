@@ -125,8 +125,8 @@ impl TopNScan {
     }
 }
 
-/// The minimum size of the first batch of a scan that may stop early.
-const FIRST_STEP_ROWS_MIN: usize = 16;
+/// The minimum size of a batch that costs a round trip, or whose rows others may have locked.
+const COSTLY_STEP_ROWS_MIN: usize = 16;
 
 /// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
 /// paths.
@@ -272,9 +272,10 @@ impl<'p> TableScanExec<'p> {
         if let (Some(top), ScanState::Range { request, prefix, position, .. }) =
             (&self.top_n, &mut self.state)
         {
-            // Scan backward only within one bucket or index. Across all buckets each one is
-            // small, and a forward scan is faster.
-            position.backwards = top.order.is_reversed && is_in_key_order(request);
+            // Across all buckets in memory, each one is small and a forward scan is faster. On
+            // disk, it would read the whole first bucket before the range narrows.
+            let is_on_disk = self.plan.table.is_cold() && !context.reader.is_remote();
+            position.backwards = top.order.is_reversed && (is_in_key_order(request) || is_on_disk);
             top.narrow(prefix, &mut request.range);
         }
         Ok(())
@@ -333,6 +334,9 @@ impl<'p> TableScanExec<'p> {
                 position.claim_mode = self.plan.claim_mode;
                 if position.after.is_none() && is_unordered && position.claim_mode.is_none() {
                     position.index_use = crate::IndexUse::Optional;
+                }
+                if context.reader.is_remote() || position.claim_mode.is_some() {
+                    self.step_rows = self.step_rows.max(COSTLY_STEP_ROWS_MIN);
                 }
                 let limit = context.slice.batch_rows().min(self.step_rows);
                 self.step_rows = limit * 2;
@@ -403,7 +407,7 @@ impl Operator for TableScanExec<'_> {
     }
 
     fn start_small(&mut self, count: usize) {
-        self.step_rows = count.clamp(FIRST_STEP_ROWS_MIN, BATCH_ROWS);
+        self.step_rows = count.clamp(1, BATCH_ROWS);
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
