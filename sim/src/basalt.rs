@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::format::{FormatRange, FormatVersion};
-use basalt_core::base::{BucketId, DatabaseId, GroupId, InstanceId, LogIndex, Term, TransactionId};
+use basalt_core::base::{
+    BucketId, DatabaseId, GroupId, InstanceId, LogIndex, SqlState, Term, TransactionId,
+};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
 use basalt_core::monitor::handover_view::HandoverView;
@@ -128,6 +130,23 @@ impl Basalt {
     /// Returns the encoded operator message that finalizes an upgrade.
     pub fn finalization(&self) -> Bytes {
         operator_message(Body::FinalizeUpgrade { request: 1 })
+    }
+
+    /// Returns the encoded operator message that starts a verification.
+    pub fn verification(&self) -> Bytes {
+        operator_message(Body::Verify { request: 1 })
+    }
+
+    /// Returns the report in `msg`, if it is the reply to a verification that has found damage.
+    pub fn damage_report(msg: &Msg) -> Option<&str> {
+        match &msg.body {
+            Body::CommandReply { outcome: Err(error), .. }
+                if error.state == SqlState::DataCorrupted =>
+            {
+                Some(&error.message)
+            }
+            _ => None,
+        }
     }
 
     /// Returns an encoded request for this instance to transfer leadership of `group` to member

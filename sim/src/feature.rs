@@ -155,6 +155,7 @@ features! {
         LiveCopy "live-copy" 6 [] "a second cluster that follows the first, and also crashes";
         Subscription "subscription" 33 [Feed] "a subscription of another database";
         Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
+        Verify "verify" 15 [] "an operator who runs `basalt verify` during the faults";
         Passwords "passwords" 12 [] "logins with a password, beside an intruder who guesses it";
     }
     Limits {

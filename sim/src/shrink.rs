@@ -25,6 +25,7 @@ const RUNTIME_FEATURES: &[Feature] = {
         LoneFounder,
         Passwords,
         Upgrade,
+        Verify,
         FollowerReads,
         Backup,
         LiveCopy,

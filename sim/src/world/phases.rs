@@ -600,7 +600,7 @@ impl World<'_> {
     }
 
     /// Returns whether the plan makes reads or writes fail on the disk of `node`, or corrupts it.
-    fn has_failing_disk(&self, node: u16) -> bool {
+    pub(super) fn has_failing_disk(&self, node: u16) -> bool {
         let errors =
             [FaultKind::DiskReadError, FaultKind::DiskWriteError, FaultKind::DiskSyncError];
         let mut faults = self.plan.faults.iter().filter(|fault| fault.nodes.contains(&node));

@@ -182,7 +182,7 @@ impl World<'_> {
         self.encoded.clear();
         msg.encode(&mut self.encoded);
         self.trace.send_effect(to, lane, &self.encoded);
-        let Some(to) = self.by_address.get(to) else { return };
+        let Some(to) = self.by_address.get(to) else { return self.check_verification(msg) };
         if Basalt::is_call(msg) {
             self.disturbances.record_call(self.now_ns, host, to);
         }
