@@ -29,6 +29,7 @@ fn main() -> ExitCode {
             Ok(stats) => {
                 total.committed += stats.committed;
                 total.distributed += stats.distributed;
+                total.in_one_round += stats.in_one_round;
                 total.moves += stats.moves;
                 total.elections += stats.elections;
             }
@@ -38,9 +39,10 @@ fn main() -> ExitCode {
             }
         }
     }
-    let RunStats { committed, distributed, moves, elections } = total;
+    let RunStats { committed, distributed, in_one_round, moves, elections } = total;
     println!(
-        "{committed} transactions committed, {distributed} of them distributed; \
+        "{committed} transactions committed, {distributed} of them distributed and \
+         {in_one_round} in one round; \
          {moves} buckets moved, {elections} leaders elected"
     );
     println!("\nfailed of {seeds}  without the rule that");
