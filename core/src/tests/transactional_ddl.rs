@@ -260,6 +260,16 @@ fn deadlock_between_schema_changes_is_detected() {
 }
 
 #[test]
+fn conflict_at_the_commit_of_a_schema_change_names_the_row() {
+    run_on_one_and_three(
+        "a: begin; create view u as select 1 => CREATE VIEW
+         a: insert into t select g, (select sum(v) from t) from generate_series(4, 40) g => INSERT 0 37
+         b: update t set v = 21 where id = 2 => UPDATE 1
+         a: commit => Key (id)=(2)",
+    );
+}
+
+#[test]
 fn reads_are_validated_when_a_schema_change_commits() {
     run_on_one_and_three(
         "a: create table w (id int primary key, n int); create index w_n on w (n) => CREATE INDEX

@@ -11,10 +11,7 @@ use basalt_exec::DeferredFkCheck;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 
-use super::{
-    OpenTransaction, REDEFINED_ROWS_MAX, ReadValidity, Transactions, read_conflict,
-    transaction_lost,
-};
+use super::{OpenTransaction, REDEFINED_ROWS_MAX, ReadValidity, Transactions, transaction_lost};
 use crate::ShardReplica;
 
 impl Transactions {
@@ -110,7 +107,7 @@ impl Transactions {
     ) -> SqlResult<bool> {
         let open = self.resume(shard, progress)?;
         if open.validity(shard) != ReadValidity::Valid {
-            return Err(read_conflict());
+            return Err(open.explain_conflict(shard, progress.id));
         }
         let live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
         for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
