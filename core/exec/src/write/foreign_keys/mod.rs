@@ -13,8 +13,8 @@
 //! by then an action may have changed the child, or another parent may have taken over the key.
 //!
 //! The work is divided into tasks for many rows each, so the number of round trips depends
-//! on the depth of a cascade and not on its width. Only an `AFTER` row trigger could tell that from
-//! PostgreSQL's order, so each row of a table that has one gets its own tasks.
+//! on the depth of a cascade and not on its width. Where a row trigger could observe this
+//! batching, each row gets its own tasks, unless the rows take each other's keys.
 
 mod modes;
 pub mod parents;

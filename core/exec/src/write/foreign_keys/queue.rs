@@ -27,6 +27,8 @@ pub struct KeyQueue {
     removals: VecDeque<Removal>,
     /// The number of finished commands, including the rows that [count as one](KeyQueue::end_row).
     commands: usize,
+    /// The value of `commands` when the running command began.
+    command_start: usize,
     /// Whether a whole command has finished.
     follows_command: bool,
     /// Whether a row is moving to another partition. Its actions follow the triggers of both halves
@@ -81,6 +83,11 @@ struct KeyState {
     updated: RemovedKeys,
     /// The old and new key of each update with an action. A cycle of cascades ends at a repetition.
     cascaded: BTreeSet<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The new keys of the running command's updates with an action, if the statement is hosted.
+    taken: BTreeSet<Vec<u8>>,
+    /// Whether a row of the running command has taken a key that a later row gives up. Separate
+    /// actions would then mistake the children of the first row for those of the second.
+    has_overlapping_keys: bool,
     /// The removed parent keys whose children must have another parent in the end.
     unresolved: RemovedKeys,
     references: VecDeque<NewReference>,
@@ -118,7 +125,35 @@ impl KeyQueue {
     /// number of that command.
     pub fn end_command(&mut self) -> usize {
         self.follows_command = true;
-        self.end_row()
+        self.end_row();
+        for key in 0..self.keys.len() {
+            self.keys[key].taken.clear();
+            if std::mem::take(&mut self.keys[key].has_overlapping_keys) {
+                self.merge_rows(key);
+            }
+        }
+        self.command_start = self.commands;
+        self.commands
+    }
+
+    /// Replaces the removals of the foreign `key` that the rows of the running command have queued
+    /// with one for the deleted keys and one for the updated keys.
+    fn merge_rows(&mut self, key: usize) {
+        let start = self.removals.partition_point(|removal| removal.command <= self.command_start);
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.removals.drain(start..).partition(|removal| removal.key == key);
+        let command = own.first().map_or(self.commands, |first| first.command);
+        let mut merged = [RemovedKeys::new(), RemovedKeys::new()];
+        for removal in own {
+            let keys = &mut merged[usize::from(removal.first().new_values.is_some())];
+            keys.extend(removal.others.into_iter().chain([removal.first]));
+        }
+        let merged = merged.into_iter().filter_map(|mut others| {
+            Some(Removal { key, command, first: others.pop_first()?, others })
+        });
+        let mut removals: Vec<Removal> = merged.chain(others).collect();
+        removals.sort_by_key(|removal| (removal.command, removal.key));
+        self.removals.extend(removals);
     }
 
     /// Like [`KeyQueue::end_command`], for one row whose actions must run apart from those of the
@@ -200,6 +235,7 @@ impl KeyQueue {
             removed.into_iter().any(|keys| keys.pop_first().is_some())
                 || state.references.pop_front().is_some()
                 || state.cascaded.pop_first().is_some()
+                || state.taken.pop_first().is_some()
                 || state.written_children.pop_first().is_some()
         };
         let has_freed = self.keys.iter_mut().any(free)
@@ -216,7 +252,18 @@ impl KeyState {
     fn new(types: KeyTypes) -> KeyState {
         let (deleted, updated, cascaded, unresolved, references, written_children) =
             Default::default();
-        KeyState { types, deleted, updated, cascaded, unresolved, references, written_children }
+        let (taken, has_overlapping_keys) = Default::default();
+        KeyState {
+            types,
+            deleted,
+            updated,
+            cascaded,
+            taken,
+            has_overlapping_keys,
+            unresolved,
+            references,
+            written_children,
+        }
     }
 
     /// Queues the check of a changed child. `follows_command` tells whether an earlier command of
@@ -285,7 +332,15 @@ impl KeyState {
         let removed = RemovedKey { values, new_values: new.map(|new| key_values(new, referenced)) };
         let encode = |values: &Vec<Datum>| self.types.encode(Side::Parent, values, &context.eval);
         let successor = || removed.new_values.as_ref().map_or(Ok(None), encode);
-        let keys = match key.action_for(&removed) {
+        let action = key.action_for(&removed);
+        if context.hosted.is_some() && !matches!(action, FkAction::NoAction) {
+            self.has_overlapping_keys |= self.taken.contains(&encoded);
+            if let Some(taken) = successor()? {
+                context.memory.reserve_key(&taken)?;
+                self.taken.insert(taken);
+            }
+        }
+        let keys = match action {
             FkAction::NoAction => &mut self.unresolved,
             _ if new.is_none() => &mut self.deleted,
             _ if self.cascaded.insert((encoded.clone(), successor()?)) => &mut self.updated,
