@@ -81,8 +81,8 @@ pub(crate) fn keys<'v>(
     Ok(keys)
 }
 
-/// Returns the extents that cover `value`: one per range if `may_divide` is set, or else one in
-/// all.
+/// Returns the extents that cover `value`: one per range if `may_divide` is set, or else one for
+/// the whole value.
 fn extents(
     operator: &str,
     ty: SqlType,
@@ -144,8 +144,8 @@ pub fn depth(key: &[u8]) -> Option<u8> {
     key.get(GROUP_BYTES).copied()
 }
 
-/// Returns the keys with `depth` in the group of `key` among which all that conflict with it are.
-/// If the locks do not overlap each other, fewer than 256 of them are no conflict.
+/// Returns the key range at `depth` that contains every lock that can conflict with `key`. If the
+/// locks are disjoint, it has fewer than 256 false positives.
 pub fn candidates(key: &[u8], depth: u8) -> Range<Vec<u8>> {
     let group = group_of(key);
     let Some([OVERLAPS, bounds @ ..]) = key.get(GROUP_BYTES + 1..GROUP_BYTES + 1 + EXTENT_BYTES)

@@ -76,20 +76,25 @@ pub async fn verify_replica_set(
         let state = instance.borrow();
         let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
         for member in ring.members(group) {
-            match member.is_online() {
-                true => replicas.push((member.id, member.name.clone())),
-                false => report.omissions.push(format!("Instance {} is not online.", member.name)),
+            if member.is_online() {
+                replicas.push((member.id, member.name.clone()));
+            } else {
+                report.omissions.push(format!("Instance {} is not online.", member.name));
             }
         }
         ring.catalog.clone()
     };
     // Sequences have no snapshots.
-    for table in
-        catalog.databases.relations().filter(|of| of.has_storage() && of.sequence().is_none())
+    for table in catalog
+        .databases
+        .relations()
+        .filter(|table| table.has_storage() && table.sequence().is_none())
     {
         let name = format!("{}.{}", table.schema, table.name);
         tables.push((format!("table {name}"), &**table));
-        tables.extend(table.index_tables().map(|of| (format!("a global index of {name}"), &**of)));
+        tables.extend(
+            table.index_tables().map(|index| (format!("a global index of {name}"), &**index)),
+        );
     }
     let mut verifier = Verifier { instance, group, replicas, report };
     for (name, table) in tables {
@@ -135,7 +140,7 @@ impl Verifier<'_> {
             let mut rows = 0;
             for (bucket, digest) in digests.iter().take(1).flat_map(|first| &first.buckets) {
                 rows += digest.rows;
-                let all: Vec<_> = digests.iter().map(|of| of.buckets[bucket]).collect();
+                let all: Vec<_> = digests.iter().map(|replica| replica.buckets[bucket]).collect();
                 let names = outliers(&all).into_iter().map(|at| self.replicas[at].1.clone());
                 differences.entry(Vec::from_iter(names)).or_default().push(*bucket);
             }

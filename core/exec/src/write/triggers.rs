@@ -51,7 +51,9 @@ pub(super) fn observes_action_order(plan: &ForeignKeyPlan, parent: usize) -> boo
                 && def.events.iter().any(|event| *event != TriggerEvent::Insert)
         };
         let others = plan.tables.iter().enumerate().filter(|(at, _)| *at != parent);
-        others.filter(|(_, of)| of.table.constraints.triggers.iter().any(is_observer)).count()
+        others
+            .filter(|(_, related)| related.table.constraints.triggers.iter().any(is_observer))
+            .count()
     };
     // An `AFTER` trigger follows all actions of its level, but not those of the next.
     let is_last_level = actions.count() == own_actions;
