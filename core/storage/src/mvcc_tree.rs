@@ -239,14 +239,16 @@ impl MvccTree {
     /// versions older than the one visible at `horizon`, and that one too if it is the newest and a
     /// tombstone.
     pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
+        let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
+        let hides_older = |Record { version, has_older }: Record<'_>| {
+            has_older && is_visible(version) && version.row.is_some()
+        };
+        if self.newest.forget_older_if(key, hides_older) {
+            return self.older.remove(key);
+        }
         let Some(Record { version: newest, has_older }) = self.newest.get(key) else {
             return Vec::new();
         };
-        let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
-        if has_older && is_visible(newest) && newest.row.is_some() {
-            self.newest.set_has_older(key, false);
-            return self.older.remove(key);
-        }
         let older = if has_older { self.older.get(key) } else { &[] };
         let is_dead = is_visible(newest) && newest.row.is_none();
         let obsolete = match is_visible(newest) {

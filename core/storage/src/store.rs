@@ -27,6 +27,7 @@
 
 mod garbage;
 mod ordered_scan;
+mod recent_writes;
 mod runs;
 mod statistics;
 
@@ -198,6 +199,7 @@ pub struct Store {
     /// The keys of arriving buckets that were ingested more than once, in log order. They are not
     /// in `superseded`, which must be ordered by timestamp.
     reingested: SegmentedQueue<WrittenKey>,
+    recent_writes: recent_writes::RecentWrites,
     pub(super) changes: ChangeRecorder,
     /// Maps the id of a table whose rows were moved by a rewrite to the table that now has them, so
     /// that garbage collection can find the keys that were queued under the old id.
@@ -331,6 +333,7 @@ impl Store {
     }
 
     pub fn drop_table(&mut self, table: TableId) {
+        self.table_changes += 1;
         self.definition_epochs.remove(&table);
         self.incompatible_since.remove(&table);
         self.generation.remove(&table);
@@ -806,6 +809,7 @@ impl Store {
             return false;
         }
         self.defer_directories(writes);
+        self.recent_writes.record(ts, writes, self.tracks_write_history());
         for run in sorted_runs(writes) {
             match run {
                 [write] => self.put(log_index, ts, write),
@@ -823,6 +827,7 @@ impl Store {
             return false;
         }
         for (ts, write) in rows {
+            self.recent_writes.record(*ts, std::slice::from_ref(write), false);
             self.put(log_index, *ts, write);
         }
         true

@@ -153,6 +153,16 @@ pub fn decode_deltas(bytes: &[u8], at: &mut usize, is_intent: bool, first: AsOf)
     AsOf { ts, log_index: LogIndex(log_index) }
 }
 
+/// Advances `at` as [`decode_deltas`] does.
+#[inline]
+pub fn skip_deltas(bytes: &[u8], at: &mut usize, is_intent: bool) {
+    let mut varints = if is_intent { 1 } else { 2 + (bytes[*at] & 1) };
+    while varints > 0 {
+        varints -= u8::from(bytes[*at] < 0x80);
+        *at += 1;
+    }
+}
+
 fn zigzag(number: i64) -> u64 {
     (number << 1 ^ number >> 63).cast_unsigned()
 }
@@ -169,12 +179,14 @@ struct Varints {
 }
 
 impl Varints {
+    #[inline(always)]
     fn byte(mut self, byte: u8) -> Varints {
         self.bytes[self.len()] = byte;
         self.len += 1;
         self
     }
 
+    #[inline(always)]
     fn varint(mut self, mut value: u64) -> Varints {
         while value >= 0x80 {
             self = self.byte(value as u8 | 0x80);

@@ -36,7 +36,7 @@ use basalt_base::{LogIndex, Timestamp};
 use basalt_runtime::memory::allocation_bytes;
 
 use super::entry::{
-    EntryHeader, HAS_KEY, HAS_OLDER, HAS_ROW, IS_INTENT, STAMPS, decode_deltas, varint,
+    EntryHeader, HAS_KEY, HAS_OLDER, HAS_ROW, IS_INTENT, STAMPS, decode_deltas, skip_deltas, varint,
 };
 use super::record::Record;
 use crate::inline_key::{KeyRef, compare};
@@ -55,6 +55,8 @@ const KEY_POSITION: usize = 19;
 const HEADER: usize = 21;
 const STAMP: usize = 16;
 const SLOT: usize = 4;
+/// An upper bound of [`Leaf::entry_bytes`] without the key and the row.
+const ENTRY_OVERHEAD_MAX: usize = 64;
 const PREFIX_MAX: usize = u8::MAX as usize;
 /// The minimum number of entries that must share a commit timestamp and log index for that pair to
 /// be stored once, in the leaf's stamp table.
@@ -176,11 +178,14 @@ impl Leaf {
         self.entry_header(key[self.prefix_len()..].into(), record).len() + row + SLOT + later
     }
 
-    /// Returns the bytes that the leaf would use if the entry at position `at`, whose key is `key`,
-    /// were replaced with `record`.
-    pub fn size_replacing(&self, at: usize, key: &[u8], record: Record<'_>) -> usize {
-        let old = self.end(at) - self.start(at);
-        self.size() + self.entry_bytes(key, record) - old - SLOT
+    /// Returns whether the entry at position `at`, whose key is `key`, can be replaced with `record`
+    /// without a split.
+    pub fn has_room_to_replace(&self, at: usize, key: &[u8], record: Record<'_>) -> bool {
+        let others = self.size() - (self.end(at) - self.start(at)) - SLOT;
+        let row = record.version.row.map_or(0, <[u8]>::len);
+        self.len() == 1
+            || others + ENTRY_OVERHEAD_MAX + key.len() + row <= LEAF_BYTES_MAX
+            || others + self.entry_bytes(key, record) <= LEAF_BYTES_MAX
     }
 
     /// Binary-searches for `key`. Returns `Ok` with its position, or `Err` with the insertion
@@ -198,7 +203,7 @@ impl Leaf {
         while low < high {
             let middle = low.midpoint(high);
             let order = (self.slot(middle) >> HEAD_BITS).cmp(&head);
-            match order.then_with(|| compare(self.entry(middle).rest, rest)) {
+            match order.then_with(|| compare(self.rest(middle), rest)) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Greater => high = middle,
                 Ordering::Equal => return Ok(middle),
@@ -208,7 +213,7 @@ impl Leaf {
     }
 
     pub fn key(&self, at: usize) -> KeyRef<'_> {
-        KeyRef::new(self.prefix(), self.entry(at).rest)
+        KeyRef::new(self.prefix(), self.rest(at))
     }
 
     pub fn record(&self, at: usize) -> Record<'_> {
@@ -281,7 +286,7 @@ impl Leaf {
     /// Replaces the record of the entry at `at`, whose key must be `key`.
     pub fn replace(&mut self, at: usize, key: &[u8], record: Record<'_>) {
         self.track_stamp(record.version);
-        let was_all_visible = self.record(at).is_all_visible();
+        let was_all_visible = is_all_visible(self.flags(at));
         let rest = &key[self.prefix_len()..];
         let header = self.entry_header(rest.into(), record);
         let row = record.version.row.unwrap_or_default();
@@ -311,10 +316,20 @@ impl Leaf {
     }
 
     pub fn set_has_older(&mut self, at: usize, has_older: bool) {
-        let Record { version: VersionRef { ts, log_index, .. }, has_older: before } =
-            self.record(at);
-        if has_older != before {
+        let before = self.flags(at);
+        let after = if has_older { before | HAS_OLDER } else { before & !HAS_OLDER };
+        let has_shared_stamp = !after.is_multiple_of(STAMPS as u8);
+        let becomes_bare = is_all_visible(after) && after & HAS_KEY != 0 && has_shared_stamp;
+        if after == before {
+            return;
+        }
+        if becomes_bare || self.bare_stamp_number(at) != 0 {
+            let VersionRef { ts, log_index, .. } = self.record(at).version;
             self.rewrite(at, AsOf { ts, log_index }, has_older);
+        } else {
+            let start = self.start(at);
+            self.bytes[start] = after;
+            self.update_not_all_visible(!is_all_visible(before), !is_all_visible(after));
         }
     }
 
@@ -337,7 +352,7 @@ impl Leaf {
     }
 
     pub fn remove(&mut self, at: usize) {
-        let was_all_visible = self.record(at).is_all_visible();
+        let was_all_visible = is_all_visible(self.flags(at));
         let old = self.start(at)..self.end(at);
         self.resize(at + 1, old, 0);
         let slots = self.bytes.len() - SLOT * self.len()..self.bytes.len() - SLOT * (at + 1);
@@ -619,6 +634,33 @@ impl Leaf {
         self.used as usize
     }
 
+    /// Returns the flags of the entry at `at`, without decoding the rest of its header.
+    #[inline]
+    fn flags(&self, at: usize) -> u8 {
+        match self.bare_stamp_number(at) {
+            0 => self.bytes[self.start(at)],
+            _ => HAS_ROW | HAS_KEY,
+        }
+    }
+
+    /// Returns the key suffix of the entry at `at`, without decoding its stamp.
+    #[inline]
+    fn rest(&self, at: usize) -> &[u8] {
+        let bytes = &self.bytes[self.start(at)..];
+        if self.bare_stamp_number(at) != 0 {
+            return &bytes[self.key_position()];
+        }
+        let (flags, mut offset) = (bytes[0], 1);
+        if flags & HAS_KEY == 0 {
+            let len = varint(bytes, &mut offset) as usize;
+            return &bytes[offset..offset + len];
+        }
+        if flags.is_multiple_of(STAMPS as u8) {
+            skip_deltas(bytes, &mut offset, flags & IS_INTENT != 0);
+        }
+        &bytes[offset..][self.key_position()]
+    }
+
     fn entry(&self, at: usize) -> Entry<'_> {
         let bytes = &self.bytes[self.start(at)..self.end(at)];
         let (plain, mut at) = (self.bare_stamp_number(at), 0);
@@ -681,6 +723,7 @@ impl Leaf {
         for at in 0..self.len() {
             assert_eq!(self.start(at), end, "entry {at}");
             assert_eq!(self.slot(at) >> HEAD_BITS, abbreviated_key(self.entry(at).rest.into()));
+            assert_eq!(self.rest(at), self.entry(at).rest, "entry {at}");
             assert!(at == 0 || self.key(at - 1) < self.key(at), "entry {at}");
             end = self.end(at);
         }
@@ -714,6 +757,11 @@ impl<'a> Entry<'a> {
         };
         Record { version, has_older: self.flags & HAS_OLDER != 0 }
     }
+}
+
+/// Returns [`Record::is_all_visible`] for an entry with these `flags`.
+fn is_all_visible(flags: u8) -> bool {
+    flags & (HAS_ROW | HAS_OLDER | IS_INTENT) == HAS_ROW
 }
 
 fn entries<'a>(parts: &[LeafSlice<'a>]) -> impl Iterator<Item = (KeyRef<'a>, Record<'a>)> {

@@ -105,7 +105,7 @@ impl PackedTree {
                 PutAction::Keep { has_older } => self.set_has_older(key, has_older),
                 PutAction::Replace { has_older } => {
                     let record = Record { version, has_older };
-                    if leaf.len() > 1 && leaf.size_replacing(at, key, record) > LEAF_BYTES_MAX {
+                    if !leaf.has_room_to_replace(at, key, record) {
                         self.remove(key);
                         return self.insert(key, record);
                     }
@@ -206,6 +206,23 @@ impl PackedTree {
     /// Records whether `key` has older versions outside the tree.
     pub fn set_has_older(&mut self, key: &[u8], has_older: bool) {
         self.change(key, |leaf, at| leaf.set_has_older(at, has_older));
+    }
+
+    /// Records that `key` has no older versions any more, if `is_obsolete` accepts its record.
+    /// Returns whether it did.
+    pub fn forget_older_if(
+        &mut self,
+        key: &[u8],
+        is_obsolete: impl FnOnce(Record<'_>) -> bool,
+    ) -> bool {
+        let mut is_forgotten = false;
+        self.change(key, |leaf, at| {
+            is_forgotten = is_obsolete(leaf.record(at));
+            if is_forgotten {
+                leaf.set_has_older(at, false);
+            }
+        });
+        is_forgotten
     }
 
     /// Modifies the entry at `key` in place, and splits its leaf if the entry's growth overfills
