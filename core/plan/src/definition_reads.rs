@@ -145,15 +145,21 @@ impl DefinitionReads {
         self.parts.iter().flat_map(|part| part.iter())
     }
 
+    /// Returns whether all results are known to hold in the catalog `version`.
+    pub fn is_valid_at(&self, version: CatalogVersion) -> bool {
+        self.valid_at == Some(version)
+    }
+
     /// Returns whether the set has `key`, and is known to hold in the catalog `version`.
     pub fn has(&self, key: &DefinitionKey, version: CatalogVersion) -> bool {
-        self.valid_at == Some(version) && self.parts.iter().any(|part| part.contains_key(key))
+        self.is_valid_at(version) && self.parts.iter().any(|part| part.contains_key(key))
     }
 
     /// Adds the `later` lookups. Validate this set first, because they can replace its results.
     pub fn absorb(&mut self, later: &DefinitionReads) {
         for part in &later.parts {
             if !self.parts.iter().any(|known| Arc::ptr_eq(known, part)) {
+                self.parts.reserve(PARTS_MAX.saturating_sub(self.parts.len()));
                 self.parts.push(part.clone());
             }
         }

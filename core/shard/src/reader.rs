@@ -146,6 +146,7 @@ pub struct LockContext<'a> {
 type ScanEntry<'s> = (BucketId, KeyRef<'s>, VisibleVersion<'s>);
 
 impl<'a> StoreReader<'a> {
+    #[inline]
     pub fn new(
         shard: Option<&'a ShardReplica>,
         ring: &'a RingState,
@@ -182,33 +183,39 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Sets the current time for virtual tables, in microseconds since 2000-01-01 UTC.
+    #[inline]
     pub fn with_time(self, now: i64) -> StoreReader<'a> {
         StoreReader { now, ..self }
     }
 
     /// Rejects reads of the buckets that have arrived since the ledger counted `bucket_changes`
     /// ownership changes. Their rows have no older versions, so they may postdate the snapshot.
+    #[inline]
     pub fn with_bucket_changes(self, bucket_changes: u64) -> StoreReader<'a> {
         StoreReader { bucket_changes, ..self }
     }
 
     /// Overlays the writes of a multi-statement transaction and records reads in its read set.
+    #[inline]
     pub fn with_overlay(self, overlay: Option<TxnOverlay<'a>>) -> StoreReader<'a> {
         StoreReader { overlay, ..self }
     }
 
     /// Restricts the recorded reads to `columns`, so that updates of other columns do not invalidate
     /// them.
+    #[inline]
     pub fn with_columns(self, columns: &'a ColumnsRead) -> StoreReader<'a> {
         StoreReader { columns: Some(columns), ..self }
     }
 
     /// Sets the recorded columns from a statement's `access`.
+    #[inline]
     pub fn with_access(self, access: &'a TableAccess) -> StoreReader<'a> {
         self.with_columns(&access.relations.columns_read)
     }
 
     /// Adds each table that is read to `tables_read`, unless that is `None`.
+    #[inline]
     pub fn with_tables_read(
         self,
         tables_read: Option<&'a RefCell<BTreeSet<TableId>>>,
@@ -232,6 +239,7 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Sets the cluster activity, session objects and statistics that virtual tables expose.
+    #[inline]
     pub fn view_context(
         self,
         activity: &'a Activity,

@@ -16,6 +16,7 @@
 //! ```
 //! Cycles that span several leaders are found by the instance's distributed deadlock detector.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use basalt_base::{
@@ -31,11 +32,18 @@ use basalt_storage::inline_key::Key;
 use basalt_storage::{Store, UniqueKeyChanges};
 use basalt_types::RowWrite;
 
+use crate::sorted_map::SortedMap;
+
 /// The maximum number of an ended transaction's locks that are released in one turn.
 const RELEASES_PER_TURN: usize = 10_000;
 /// The number of its own locks that a request for an exclusion constraint examines before it locks
 /// the whole group instead.
 const CANDIDATES_MAX: usize = 1_000;
+
+/// The number of partitions of the lock table.
+const PARTITIONS: usize = 256;
+/// The number of locks for which a transaction's first lock reserves space.
+const LOCKS_RESERVED: usize = 8;
 
 /// The identity of a lockable row, which need not exist, or of a value in a
 /// [pseudo-bucket](basalt_exec::constraint_locks).
@@ -192,12 +200,65 @@ pub struct RowWait {
 
 wire_struct!(RowWait { transaction, number, blockers });
 
+/// The locks that are held, partitioned by table and bucket so that each tree is small.
+#[derive(Debug)]
+struct LockTable {
+    partitions: Box<[BTreeMap<LockKey, Lock>; PARTITIONS]>,
+    len: usize,
+}
+
+impl Default for LockTable {
+    fn default() -> LockTable {
+        LockTable { partitions: Box::new([const { BTreeMap::new() }; PARTITIONS]), len: 0 }
+    }
+}
+
+impl LockTable {
+    fn position((table, bucket, _): &LockKey) -> usize {
+        (table.0 as usize).wrapping_mul(67).wrapping_add(usize::from(bucket.0)) % PARTITIONS
+    }
+
+    /// Returns the partition that has all locks in the table and bucket of `key`.
+    fn partition(&self, key: &LockKey) -> &BTreeMap<LockKey, Lock> {
+        &self.partitions[LockTable::position(key)]
+    }
+
+    fn get(&self, key: &LockKey) -> Option<&Lock> {
+        self.partition(key).get(key)
+    }
+
+    fn get_mut(&mut self, key: &LockKey) -> Option<&mut Lock> {
+        self.partitions[LockTable::position(key)].get_mut(key)
+    }
+
+    fn get_or_insert(&mut self, key: &LockKey) -> &mut Lock {
+        self.partitions[LockTable::position(key)].entry(key.clone()).or_insert_with(|| {
+            self.len += 1;
+            Lock::default()
+        })
+    }
+
+    /// Calls `change` on the lock of `key`, which must exist, and removes the lock if it is then free.
+    fn change(&mut self, key: &LockKey, change: impl FnOnce(&mut Lock)) {
+        let Entry::Occupied(mut lock) =
+            self.partitions[LockTable::position(key)].entry(key.clone())
+        else {
+            panic!("a held row lock is not in the lock table");
+        };
+        change(lock.get_mut());
+        if lock.get().first.is_none() {
+            assert!(lock.remove().waiting.is_empty(), "free row lock has waiters");
+            self.len -= 1;
+        }
+    }
+}
+
 /// The row lock table of a leader.
 #[derive(Debug, Default)]
 pub struct RowLocks {
-    rows: BTreeMap<LockKey, Lock>,
+    rows: LockTable,
     /// The locks held by each transaction, in statement order.
-    held: BTreeMap<TransactionId, Vec<HeldLock>>,
+    held: SortedMap<TransactionId, Vec<HeldLock>>,
     /// The locks of ended transactions that have yet to be released.
     releasing: BTreeMap<TransactionId, Vec<HeldLock>>,
     /// The pending request of each waiting transaction, with the number of its statement.
@@ -244,7 +305,7 @@ impl RowLocks {
         transaction: Option<TransactionId>,
     ) -> Option<LockRequest> {
         let is_only_holder = self.held.keys().all(|holder| Some(*holder) == transaction);
-        if self.rows.is_empty() || is_only_holder && self.releasing.is_empty() {
+        if self.rows.len == 0 || is_only_holder && self.releasing.is_empty() {
             return None;
         }
         requests.into_iter().find_map(|request| {
@@ -260,10 +321,10 @@ impl RowLocks {
     /// with it.
     fn candidate_locks(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
         let (wanted, at) = (key.2.as_slice(), |bytes: &[u8]| (key.0, key.1, Key::new(bytes)));
-        let group = group_of(wanted);
+        let (group, locks) = (group_of(wanted), self.rows.partition(key));
         let next_depth = move |first: u8| {
             let ((table, bucket, held), _) =
-                self.rows.range(at(&[group, &[first]].concat())..).next()?;
+                locks.range(at(&[group, &[first]].concat())..).next()?;
             let is_in_group = (*table, *bucket, group_of(held.as_slice())) == (key.0, key.1, group);
             depth(held.as_slice()).filter(|_| is_in_group)
         };
@@ -271,9 +332,9 @@ impl RowLocks {
             std::iter::successors(next_depth(0), move |last| next_depth(last.checked_add(1)?));
         let partial = depths.flat_map(move |depth| {
             let keys = candidates(wanted, depth);
-            self.rows.range(at(&keys.start)..at(&keys.end))
+            locks.range(at(&keys.start)..at(&keys.end))
         });
-        self.rows.get_key_value(&at(group)).into_iter().chain(partial)
+        locks.get_key_value(&at(group)).into_iter().chain(partial)
     }
 
     /// Returns the request with which to wait for a lock that keeps `transaction` from taking `key`
@@ -329,7 +390,9 @@ impl RowLocks {
         // new locks yet, so that waiter goes first.
         if self.held_by(locker.id) > held_before && self.would_deadlock(&blocked, locker.id) {
             let held = self.held.get_mut(&locker.id).expect("the transaction has new locks");
-            let is_wanted = |(_, new): &HeldLock| !self.rows[&new.key].waiting.is_empty();
+            let is_wanted = |(_, new): &HeldLock| {
+                self.rows.get(&new.key).is_some_and(|lock| !lock.waiting.is_empty())
+            };
             let first = held[held_before..].iter().position(is_wanted);
             for (_, request) in first.map_or(Vec::new(), |at| held.split_off(held_before + at)) {
                 self.release_row(&request, locker.id);
@@ -338,13 +401,9 @@ impl RowLocks {
         Some(blocked)
     }
 
-    /// Like [`RowLocks::acquire`], for the locks of rows that `locker` has written.
-    pub fn acquire_written(
-        &mut self,
-        requests: impl IntoIterator<Item = LockRequest>,
-        locker: Locker,
-    ) {
-        let conflict = self.grant_all(requests, locker, true);
+    /// Like [`RowLocks::acquire`], for the lock of a row that `locker` has written.
+    pub fn acquire_written(&mut self, request: LockRequest, locker: Locker) {
+        let conflict = self.grant_all([request], locker, true);
         assert!(conflict.is_none(), "a written row is locked by another transaction");
     }
 
@@ -356,7 +415,7 @@ impl RowLocks {
     ) -> Option<LockRequest> {
         self.finish_release(locker.id);
         for mut request in requests {
-            if request.mode == RowLock::Instant && !self.rows.contains_key(&request.key) {
+            if request.mode == RowLock::Instant && self.rows.get(&request.key).is_none() {
                 continue;
             }
             let is_exclusion = request.mode == RowLock::Exclusion;
@@ -367,14 +426,15 @@ impl RowLocks {
                 self.escalate(&mut request.key, locker.id);
             }
             self.work.add(WorkKind::Lock, 1);
-            let lock = self.rows.entry(request.key.clone()).or_default();
+            let lock = self.rows.get_or_insert(&request.key);
             // Equal values of an exclusion constraint need not conflict, as with `<>`.
             if !is_exclusion && !lock.is_available(Some(locker.id), request.mode) {
                 return Some(request);
             }
             lock.is_written |= are_written || is_exclusion;
             if lock.grant(Grant { id: locker.id, mode: request.mode }) {
-                self.held.entry(locker.id).or_default().push((locker.statement, request));
+                let reserve = || Vec::with_capacity(LOCKS_RESERVED);
+                self.held.get_or_insert_with(locker.id, reserve).push((locker.statement, request));
             }
         }
         None
@@ -611,29 +671,30 @@ impl RowLocks {
         transaction: TransactionId,
     ) {
         self.work.add(WorkKind::Lock, 1);
-        let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
-        // If the holder has removed the row, a waiter may no longer need the key, and would keep
-        // others from inserting it. All waiters therefore retry without the lock, and queue again
-        // in the same order if they still need it.
-        let may_be_removed = lock.is_written && *mode == RowLock::Update;
-        lock.release(Grant { id: transaction, mode: *mode });
-        for waiter in std::mem::take(&mut lock.waiting) {
-            let id = waiter.locker.id;
-            if !may_be_removed && !lock.is_available(Some(id), waiter.mode) {
-                lock.waiting.push_back(waiter);
-                continue;
+        self.rows.change(key, |lock| {
+            // If the holder has removed the row, a waiter may no longer need the key, and would keep
+            // others from inserting it. All waiters therefore retry without the lock, and queue again
+            // in the same order if they still need it.
+            let may_be_removed = lock.is_written && *mode == RowLock::Update;
+            lock.release(Grant { id: transaction, mode: *mode });
+            if lock.waiting.is_empty() {
+                return;
             }
-            let wanted = self.wanted_locks.remove(&id).expect("a queued transaction has a request");
-            assert!(wanted.1.key == *key, "{id:?} is queued for the wrong row");
-            if !may_be_removed && lock.grant(Grant { id, mode: waiter.mode }) {
-                self.held.entry(id).or_default().push(wanted);
+            for waiter in std::mem::take(&mut lock.waiting) {
+                let id = waiter.locker.id;
+                if !may_be_removed && !lock.is_available(Some(id), waiter.mode) {
+                    lock.waiting.push_back(waiter);
+                    continue;
+                }
+                let wanted =
+                    self.wanted_locks.remove(&id).expect("a queued transaction has a request");
+                assert!(wanted.1.key == *key, "{id:?} is queued for the wrong row");
+                if !may_be_removed && lock.grant(Grant { id, mode: waiter.mode }) {
+                    self.held.get_or_insert_with(id, Vec::new).push(wanted);
+                }
+                waiter.resolver.resolve(LockWaitOutcome::Granted);
             }
-            waiter.resolver.resolve(LockWaitOutcome::Granted);
-        }
-        if lock.first.is_none() {
-            assert!(lock.waiting.is_empty(), "free row lock has waiters");
-            self.rows.remove(key);
-        }
+        });
     }
 
     /// Returns the requested lock and the blockers of each waiting transaction.
@@ -674,7 +735,7 @@ impl RowLocks {
 
     /// Returns the number of locked rows.
     pub fn count(&self) -> usize {
-        self.rows.len()
+        self.rows.len
     }
 }
 
@@ -738,7 +799,7 @@ mod tests {
                 "back" => locks.release_above(locker.id, statement - 2),
                 _ => unreachable!("{line}"),
             }
-            let held = locks.rows.iter().map(|((_, _, key), lock)| {
+            let held = locks.rows.partitions.iter().flatten().map(|((_, _, key), lock)| {
                 let key = String::from_utf8_lossy(key.as_slice());
                 let waiting = lock.waiting.iter().map(|w| format!(" <{}", w.locker.id.number));
                 let holders: BTreeSet<String> =

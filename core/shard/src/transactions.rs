@@ -87,6 +87,7 @@ use itertools::Itertools;
 use crate::reader::Dependency;
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::row_locks::{LockKey, RowLocks};
+use crate::sorted_map::SortedMap;
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
 use crate::write_buffer::{WriteBuffer, size_of_write, write_position, writes_ts_after};
@@ -109,7 +110,7 @@ pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Transactions {
     /// The records are boxed, because the map moves its values whenever one comes or goes.
-    open: BTreeMap<TransactionId, Box<OpenTransaction>>,
+    open: SortedMap<TransactionId, Box<OpenTransaction>>,
     pub locks: RowLocks,
     pub table_locks: TableLocks,
     /// The counter from which local transaction ids are allocated.
@@ -231,8 +232,11 @@ struct OpenTransaction {
     rollback_target: Option<TransactionProgress>,
     /// The [`Store::incompatible_since`] value of each table at its first use. A different value
     /// now means that the table was changed incompatibly.
-    table_versions: BTreeMap<TableId, Option<u64>>,
+    table_versions: SortedMap<TableId, Option<u64>>,
     table_uses: table_uses::TableUses,
+    /// The store's table change counter when `table_versions` and the definitions in `writes` were
+    /// last found to be current.
+    tables_checked_at: u64,
     /// The store's table change counter when the latest attempt began.
     attempt_table_changes: u64,
     draft: DraftView,
@@ -314,8 +318,9 @@ impl OpenTransaction {
             has_partial_statement: false,
             is_rolling_back: false,
             rollback_target: None,
-            table_versions: BTreeMap::new(),
+            table_versions: SortedMap::default(),
             table_uses: Default::default(),
+            tables_checked_at: shard.store.table_changes(),
             attempt_table_changes: shard.store.table_changes(),
             draft: DraftView::default(),
             copies_checked_at: LogIndex(0),
@@ -361,14 +366,16 @@ impl OpenTransaction {
         is_seen: impl Fn(&(TableId, BucketId, &[u8])) -> bool,
     ) -> ReadValidity {
         let holds = |reads: &ReadSet| {
+            if reads.is_empty() {
+                return true;
+            }
             let has_moved =
                 || shard.ledger.changed_since(self.bucket_changes, |at| reads.depends_on(at));
             // The change may have committed already, and its writes are in other storage.
             let is_replaced = |table| reads.has_read(table) && !self.draft.contains(table);
-            reads.is_empty()
-                || !shard.tables_being_replaced().any(is_replaced)
-                    && !has_moved()
-                    && reads.is_valid_despite(&shard.store, self.snapshot_ts, &is_seen)
+            !shard.tables_being_replaced().any(is_replaced)
+                && !has_moved()
+                && reads.is_valid_despite(&shard.store, self.snapshot_ts, &is_seen)
         };
         self.is_invalidated = self.is_invalidated || !holds(&self.reads);
         match (self.is_invalidated, holds(&self.latest.reads)) {
@@ -431,11 +438,38 @@ impl OpenTransaction {
         committed.filter_map(now).filter(|(own, now)| own.version != now.version)
     }
 
+    /// Checks that no table that the transaction has used was changed incompatibly.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if one was.
+    fn check_table_versions(&self, store: &Store) -> SqlResult<()> {
+        let is_changed = |(table, version): (&TableId, &Option<u64>)| {
+            store.incompatible_since(*table) != *version
+        };
+        if !self.has_current_tables(store) && self.table_versions.iter().any(is_changed) {
+            return Err(conflict("a table that it used was changed"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the transaction is known to use only the current definitions of `store`.
+    fn has_current_tables(&self, store: &Store) -> bool {
+        self.tables_checked_at == store.table_changes()
+            && self.term.is_some()
+            && self.snapshot_holder.is_none()
+            && !self.draft.pins_buckets
+            && self.draft.storage.is_empty()
+            && self.draft.definitions.is_empty()
+    }
+
     /// Migrates the buffered writes to the current table definitions and builds their new indexes.
     ///
     /// # Errors
     /// SQLSTATE `40001` if there are too many rows to index in one turn.
     fn refresh_table_definitions(&mut self, store: &Store) -> SqlResult<()> {
+        if self.has_current_tables(store) {
+            return Ok(());
+        }
         let has_new_index = |own: &TableRef, now: &TableRef| now.indexes.len() > own.indexes.len();
         let is_large = |table: &TableRef| self.writes.table_keys(table.id) > REDEFINED_ROWS_MAX;
         let redefined: Vec<(bool, TableRef)> = self

@@ -40,6 +40,8 @@ pub fn size_of_write(write: &RowWrite) -> usize {
 
 /// The number of writes up to which a linear search is cheaper than building a store.
 const LISTED_WRITES_MAX: usize = 64;
+/// The number of writes for which the first one reserves space.
+const WRITES_RESERVED: usize = 8;
 
 /// A transaction's writes, each at a position that orders it among the others. The position also
 /// serves as the write's timestamp.
@@ -256,6 +258,7 @@ impl WriteBuffer {
         } else if position > self.list.applied {
             let WriteList { tables, writes: listed, applied } = &mut self.list;
             let is_known = |write: &&RowWrite| tables.iter().any(|table| table.id == write.table);
+            listed.reserve(WRITES_RESERVED.saturating_sub(listed.len()));
             listed.extend(writes.iter().filter(is_known).map(|write| (position, write.clone())));
             *applied = position;
             self.work.add(WorkKind::Apply, writes.len());

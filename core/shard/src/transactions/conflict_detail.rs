@@ -99,9 +99,7 @@ impl OpenTransaction {
         let (store, at, read_sets) =
             (&shard.store, self.snapshot_ts, [&self.reads, &self.latest.reads]);
         let committed = read_sets.iter().find_map(|reads| {
-            let written = store.written_after(at, |table| reads.has_read(table));
-            let (table, bucket, key) =
-                reads.first_conflict(store, at, written.take(WRITES_SEARCHED_MAX))?;
+            let (table, bucket, key) = reads.first_conflict(store, at, WRITES_SEARCHED_MAX)?;
             Some(ConflictingWrite { table, bucket, key, row: None, prepared_by: None })
         });
         let prepared = || {

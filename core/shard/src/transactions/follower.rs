@@ -64,7 +64,9 @@ impl Transactions {
     /// Fixes the snapshot of the transaction `id`, which was just opened on a follower that has no
     /// prepared transactions.
     pub fn pin_on_follower(&mut self, id: TransactionId) {
-        self.open.entry(id).and_modify(|open| open.is_pinned = true);
+        if let Some(open) = self.open.get_mut(&id) {
+            open.is_pinned = true;
+        }
     }
 
     /// Returns the timestamp of the global snapshot that the attempt in `progress` has pinned on

@@ -107,9 +107,9 @@ impl Transactions {
         id: TransactionId,
     ) -> SqlResult<()> {
         shard.check_writes(writes, id)?;
-        let requests = writes.iter().flat_map(|write| write_locks(&shard.store, write));
+        let requests = || writes.iter().flat_map(|write| write_locks(&shard.store, write));
         if self.open.get(&id).is_some_and(|open| open.has_unlocked_writes)
-            && self.locks.first_conflict(requests, Some(id)).is_some()
+            && self.locks.first_conflict(requests(), Some(id)).is_some()
         {
             return Err(conflict("another transaction has locked a row that it wrote"));
         }
@@ -126,12 +126,20 @@ impl OpenTransaction {
         progress: TransactionProgress,
         writes: &[RowWrite],
     ) {
-        let capacity = match self.is_read_committed {
+        let mut capacity = match self.is_read_committed {
             true => usize::MAX,
             false => WRITE_LOCKS_MAX.saturating_sub(locks.held_by(progress.id)),
         };
-        let mut requests = writes.iter().flat_map(|write| write_locks(store, write));
-        locks.acquire_written(requests.by_ref().take(capacity), Locker::for_statement(progress));
-        self.has_unlocked_writes |= requests.next().is_some();
+        let locker = Locker::for_statement(progress);
+        for write in writes {
+            for request in write_locks(store, write) {
+                if capacity == 0 {
+                    self.has_unlocked_writes = true;
+                    return;
+                }
+                capacity -= 1;
+                locks.acquire_written(request, locker);
+            }
+        }
     }
 }

@@ -29,7 +29,7 @@ use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
 use basalt_types::schema::{ColumnIndex, TableDef};
 
-use super::{LatestReads, OpenTransaction, ReadValidity, Transactions, check_not_moved, conflict};
+use super::{LatestReads, OpenTransaction, ReadValidity, Transactions, check_not_moved};
 use crate::replica::ShardReplica;
 use crate::row_locks::{LockKey, RowLocks};
 
@@ -55,10 +55,7 @@ impl Transactions {
             return Ok(());
         }
         let open = self.resume(shard, progress)?;
-        let mut used = open.table_versions.iter();
-        if used.any(|(table, version)| shard.store.incompatible_since(*table) != *version) {
-            return Err(conflict("a table that it used was changed"));
-        }
+        open.check_table_versions(&shard.store)?;
         let is_current = if open.is_pinned {
             !self.locked_rows_changed(shard, id)
         } else {

@@ -4,7 +4,6 @@ use basalt_base::{SqlError, SqlResult, SqlState, TransactionId, TransactionProgr
 use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
-use itertools::Itertools;
 
 use super::{LOCK_BYTES, Transactions, transaction_lost, write_position};
 use crate::replica::ShardReplica;
@@ -56,13 +55,17 @@ impl Transactions {
             return Err(too_many_deferred_checks());
         }
         let number = progress.completed_statements + 1;
-        open.deferred_checks.extend(deferred_checks.into_iter().map(|check| (number, check)));
+        if !deferred_checks.is_empty() {
+            open.deferred_checks.extend(deferred_checks.into_iter().map(|check| (number, check)));
+        }
         self.record_batch(shard, progress, 0, writes.unwrap_or_default())?;
         if writes.is_some() {
             self.end_statement(progress);
         }
-        if progress.is_read_committed {
-            self.open.entry(progress.id).and_modify(|open| open.forget_statement());
+        if progress.is_read_committed
+            && let Some(open) = self.open.get_mut(&progress.id)
+        {
+            open.forget_statement();
         }
         Ok(())
     }
@@ -102,15 +105,14 @@ impl Transactions {
         }
         open.write_bytes = open.write_bytes_with(writes);
         open.has_partial_statement = true;
-        let tables = writes.iter().map(|write| write.table).dedup();
-        let tables = tables.filter_map(|table| shard.store.table(table));
-        for table in tables {
+        for of_table in writes.chunk_by(|a, b| a.table == b.table) {
+            let Some(table) = shard.store.table(of_table[0].table) else { continue };
             open.writes.add_table(table);
             // A distributed statement announces only the tables of its first batch, but the commit
             // must lock and validate all of them.
             if !open.draft.is_private(table.id) {
                 let version = || shard.store.incompatible_since(table.id);
-                open.table_versions.entry(table.id).or_insert_with(version);
+                open.table_versions.get_or_insert_with(table.id, version);
             }
         }
         open.writes.apply(write_position(number, part), writes);

@@ -98,7 +98,9 @@ impl Transactions {
     pub fn begin_rollback(&mut self, progress: TransactionProgress) -> bool {
         let is_unfinished = self.roll_back_slice(progress) || self.release_slice(progress);
         if is_unfinished {
-            self.open.entry(progress.id).and_modify(|open| open.rollback_target = Some(progress));
+            if let Some(open) = self.open.get_mut(&progress.id) {
+                open.rollback_target = Some(progress);
+            }
         } else {
             self.rollback_to_savepoint(progress);
         }

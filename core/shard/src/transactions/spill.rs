@@ -77,7 +77,9 @@ impl Transactions {
 
     /// Makes a spill due for every table of which the transaction `id` has spilled only some writes.
     pub fn complete_spills(&mut self, id: TransactionId) {
-        self.open.entry(id).and_modify(|open| open.spill.is_final = true);
+        if let Some(open) = self.open.get_mut(&id) {
+            open.spill.is_final = true;
+        }
     }
 
     /// Returns the running task of the transaction `id` and `false`, or a new one and `true`. Returns

@@ -1,7 +1,5 @@
 //! The start and the end of a transaction's statements, and the snapshots that they read.
 
-use std::collections::BTreeSet;
-
 use basalt_base::{
     BucketId, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
 };
@@ -17,7 +15,7 @@ use crate::replica::{ShardReplica, TURN_ROWS};
 
 impl OpenTransaction {
     /// Records that the statement of `progress` uses `tables`. Returns the generation of the
-    /// newest.
+    /// newest, or a lower number if no table is newer than the snapshot.
     fn add_tables(
         &mut self,
         shard: &ShardReplica,
@@ -27,8 +25,10 @@ impl OpenTransaction {
         let (store, mut newest_table) = (&shard.store, 0);
         for table in tables.filter(|table| !self.draft.is_private(*table)) {
             self.patch.iter().try_for_each(|patch| patch.check_readable(table))?;
-            newest_table = newest_table.max(store.generation(table).unwrap_or(0));
-            self.table_versions.entry(table).or_insert_with(|| store.incompatible_since(table));
+            if store.table_changes() > self.table_changes {
+                newest_table = newest_table.max(store.generation(table).unwrap_or(0));
+            }
+            self.table_versions.get_or_insert_with(table, || store.incompatible_since(table));
             // `table_versions` lasts only for one statement at this level.
             if self.is_read_committed {
                 self.table_uses.add(table, TableLockMode::Read, progress);
@@ -92,8 +92,8 @@ impl Transactions {
             Some(open) => open,
             None if progress.first_answered.is_some() => return Err(transaction_lost()),
             None => {
-                let open = OpenTransaction::new(shard, progress, now, memory());
-                self.open.entry(id).or_insert(Box::new(open))
+                let open = || Box::new(OpenTransaction::new(shard, progress, now, memory()));
+                self.open.get_or_insert_with(id, open)
             }
         };
         if progress.attempt < open.attempt || !open.is_complete(progress) {
@@ -110,10 +110,10 @@ impl Transactions {
         // wait.
         let is_retry =
             (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
-        let mut deleted_rows = BTreeSet::new();
+        let mut deleted_rows = None;
         if open.attempt != progress.attempt {
             if is_retry && open.is_read_committed {
-                deleted_rows = open.deleted_locked_rows(&shard.store, &self.locks, id);
+                deleted_rows = Some(open.deleted_locked_rows(&shard.store, &self.locks, id));
             }
             open.attempt_table_changes = shard.store.table_changes();
             open.table_uses.roll_back(progress);
@@ -127,7 +127,7 @@ impl Transactions {
         // locks. Otherwise other transactions could starve it.
         let keeps_locks = !open.roll_back_to(progress.last_statement) || is_retry;
         self.locks.release_above(id, progress.completed_statements + u64::from(keeps_locks));
-        if !deleted_rows.is_empty() {
+        if let Some(deleted_rows) = deleted_rows.filter(|rows| !rows.is_empty()) {
             // The retry does not find these rows, and their locks would block inserts of their
             // keys.
             self.locks.release_if(id, |statement, held| {
@@ -139,16 +139,9 @@ impl Transactions {
             // The client has not seen any result yet.
             open.table_versions.clear();
         }
-        let incompatible_since = |table: &TableId| shard.store.incompatible_since(*table);
-        let is_changed = open
-            .table_versions
-            .iter()
-            .any(|(table, version)| incompatible_since(table) != *version);
-        if !is_changed {
-            open.refresh_table_definitions(&shard.store)?;
-        } else {
-            return Err(conflict("a table that it used was changed"));
-        }
+        open.check_table_versions(&shard.store)?;
+        open.refresh_table_definitions(&shard.store)?;
+        open.tables_checked_at = shard.store.table_changes();
         open.writes.build_directories(TURN_ROWS);
         let newest_table = open.add_tables(shard, progress, tables)?;
         let moves = shard.ledger.changes();

@@ -1,9 +1,9 @@
 //! Checks whether a transaction's reads, locks and writes still allow it to commit.
 
-use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_base::{SqlError, SqlResult, Timestamp, TransactionId, TransactionProgress};
 use basalt_types::RowWrite;
 
-use super::{ReadValidity, Transactions, check_not_moved, conflict};
+use super::{ReadValidity, Transactions, check_not_moved};
 use crate::replica::ShardReplica;
 use crate::write_buffer::WriteBuffer;
 
@@ -74,12 +74,7 @@ impl Transactions {
         if open.snapshot_holder.is_some() {
             return Err(SqlError::internal("a transaction on a shared snapshot is validated"));
         }
-        let changed = |(table, version): (&TableId, &Option<u64>)| {
-            shard.store.incompatible_since(*table) != *version
-        };
-        if open.table_versions.iter().any(changed) {
-            return Err(conflict("a table that it used was changed"));
-        }
+        open.check_table_versions(&shard.store)?;
         open.check_copies(shard)?;
         open.check_unlocked_tables(shard)?;
         let reads =

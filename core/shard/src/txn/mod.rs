@@ -5,10 +5,12 @@ pub mod commit_history;
 pub mod entry;
 pub mod hlc;
 pub mod ledger;
+mod read_index;
 pub mod read_set;
 pub mod receipts;
 
 pub use entry::ShardEntry;
 pub use hlc::HybridClock;
 pub use ledger::Ledger;
-pub use read_set::{ReadSet, ReadSource, Revealed};
+pub use read_index::ReadSource;
+pub use read_set::{ReadSet, Revealed};

@@ -1,8 +1,8 @@
-//! Read sets, and their validation against later writes.
+//! The part of a [read set](super::read_set) that is searched by key: ranges, and the point lookups
+//! of a transaction that makes many.
 //!
-//! A read is recorded as a range of primary or index keys. A point lookup is a single-key range
-//! whether or not it found a row, which prevents phantoms. Validation compares each row written
-//! since the snapshot with the ranges, using every key that the row has had since then:
+//! Validation compares each row written since the snapshot with the ranges, using every key that the
+//! row has had since then:
 //!
 //! ```text
 //!   SELECT … WHERE a BETWEEN 3 AND 5     index on a: [3, 5]
@@ -10,16 +10,7 @@
 //!                                        keys of row 7 since then: 4, 9; 4 conflicts
 //! ```
 //!
-//! The old version of a cold row may be on disk, where validation cannot read it. An index scan of a
-//! cold table therefore also records the primary keys of the rows that it finds.
-//!
-//! Each range also has the set of [columns](basalt_plan::ColumnsRead) that the read used. An update
-//! of a row in the range is a conflict only if it changes one of them. Some reads only check that a
-//! row exists, such as the lookup of a foreign key's parent, and conflict with no update.
-//!
-//! The cost of validation is proportional to the concurrent writes, not to the size of the read
-//! set. The buckets that were read are also recorded, because migrating a bucket invalidates its
-//! reads.
+//! Its cost is therefore proportional to the concurrent writes, not to the number of reads.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,25 +24,19 @@ use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 use itertools::Itertools;
 
+use super::read_set::{Revealed, newest_change_of_row};
+
 /// The maximum number of ranges per table or index, beyond which they are widened to cover all
 /// keys.
 const RANGES_MAX: usize = 65_536;
 /// The maximum number of concurrent writes that validation examines. With more, it fails.
 const WRITES_MAX: usize = 250_000;
-/// The maximum number of rows whose versions [`ReadSet::newest_change`] looks up per table.
+/// The maximum number of rows whose versions [`ReadIndex::newest_change`] looks up per table.
 const VERSION_LOOKUPS_MAX: usize = 64;
-
-/// The information about the rows of its point lookups that a statement's result contains.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Revealed {
-    Values,
-    /// Only whether the rows exist.
-    Existence,
-}
 
 /// The keys, key ranges and buckets that a transaction has read.
 #[derive(Debug, Default)]
-pub struct ReadSet {
+pub(super) struct ReadIndex {
     ranges: BTreeMap<ReadSource, RangeSet>,
     /// The primary keys for which only the existence of a row was read.
     presences: BTreeSet<(TableId, BucketId, Key)>,
@@ -90,7 +75,7 @@ enum RangeEnd {
     Unbounded,
 }
 
-impl ReadSet {
+impl ReadIndex {
     /// Records a point lookup of a primary key that used the given `columns` of the row.
     pub fn add_key(&mut self, table: TableId, bucket: BucketId, key: &[u8], columns: ColumnSet) {
         self.buckets.insert(bucket);
@@ -119,8 +104,7 @@ impl ReadSet {
         if self.presences.is_empty() || !self.presences.contains(&(table, bucket, Key::new(key))) {
             return false;
         }
-        let existed = store.cached_row(table, bucket, key, at).map(|row| row.is_some());
-        existed.is_err() || existed.ok() != exists()
+        presence_differs(store, table, (bucket, key), at, exists())
     }
 
     /// Records a scan of one bucket.
@@ -151,13 +135,6 @@ impl ReadSet {
         self.ranges.entry(source).or_default().add(Key::new(start), end);
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
-            && self.presences.is_empty()
-            && self.buckets.is_empty()
-            && self.scanned_buckets.is_empty()
-    }
-
     /// Returns whether any read of `table` is recorded.
     pub fn has_read(&self, table: TableId) -> bool {
         let first_presence = self.presences.range((table, BucketId(0), Key::new(&[]))..).next();
@@ -177,7 +154,7 @@ impl ReadSet {
     }
 
     /// Merges another read set into this one.
-    pub fn absorb(&mut self, other: ReadSet) {
+    pub fn absorb(&mut self, other: ReadIndex) {
         merge_sets(&mut self.buckets, other.buckets);
         merge_sets(&mut self.presences, other.presences);
         other.scanned_buckets.into_iter().for_each(|buckets| self.add_buckets(buckets));
@@ -207,9 +184,7 @@ impl ReadSet {
             + self.buckets.len() * size_of::<BucketId>()
     }
 
-    /// Returns whether `write`, which is not yet visible in `store`, would invalidate these reads,
-    /// made at the snapshot timestamp `at`. The caller must have kept that snapshot pinned against
-    /// garbage collection.
+    /// Implements [`ReadSet::conflicts_with`](super::ReadSet::conflicts_with).
     pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
         self.presence_changed(store, write.table, write.bucket, &write.key, at, || {
             Some(write.row.is_some())
@@ -235,24 +210,13 @@ impl ReadSet {
         }) && self.presences.iter().all(|(table, _, key)| is_written(*table, key.as_slice()))
     }
 
-    /// Returns whether no write to `store` after the snapshot timestamp `at` invalidates these
-    /// reads. Conservatively returns `false` if there are too many writes to check. The caller must
-    /// have kept that snapshot pinned against garbage collection.
-    pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
-        self.is_valid_despite(store, at, |_| false)
-    }
-
-    /// Like [`ReadSet::is_valid_since`], but ignores the writes to the rows that `is_seen` accepts.
+    /// Implements [`ReadSet::is_valid_despite`](super::ReadSet::is_valid_despite).
     pub fn is_valid_despite(
         &self,
         store: &Store,
         at: Timestamp,
         is_seen: impl Fn(&(TableId, BucketId, &[u8])) -> bool,
     ) -> bool {
-        if store.has_cold_tables() && self.tables().any(|table| store.is_flushed_after(table, at)) {
-            basalt_runtime::sometimes!("cold: reads are invalid because a flush has passed them");
-            return false;
-        }
         let written = store.written_after(at, |table| self.has_read(table));
         let mut written = written.filter(|row| !is_seen(row));
         self.first_conflict(store, at, written.by_ref().take(WRITES_MAX)).is_none()
@@ -276,10 +240,8 @@ impl ReadSet {
             if buckets & bucket_bit(bucket) == 0 {
                 return false;
             }
-            let exists = || {
-                store.cached_row(table, bucket, key, Timestamp::MAX).map(|row| row.is_some()).ok()
-            };
             let row = (bucket, key);
+            let exists = || exists_at(store, table, row, Timestamp::MAX);
             let later = &sources[sources.partition_point(|(source, _)| source.table < table)..];
             let mut of_table = later.iter().copied().take_while(|(of, _)| of.table == table);
             self.presence_changed(store, table, bucket, key, at, exists)
@@ -294,7 +256,6 @@ impl ReadSet {
     }
 
     /// Returns the [bits](bucket_bit) of the buckets in which a write can invalidate these reads.
-    /// Most transactions look up a few keys, so this dismisses nearly all concurrent writes.
     fn bucket_filter(&self) -> u64 {
         let is_scan = |(source, ranges): (&ReadSource, &RangeSet)| {
             source.index.is_some() || ranges.has_intervals
@@ -305,21 +266,10 @@ impl ReadSet {
         self.buckets.iter().fold(0, |bits, bucket| bits | bucket_bit(*bucket))
     }
 
-    /// Returns a timestamp since which nothing that these reads have `revealed` has changed in
-    /// `store`. Unlike validation, this needs no pinned snapshot, and is less exact: any write to a
-    /// table counts as a change of its ranges.
+    /// Implements [`ReadSet::newest_change`](super::ReadSet::newest_change).
     pub fn newest_change(&self, store: &Store, revealed: Revealed) -> Timestamp {
-        let of_key = |table: TableId, bucket: BucketId, key: &[u8], revealed: Revealed| {
-            if store.is_cold(table) {
-                return store.newest_write(table);
-            }
-            let changes = store.newest_key_changes(table);
-            let version = store.get(table, bucket, key, Timestamp::MAX);
-            match (version.filter(|version| version.row.is_some()), revealed) {
-                (None, _) => changes.delete,
-                (Some(version), Revealed::Values) => version.ts,
-                (Some(version), Revealed::Existence) => version.ts.min(changes.insert),
-            }
+        let of_key = |table, bucket, key: &[u8], revealed| {
+            newest_change_of_row(store, table, (bucket, key), revealed)
         };
         if self.presences.len() > VERSION_LOOKUPS_MAX {
             return self.tables().map(|table| store.newest_write(table)).max().unwrap_or_default();
@@ -363,13 +313,34 @@ impl ReadSet {
     }
 }
 
+/// Returns whether `row` exists in `store` as of `at`, or `None` if only the disk has the answer.
+pub(super) fn exists_at(
+    store: &Store,
+    table: TableId,
+    row: RowLocation<'_>,
+    at: Timestamp,
+) -> Option<bool> {
+    store.cached_row(table, row.0, row.1, at).ok().map(|row| row.is_some())
+}
+
+/// Returns whether the existence of `row` at the snapshot `at` may differ from `exists`.
+pub(super) fn presence_differs(
+    store: &Store,
+    table: TableId,
+    row: RowLocation<'_>,
+    at: Timestamp,
+    exists: Option<bool>,
+) -> bool {
+    exists.is_none() || exists_at(store, table, row, at) != exists
+}
+
 /// Returns the bit that stands for `bucket`, and for some other buckets, in a filter.
 fn bucket_bit(bucket: BucketId) -> u64 {
     1 << (u32::from(bucket.0) % u64::BITS)
 }
 
 /// The bucket and primary key of a row.
-type RowLocation<'a> = (BucketId, &'a [u8]);
+pub(super) type RowLocation<'a> = (BucketId, &'a [u8]);
 
 impl ReadSource {
     /// Returns whether `row` has been in `ranges` at any time since the snapshot `at`. An index range of
@@ -385,7 +356,7 @@ impl ReadSource {
     ///
     /// Comparing only the newest version would not do, because validation on several replica sets
     /// relies on the read having been current during the whole time since the snapshot.
-    fn is_changed_by<'v>(
+    pub(super) fn is_changed_by<'v>(
         self,
         store: &Store,
         row: RowLocation<'_>,
@@ -514,8 +485,8 @@ mod tests {
         /// insertion order.
         #[test]
         fn ranges_cover_exactly_the_added_keys(added in prop::collection::vec((range(), any::<bool>()), 0..12)) {
-            let mut reads = ReadSet::default();
-            let mut other = ReadSet::default();
+            let mut reads = ReadIndex::default();
+            let mut other = ReadIndex::default();
             let table = TableId(1);
             let source = ReadSource { table, index: None, columns: ColumnSet::ALL };
             for ((start, end), elsewhere) in &added {

@@ -1,0 +1,388 @@
+//! Read sets, and their validation against later writes.
+//!
+//! A read is recorded as a primary key, or as a range of primary or index keys. A point lookup counts
+//! whether or not it found a row, which prevents phantoms.
+//!
+//! | reads | kept in | validated by |
+//! |---|---|---|
+//! | the first [`LISTED_READS_MAX`] point lookups | a list | the version of each row |
+//! | ranges and further lookups | an [index](super::read_index) | the rows written since the snapshot |
+//!
+//! The validation of a short transaction thus does not depend on the number of concurrent writers.
+//!
+//! The old version of a cold row may be on disk, where validation cannot read it. An index scan of a
+//! cold table therefore also records the primary keys of the rows that it finds.
+//!
+//! Each read also has the set of [columns](basalt_plan::ColumnsRead) that it used. An update of its
+//! row is a conflict only if it changes one of them. Some reads only check that a row exists, such as
+//! the lookup of a foreign key's parent, and conflict with no update.
+//!
+//! The buckets that were read are also recorded, because migrating a bucket invalidates its reads.
+
+use basalt_base::{BucketId, TableId, TierBuckets, Timestamp};
+use basalt_plan::ColumnSet;
+use basalt_storage::Store;
+use basalt_storage::inline_key::Key;
+use basalt_types::RowWrite;
+use basalt_types::schema::TableDef;
+
+use super::read_index::{ReadIndex, ReadSource, RowLocation, exists_at, presence_differs};
+
+/// The number of point lookups that are kept in a list.
+const LISTED_READS_MAX: usize = 32;
+/// The number of point lookups for which the first one reserves space.
+const READS_RESERVED: usize = 8;
+
+/// The information about the rows of its point lookups that a statement's result contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revealed {
+    Values,
+    /// Only whether the rows exist.
+    Existence,
+}
+
+/// The keys, key ranges and buckets that a transaction has read.
+#[derive(Debug, Default)]
+pub struct ReadSet {
+    points: Vec<PointRead>,
+    index: Option<Box<ReadIndex>>,
+}
+
+/// A lookup of one primary key.
+#[derive(Debug, PartialEq, Eq)]
+struct PointRead {
+    table: TableId,
+    bucket: BucketId,
+    key: Key,
+    /// The columns used, or `None` if only the existence of the row was read.
+    columns: Option<ColumnSet>,
+}
+
+impl PointRead {
+    fn row(&self) -> RowLocation<'_> {
+        (self.bucket, self.key.as_slice())
+    }
+
+    fn is_of(&self, table: TableId, key: &[u8]) -> bool {
+        self.table == table && self.key.as_slice() == key
+    }
+
+    /// Returns whether this read, made at the snapshot `at`, could observe one of the later
+    /// `versions` of its row. `exists` returns whether the row exists after them, if that is known.
+    fn is_changed_by<'v>(
+        &self,
+        store: &Store,
+        at: Timestamp,
+        versions: impl Iterator<Item = Option<&'v [u8]>>,
+        exists: impl FnOnce() -> Option<bool>,
+    ) -> bool {
+        let Some(columns) = self.columns else {
+            return presence_differs(store, self.table, self.row(), at, exists());
+        };
+        let source = ReadSource { table: self.table, index: None, columns };
+        source.is_changed_by(store, self.row(), at, versions)
+    }
+
+    /// Returns whether a write to `store` after the snapshot `at` invalidates this read.
+    fn is_outdated(&self, store: &Store, at: Timestamp) -> bool {
+        let (table, (bucket, key)) = (self.table, self.row());
+        let exists = || exists_at(store, table, self.row(), Timestamp::MAX);
+        store.is_written_after_pin(table, bucket, key, at)
+            && self.is_changed_by(store, at, store.rows_after(table, bucket, key, at), exists)
+    }
+}
+
+impl ReadSet {
+    /// Records a point lookup of a primary key that used the given `columns` of the row.
+    pub fn add_key(&mut self, table: TableId, bucket: BucketId, key: &[u8], columns: ColumnSet) {
+        match self.points.len() {
+            LISTED_READS_MAX => self.index_mut().add_key(table, bucket, key, columns),
+            _ => self.list(PointRead { table, bucket, key: Key::new(key), columns: Some(columns) }),
+        }
+    }
+
+    /// Records an existence check for a primary key.
+    pub fn add_presence(&mut self, table: TableId, bucket: BucketId, key: &[u8]) {
+        match self.points.len() {
+            LISTED_READS_MAX => self.index_mut().add_presence(table, bucket, key),
+            _ => self.list(PointRead { table, bucket, key: Key::new(key), columns: None }),
+        }
+    }
+
+    /// Adds `read` to the list, which must not be full.
+    fn list(&mut self, read: PointRead) {
+        if !self.points.contains(&read) {
+            self.points.reserve(READS_RESERVED.saturating_sub(self.points.len()));
+            self.points.push(read);
+        }
+    }
+
+    fn index_mut(&mut self) -> &mut ReadIndex {
+        self.index.get_or_insert_default()
+    }
+
+    /// Records a scan of one bucket.
+    pub fn add_bucket(&mut self, bucket: BucketId) {
+        self.index_mut().add_bucket(bucket);
+    }
+
+    /// Records a scan of all `buckets` of a table.
+    pub fn add_buckets(&mut self, buckets: TierBuckets) {
+        self.index_mut().add_buckets(buckets);
+    }
+
+    /// Records a scan of the keys from `start` (inclusive) to `end` (exclusive, unbounded if
+    /// `None`).
+    pub fn add_range(&mut self, source: ReadSource, start: &[u8], end: Option<&[u8]>) {
+        if end.is_none_or(|end| start < end) {
+            self.index_mut().add_range(source, start, end);
+        }
+    }
+
+    /// Returns whether the reads are invalid once `bucket` has arrived or left.
+    pub fn depends_on(&self, bucket: BucketId) -> bool {
+        self.points.iter().any(|read| read.bucket == bucket)
+            || self.index.as_ref().is_some_and(|index| index.depends_on(bucket))
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.points.is_empty() && self.index.is_none()
+    }
+
+    /// Returns whether any read of `table` is recorded.
+    pub fn has_read(&self, table: TableId) -> bool {
+        self.points.iter().any(|read| read.table == table)
+            || self.index.as_ref().is_some_and(|index| index.has_read(table))
+    }
+
+    /// Returns the tables that were read. A table can occur more than once.
+    pub fn tables(&self) -> impl Iterator<Item = TableId> {
+        let indexed = self.index.iter().flat_map(|index| index.tables());
+        self.points.iter().map(|read| read.table).chain(indexed)
+    }
+
+    /// Replaces the ranges of indexes that `table` no longer has with a read of the whole table.
+    pub fn widen_dropped_indexes(&mut self, table: &TableDef) {
+        self.index.iter_mut().for_each(|index| index.widen_dropped_indexes(table));
+    }
+
+    /// Merges another read set into this one.
+    pub fn absorb(&mut self, ReadSet { points, index }: ReadSet) {
+        match (&mut self.index, index) {
+            (_, None) => {}
+            (Some(own), Some(other)) => own.absorb(*other),
+            (own, other) => *own = other,
+        }
+        if self.points.is_empty() {
+            self.points = points;
+            return;
+        }
+        for read in points {
+            let PointRead { table, bucket, ref key, columns } = read;
+            match columns {
+                _ if self.points.len() < LISTED_READS_MAX => self.list(read),
+                Some(columns) => self.add_key(table, bucket, key.as_slice(), columns),
+                None => self.add_presence(table, bucket, key.as_slice()),
+            }
+        }
+    }
+
+    /// Returns the approximate memory usage in bytes.
+    pub fn bytes(&self) -> usize {
+        let listed = |read: &PointRead| size_of::<PointRead>() + read.key.heap_bytes() as usize;
+        self.points.iter().map(listed).sum::<usize>()
+            + self.index.as_ref().map_or(0, |index| index.bytes())
+    }
+
+    /// Returns whether `write`, which is not yet visible in `store`, would invalidate these reads,
+    /// made at the snapshot timestamp `at`. The caller must have kept that snapshot pinned against
+    /// garbage collection.
+    pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
+        let new = write.row.as_deref();
+        let is_changed = |read: &PointRead| {
+            read.is_of(write.table, &write.key)
+                && read.is_changed_by(store, at, std::iter::once(new), || Some(new.is_some()))
+        };
+        self.points.iter().any(is_changed)
+            || self.index.as_ref().is_some_and(|index| index.conflicts_with(store, write, at))
+    }
+
+    /// Returns whether every read is a lookup of a single primary key for which `is_written`
+    /// returns `true`, meaning that the transaction also writes that key.
+    pub fn reads_only_keys(&self, is_written: impl Fn(TableId, &[u8]) -> bool) -> bool {
+        self.points.iter().all(|read| is_written(read.table, read.key.as_slice()))
+            && self.index.as_ref().is_none_or(|index| index.reads_only_keys(is_written))
+    }
+
+    /// Returns whether no write to `store` after the snapshot timestamp `at` invalidates these
+    /// reads. Conservatively returns `false` if there are too many writes to compare with the ranges.
+    /// The caller must have kept that snapshot pinned against garbage collection.
+    pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
+        self.is_valid_despite(store, at, |_| false)
+    }
+
+    /// Like [`ReadSet::is_valid_since`], but ignores the writes to the rows that `is_seen` accepts.
+    pub fn is_valid_despite(
+        &self,
+        store: &Store,
+        at: Timestamp,
+        is_seen: impl Fn(&(TableId, BucketId, &[u8])) -> bool,
+    ) -> bool {
+        if store.has_cold_tables() && self.tables().any(|table| store.is_flushed_after(table, at)) {
+            basalt_runtime::sometimes!("cold: reads are invalid because a flush has passed them");
+            return false;
+        }
+        let is_valid = |read: &PointRead| {
+            !read.is_outdated(store, at) || is_seen(&(read.table, read.bucket, read.key.as_slice()))
+        };
+        self.points.iter().all(is_valid)
+            && self.index.as_ref().is_none_or(|index| index.is_valid_despite(store, at, &is_seen))
+    }
+
+    /// Returns a row whose write after the snapshot timestamp `at` invalidates these reads, as its
+    /// table, bucket and primary key. At most `writes_max` writes are compared with the ranges.
+    pub fn first_conflict<'s>(
+        &'s self,
+        store: &'s Store,
+        at: Timestamp,
+        writes_max: usize,
+    ) -> Option<(TableId, BucketId, &'s [u8])> {
+        let listed = self.points.iter().find(|read| read.is_outdated(store, at));
+        listed.map(|read| (read.table, read.bucket, read.key.as_slice())).or_else(|| {
+            let index = self.index.as_ref()?;
+            let written = store.written_after(at, |table| index.has_read(table));
+            index.first_conflict(store, at, written.take(writes_max))
+        })
+    }
+
+    /// Returns a timestamp since which nothing that these reads have `revealed` has changed in
+    /// `store`. Unlike validation, this needs no pinned snapshot, and is less exact: any write to a
+    /// table counts as a change of its ranges.
+    pub fn newest_change(&self, store: &Store, revealed: Revealed) -> Timestamp {
+        let listed = self.points.iter().map(|read| {
+            let revealed = if read.columns.is_some() { revealed } else { Revealed::Existence };
+            newest_change_of_row(store, read.table, read.row(), revealed)
+        });
+        let indexed = self.index.as_ref().map(|index| index.newest_change(store, revealed));
+        listed.chain(indexed).max().unwrap_or_default()
+    }
+}
+
+/// Returns a timestamp since which the part of `row` that a lookup has `revealed` is unchanged.
+pub(super) fn newest_change_of_row(
+    store: &Store,
+    table: TableId,
+    (bucket, key): RowLocation<'_>,
+    revealed: Revealed,
+) -> Timestamp {
+    if store.is_cold(table) {
+        return store.newest_write(table);
+    }
+    let changes = store.newest_key_changes(table);
+    let version = store.get(table, bucket, key, Timestamp::MAX);
+    match (version.filter(|version| version.row.is_some()), revealed) {
+        (None, _) => changes.delete,
+        (Some(version), Revealed::Values) => version.ts,
+        (Some(version), Revealed::Existence) => version.ts.min(changes.insert),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_base::LogIndex;
+    use basalt_runtime::WorkKind;
+    use basalt_storage::AsOf;
+    use basalt_types::schema::ColumnDef;
+    use basalt_types::{Datum, RowLayout, SqlType};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const TABLE: TableId = TableId(1);
+    const BUCKET: BucketId = BucketId(1);
+
+    /// A key, and the values of the two columns or `None` for a delete.
+    type Change = (u16, Option<(bool, bool)>);
+
+    fn new_store() -> Store {
+        let columns = ["a", "b"].map(|name| ColumnDef::plain(name, SqlType::Bool, -1));
+        let mut store = Store::new();
+        store.create_table(TableDef::internal(TABLE, "t".to_owned(), columns.into()).into());
+        store
+    }
+
+    fn write((key, values): Change) -> RowWrite {
+        let row = values.map(|(a, b)| {
+            let (layout, mut row) = (RowLayout::from_types([SqlType::Bool; 2], 0), Vec::new());
+            layout.encode(&[Datum::Bool(a), Datum::Bool(b)], &mut row).unwrap();
+            row.into()
+        });
+        RowWrite { table: TABLE, bucket: BUCKET, key: key.to_be_bytes().to_vec().into(), row }
+    }
+
+    /// Commits each of `changes` by itself, after the timestamp `last`. Returns the last timestamp.
+    fn commit(store: &mut Store, mut last: u64, changes: impl IntoIterator<Item = Change>) -> u64 {
+        for change in changes {
+            last += 1;
+            store.apply(LogIndex(last), Timestamp(last), &[write(change)]);
+        }
+        last
+    }
+
+    fn change() -> impl Strategy<Value = Change> {
+        (0..60_u16, any::<Option<(bool, bool)>>())
+    }
+
+    #[test]
+    fn validation_of_point_reads_ignores_the_writes_to_other_rows() {
+        let mut store = new_store();
+        let at = commit(&mut store, 0, [(0, Some((true, true)))]);
+        let _pin = store.pin(AsOf::ts(Timestamp(at)));
+        let mut reads = ReadSet::default();
+        reads.add_key(TABLE, BUCKET, &[0, 0], ColumnSet::ALL);
+        let last = commit(&mut store, at, (1..=1_000).map(|key| (key, Some((true, true)))));
+        assert!(reads.is_valid_since(&store, Timestamp(at)));
+        assert!(store.work().units(WorkKind::Validate) <= 1);
+        commit(&mut store, last, [(0, None)]);
+        assert!(!reads.is_valid_since(&store, Timestamp(at)));
+    }
+
+    proptest! {
+        /// Compares the two ways to validate a lookup, also when a set has too many for its list.
+        #[test]
+        fn versions_and_written_rows_give_the_same_verdict(
+            before in prop::collection::vec(change(), 0..60),
+            lookups in prop::collection::vec((0..60_u16, 0..4_u16, any::<bool>()), 1..50),
+            after in prop::collection::vec(change(), 0..3),
+            prepared in change(),
+        ) {
+            let mut store = new_store();
+            let last = commit(&mut store, 0, before);
+            let (at, _pin) = (Timestamp(last), store.pin(AsOf::ts(Timestamp(last))));
+            let (mut parts, mut index) = (<[ReadSet; 2]>::default(), ReadIndex::default());
+            for (key, kind, part) in lookups {
+                let (reads, key) = (&mut parts[usize::from(part)], &key.to_be_bytes());
+                if kind == 3 {
+                    reads.add_presence(TABLE, BUCKET, key);
+                    index.add_presence(TABLE, BUCKET, key);
+                } else {
+                    let columns = if kind == 2 { ColumnSet::ALL } else { ColumnSet::new([kind]) };
+                    reads.add_key(TABLE, BUCKET, key, columns);
+                    index.add_key(TABLE, BUCKET, key, columns);
+                }
+            }
+            let [mut reads, other] = parts;
+            reads.absorb(other);
+            let prepared = write(prepared);
+            prop_assert_eq!(
+                reads.conflicts_with(&store, &prepared, at),
+                index.conflicts_with(&store, &prepared, at)
+            );
+            commit(&mut store, last, after);
+            let is_valid = index.is_valid_despite(&store, at, |_| false);
+            prop_assert_eq!(reads.is_valid_since(&store, at), is_valid);
+            prop_assert_eq!(reads.first_conflict(&store, at, usize::MAX).is_none(), is_valid);
+        }
+    }
+}
