@@ -159,13 +159,17 @@ fn poll_write_front<W: Writer>(
     queue: &mut VecDeque<Bytes>,
     context: &mut Context<'_>,
 ) -> Poll<io::Result<usize>> {
-    let mut slices = [IoSlice::new(&[]); CHUNKS_PER_WRITE];
-    let mut count = 0;
-    for (slice, chunk) in slices.iter_mut().zip(queue.iter()) {
-        *slice = IoSlice::new(chunk);
-        count += 1;
-    }
-    let written = match writer.poll_write(context, &slices[..count]) {
+    let polled = match queue.as_slices() {
+        ([only], []) => writer.poll_write(context, &[IoSlice::new(only)]),
+        _ => {
+            let mut slices = [IoSlice::new(&[]); CHUNKS_PER_WRITE];
+            for (slice, chunk) in slices.iter_mut().zip(queue.iter()) {
+                *slice = IoSlice::new(chunk);
+            }
+            writer.poll_write(context, &slices[..queue.len().min(CHUNKS_PER_WRITE)])
+        }
+    };
+    let written = match polled {
         Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
         Poll::Ready(Ok(written)) => written,
         other => return other,

@@ -21,7 +21,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 
-use super::frontend::{Cursor, Frame, unknown_tag};
+use super::frontend::{Cursor, Frame, Message, Target, unknown_tag};
 use super::scram::{self, ScramStep};
 use super::{backend, protocol_violation};
 use crate::framing::{FrameBuffer, LOGIN_LIMIT_BYTES};
@@ -123,6 +123,7 @@ impl Connection {
     }
 
     /// Returns the number of bytes that have been received and not consumed.
+    #[inline]
     pub fn buffered_bytes(&self) -> usize {
         self.input.len()
     }
@@ -150,6 +151,22 @@ impl Connection {
             self.end();
             ConnectionEvent::Fatal(error)
         })
+    }
+
+    /// Takes the next message if it is one of those that usually follow a `Bind` and have a fixed
+    /// encoding: `Describe` or `Execute` of the whole unnamed portal, or `Sync`. This costs less than
+    /// [`Connection::next`], which returns them too.
+    #[inline]
+    pub fn next_fixed_message(&mut self) -> Option<Message<'static>> {
+        if !matches!(self.state, State::Open) || self.skipping_to_sync {
+            None
+        } else if self.input.skip(b"S\0\0\0\x04") {
+            Some(Message::Sync)
+        } else if self.input.skip(b"E\0\0\0\x09\0\0\0\0\0") {
+            Some(Message::Execute { portal: "", max_rows: 0 })
+        } else {
+            self.input.skip(b"D\0\0\0\x06P\0").then_some(Message::Describe(Target::Portal("")))
+        }
     }
 
     /// Accepts the client without a password (trust authentication). Appends `AuthenticationOk` to
@@ -603,5 +620,28 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn fixed_messages_are_those_that_parsing_returns() {
+        let open = |bytes: &'static [u8]| {
+            let mut connection = Connection { state: State::Open, ..Connection::new(100) };
+            connection.push(Bytes::from_static(bytes));
+            connection
+        };
+        let request = b"D\0\0\0\x06P\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04";
+        let (mut fixed, mut parsed) = (open(request), open(request));
+        while let ConnectionEvent::Frame(frame) = parsed.next(&mut Vec::new()) {
+            assert_eq!(fixed.next_fixed_message(), frame.message().ok());
+        }
+        assert_eq!(fixed.buffered_bytes(), 0);
+
+        // A statement, a row limit and an incomplete message are left to the parser.
+        for other in [&b"D\0\0\0\x06S\0"[..], b"E\0\0\0\x09\0\0\0\0\x01", b"S\0\0\0"] {
+            assert_eq!(open(other).next_fixed_message(), None);
+        }
+        let mut failed = open(request);
+        failed.skip_to_sync();
+        assert_eq!(failed.next_fixed_message(), None);
     }
 }

@@ -44,6 +44,7 @@ impl FrameBuffer {
     }
 
     /// Returns the number of buffered bytes.
+    #[inline]
     pub fn len(&self) -> usize {
         self.chunk.len() + self.joined.len()
     }
@@ -80,6 +81,16 @@ impl FrameBuffer {
             packet.advance(5);
             Frame { tag, body: packet }
         }))
+    }
+
+    /// Consumes `frame`, a whole encoded frame, if it is at the start of the last chunk received.
+    #[inline]
+    pub fn skip<const N: usize>(&mut self, frame: &[u8; N]) -> bool {
+        let is_next = self.chunk.first_chunk() == Some(frame);
+        if is_next {
+            self.chunk.advance(N);
+        }
+        is_next
     }
 
     /// Returns copies of the complete frames among the first `bytes_max` bytes, and keeps them.

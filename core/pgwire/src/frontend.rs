@@ -167,7 +167,7 @@ impl Frame {
     /// synchronization is lost.
     #[inline]
     pub fn is_known_tag(tag: u8) -> bool {
-        b"QPBDECHSXFdcf".contains(&tag)
+        matches!(tag, b'B'..=b'F' | b'H' | b'P' | b'Q' | b'S' | b'X' | b'c' | b'd' | b'f')
     }
 }
 
@@ -249,7 +249,10 @@ impl<'a> Cursor<'a> {
     }
 
     pub(super) fn str(&mut self) -> SqlResult<&'a str> {
-        utf8(self.c_string()?)
+        match self.c_string()? {
+            [] => Ok(""),
+            text => utf8(text),
+        }
     }
 
     /// Reads a length-prefixed value. A length of -1 is NULL, returned as `None`.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::roles::PUBLIC;
 use basalt_cluster::activity::ActivityCounters;
-use basalt_pgwire::{Connection, ConnectionEvent, Encoding, Frame, Severity, backend};
+use basalt_pgwire::{Connection, ConnectionEvent, Encoding, Frame, Message, Severity, backend};
 use basalt_runtime::{Completion, Mono};
 
 use super::engine::{Engine, InterruptReason, Notice};
@@ -138,6 +138,11 @@ impl ClientStream {
             if !self.request_in_progress && !self.in_block {
                 self.send_notifications();
             }
+            if self.connection.buffered_bytes() == 0
+                && let Some(bytes) = self.shared.take_input()
+            {
+                self.connection.push(bytes);
+            }
             match self.connection.next(&mut self.out.bytes) {
                 ConnectionEvent::Wait => match self.shared.take_input() {
                     Some(bytes) => self.connection.push(bytes),
@@ -162,6 +167,23 @@ impl ClientStream {
                 }
             }
         }
+    }
+
+    /// Takes the next message of the current request if it has a
+    /// [fixed encoding](Connection::next_fixed_message), and nothing requires [`ClientStream::next`]:
+    /// the session continues, no reply has been retracted, and the output has room.
+    #[inline]
+    pub fn next_fixed_message(&mut self) -> Option<Message<'static>> {
+        let output = self.shared.output.borrow();
+        let is_undisturbed = self.shared.ending().is_none()
+            && !self.block_has_barrier
+            && !output.has_any_failure()
+            && output.pending() + self.out.bytes.len()
+                <= SUBMIT_BYTES.min(self.sessions.limits.output_bytes);
+        if !is_undisturbed || basalt_runtime::buggify!("session: a fixed message is parsed") {
+            return None;
+        }
+        self.connection.next_fixed_message()
     }
 
     /// Waits for the client's next message during `COPY FROM STDIN`. `until` is the statement
@@ -336,8 +358,10 @@ impl ClientStream {
 
     /// Writes the queued notifications to the client.
     fn send_notifications(&mut self) {
-        let shared = self.shared.clone();
-        for Notification { pid, channel, payload, .. } in shared.channels.take_queued() {
+        if !self.shared.channels.has_queued() {
+            return;
+        }
+        for Notification { pid, channel, payload, .. } in self.shared.channels.take_queued() {
             self.message(|out| backend::notification_response(out, pid, &channel, &payload));
         }
     }

@@ -447,9 +447,12 @@ pub(super) fn fill_parameters(
         params.push(match value {
             None => Datum::Null,
             Some(bytes) => match formats.get(k) {
-                Format::Text => {
-                    text_format::parse_in(*ty, -1, utf8(&encoding.decode(bytes)?)?, context)?
-                }
+                Format::Text => match text_format::parse_short_integer(*ty, bytes) {
+                    Some(integer) => integer,
+                    None => {
+                        text_format::parse_in(*ty, -1, utf8(&encoding.decode(bytes)?)?, context)?
+                    }
+                },
                 Format::Binary if may_have_text(*ty) => {
                     binary_format::receive(*ty, &decode_binary(*ty, bytes, encoding)?)?
                 }

@@ -192,6 +192,12 @@ impl Channels {
         self.queued_bytes.set(0);
         std::mem::take(&mut *self.queued.borrow_mut())
     }
+
+    /// Returns whether any notification is waiting to be sent.
+    #[inline]
+    pub fn has_queued(&self) -> bool {
+        !self.queued.borrow().is_empty()
+    }
 }
 
 /// Validates the arguments of `NOTIFY` or `pg_notify` and returns the action.

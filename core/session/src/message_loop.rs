@@ -210,6 +210,7 @@ impl<E: Engine> Session<E> {
         self.client.flush();
     }
 
+    /// Handles `frame`, and the messages with a fixed encoding that follow it in the same request.
     async fn handle_frame(&mut self, frame: &Frame) {
         if self.client.take_block_barrier()
             && let Err(error) =
@@ -233,39 +234,43 @@ impl<E: Engine> Session<E> {
             Err(error) => return self.reject_message(frame.tag, &error).await,
         };
         let frame = &*decoded;
-        let message = match frame.message() {
+        let mut message = match frame.message() {
             Ok(message) => message,
             Err(error) => return self.reject_message(frame.tag, &error).await,
         };
-        let done = match message {
-            Message::Query(sql) => return self.query(sql).await,
-            Message::Sync => return self.sync().await,
-            Message::FunctionCall => {
-                let error = SqlError::unsupported("the function call message");
-                return self.reject_message(frame.tag, &error).await;
+        loop {
+            let done = match message {
+                Message::Query(sql) => return self.query(sql).await,
+                Message::Sync => return self.sync().await,
+                Message::FunctionCall => {
+                    let error = SqlError::unsupported("the function call message");
+                    return self.reject_message(frame.tag, &error).await;
+                }
+                Message::Flush => {
+                    self.flush();
+                    Ok(())
+                }
+                Message::Parse { name, sql, types } => self.parse(name, sql, types).await,
+                Message::Bind(bind) => self.bind(&bind).await,
+                Message::Describe(target) => self.describe(target).await,
+                Message::Execute { portal, max_rows } => self.execute(portal, max_rows).await,
+                Message::Close(target) => {
+                    self.close(target);
+                    Ok(())
+                }
+                // `ClientStream` handles these messages itself.
+                Message::CopyData(_)
+                | Message::CopyDone
+                | Message::CopyFail(_)
+                | Message::Terminate => Ok(()),
+            };
+            if let Err(error) = done {
+                self.abort_block();
+                self.client.error(&error);
+                return self.client.connection.skip_to_sync();
             }
-            Message::Flush => {
-                self.flush();
-                Ok(())
-            }
-            Message::Parse { name, sql, types } => self.parse(name, sql, types).await,
-            Message::Bind(bind) => self.bind(&bind).await,
-            Message::Describe(target) => self.describe(target).await,
-            Message::Execute { portal, max_rows } => self.execute(portal, max_rows).await,
-            Message::Close(target) => {
-                self.close(target);
-                Ok(())
-            }
-            // `ClientStream` handles these messages itself.
-            Message::CopyData(_)
-            | Message::CopyDone
-            | Message::CopyFail(_)
-            | Message::Terminate => Ok(()),
-        };
-        if let Err(error) = done {
-            self.abort_block();
-            self.client.error(&error);
-            self.client.connection.skip_to_sync();
+            let Some(next) = self.client.next_fixed_message() else { return };
+            message = next;
         }
     }
 

@@ -454,6 +454,12 @@ impl OutputQueue {
         self.failure.as_ref()
     }
 
+    /// Returns whether there is a [failure](OutputQueue::failure) or a
+    /// [failed block](OutputQueue::take_failed_block).
+    pub fn has_any_failure(&self) -> bool {
+        self.failure.is_some() || self.has_failed_block
+    }
+
     /// Returns whether a failed commit barrier has replaced a response inside a transaction block
     /// with an error, so that the session must abort the block. Resets that flag.
     pub fn take_failed_block(&mut self) -> bool {

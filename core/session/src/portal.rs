@@ -224,7 +224,9 @@ impl Portals {
         if self.unnamed_exists {
             self.remove("");
         }
-        self.named.clear();
+        if !self.named.is_empty() {
+            self.named.clear();
+        }
     }
 }
 

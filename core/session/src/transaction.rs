@@ -170,6 +170,8 @@ impl ParticipantState {
 
 /// An attempt number that is never used, because attempts are numbered from 1.
 const NO_ATTEMPT: u64 = 0;
+/// The number of statements for which a participant's first one reserves space.
+const STATEMENTS_RESERVED: usize = 16;
 
 impl Transaction {
     /// Creates a new transaction. `began` is its start time in microseconds since 2000-01-01.
@@ -458,10 +460,11 @@ impl Transaction {
     /// Records that the current statement executed on replica set `group`, and possibly modified
     /// rows there if `wrote` is set. The statement may also execute on other replica sets.
     pub fn record_execution(&self, group: GroupId, wrote: bool) {
-        self.record_participant(group);
         let number = self.completed_statements.get() + 1;
         let mut parts = self.participants.borrow_mut();
         let part = parts.entry(group).or_default();
+        part.first_answered.get_or_insert(self.attempt.get());
+        part.statements.reserve(STATEMENTS_RESERVED.saturating_sub(part.statements.len()));
         part.statements.push((number, wrote || part.has_written()));
     }
 

@@ -228,6 +228,24 @@ fn parse_integer<T: std::str::FromStr>(text: &str, ty: SqlType) -> SqlResult<T> 
     Err(invalid_syntax(ty.info().sql_name, text))
 }
 
+/// Returns the value of `text` if `ty` is `integer` or `bigint` and `text` is a valid value that
+/// consists of an optional minus sign and at most 18 digits. [`parse_in`] returns the same for it.
+#[inline]
+pub fn parse_short_integer(ty: SqlType, text: &[u8]) -> Option<Datum> {
+    let (sign, digits) = text.strip_prefix(b"-").map_or((1, text), |digits| (-1, digits));
+    if !matches!(ty, SqlType::Int4 | SqlType::Int8) || !(1..=18).contains(&digits.len()) {
+        return None;
+    }
+    let mut value = 0;
+    for digit in digits {
+        value = value * 10 + i64::from(digit.is_ascii_digit().then(|| digit - b'0')?);
+    }
+    match ty {
+        SqlType::Int4 => i32::try_from(sign * value).ok().map(Datum::Int4),
+        _ => Some(Datum::Int8(sign * value)),
+    }
+}
+
 /// Parses an OID. As in PostgreSQL, negative 32-bit values wrap around.
 fn parse_oid(text: &str) -> SqlResult<u32> {
     let body = trim_blanks(text);
@@ -547,5 +565,21 @@ mod tests {
             assert_eq!(&*parse_char(text).unwrap(), expected);
         }
         assert_eq!(parse_char(r"\377").unwrap_err().state, SqlState::FeatureNotSupported);
+    }
+
+    #[test]
+    fn short_integers_parse_as_all_others_do() {
+        let accepted = ["0", "-0", "007", "2147483647", "-2147483648"];
+        let others = ["2147483648", "-2147483649", "999999999999999999", "9223372036854775808"];
+        let malformed = ["", "-", "--1", "+1", " 1", "1 ", "1.0", "1_0", "1/", "1:"];
+        for ty in [SqlType::Int4, SqlType::Int8] {
+            assert!(accepted.iter().all(|text| parse_short_integer(ty, text.as_bytes()).is_some()));
+            for text in accepted.iter().chain(&others).chain(&malformed) {
+                if let Some(value) = parse_short_integer(ty, text.as_bytes()) {
+                    assert_eq!(parse(ty, -1, text).ok(), Some(value), "{text}");
+                }
+            }
+        }
+        assert_eq!(parse_short_integer(SqlType::Text, b"1"), None);
     }
 }
