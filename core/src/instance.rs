@@ -249,7 +249,10 @@ impl Instance {
         // Flushing output can unblock a session, so check for ready tasks again.
         self.has_more_work = has_more_work || self.executor.has_ready();
         state.schedule(self.has_more_work);
-        effects.append(&mut state.effects);
+        match effects.is_empty() {
+            true => std::mem::swap(effects, &mut state.effects),
+            false => effects.append(&mut state.effects),
+        }
     }
 
     /// Returns and resets the work counters. If called after every turn, they cover one turn.

@@ -109,6 +109,7 @@ pub use storage_reader::{
 };
 pub use time_slice::Slice;
 pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
+pub use write::point::{PointScratch, PointWrite};
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +133,6 @@ use vectorized::RowCopies;
 use vectorized_plan::BatchOutput;
 use write::StatementWrites;
 use write::final_stages::FinalStages;
-use write::point::PointWrite;
 use write::row_rules::RowLocation;
 use write::statement::DmlExec;
 
@@ -406,9 +406,8 @@ impl<'p> Execution<'p> {
     }
 
     /// Sets whether foreign keys are checked at the end of the statement or deferred until commit.
-    #[must_use]
-    pub fn constraint_modes(self, modes: ConstraintModes) -> Execution<'p> {
-        Execution { constraint_modes: modes, ..self }
+    pub fn set_constraint_modes(&mut self, modes: ConstraintModes) {
+        self.constraint_modes = modes;
     }
 
     /// Takes the foreign key checks that were deferred until commit.
@@ -472,12 +471,8 @@ impl<'p> Execution<'p> {
 
     /// Returns the statement as a point write, if it is one and has not begun.
     fn point_write(&self, reader: &dyn Reader) -> Option<PointWrite<'p>> {
-        let point = PointWrite::of(self.prepared)?;
         let is_new = self.writes.is_none() && self.instrumentation.is_none();
-        let is_chosen = is_new
-            && !reader.is_remote()
-            && !basalt_runtime::buggify!("statement: a point write takes the general path");
-        is_chosen.then_some(point)
+        (is_new && !reader.is_remote()).then(|| PointWrite::of(self.prepared)).flatten()
     }
 
     fn context<'a>(

@@ -651,12 +651,19 @@ pub fn scalar_key(
     key: &[Expr],
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<(BucketId, Vec<u8>)>> {
+    let exact = |expr: &Expr, column: &ColumnIndex| -> SqlResult<Option<Datum>> {
+        let ty = table.columns[usize::from(*column)].ty;
+        let KeyCoercion::Exact(value) = coerce_key(value(expr, context)?, ty) else {
+            return Ok(None);
+        };
+        Ok(Some(value))
+    };
+    if let ([expr], [column]) = (key, &table.primary_key[..]) {
+        return exact(expr, column)?.map(|value| locate_key(table, &[value])).transpose();
+    }
     let mut values = Vec::with_capacity(key.len());
     for (expr, column) in key.iter().zip(&table.primary_key) {
-        let ty = table.columns[usize::from(*column)].ty;
-        if let KeyCoercion::Exact(value) = coerce_key(value(expr, context)?, ty) {
-            values.push(value);
-        }
+        values.extend(exact(expr, column)?);
     }
     (values.len() == key.len()).then(|| locate_key(table, &values)).transpose()
 }

@@ -11,7 +11,7 @@ use basalt_types::Datum;
 use crate::exclusion::ExclusionExec;
 use crate::write::StatementWrites;
 use crate::write::final_stages::KeyTaskExec;
-use crate::write::row_rules::RowRules;
+use crate::write::row_rules::{RowLocation, RowRules};
 use crate::write::write_set::{Change, KeyCheck, ROUTING_ROWS};
 use crate::{ExecContext, RowSink, prefetch};
 
@@ -151,7 +151,7 @@ impl<'p> WriteExec<'p> {
             if self.announced < self.compared && context.reader.is_remote() {
                 if let Some(old) = &self.changes[self.announced].old {
                     prefetch::announce(context, |context| {
-                        is_unchanged(rules, old, self.read_after, context)
+                        is_unchanged(rules, (&rules.locate(old)?, old), self.read_after, context)
                     });
                 }
                 self.announced += 1;
@@ -159,7 +159,7 @@ impl<'p> WriteExec<'p> {
             }
             let change = Change::new(old.as_deref(), new.as_deref());
             if let Some(old) = change.old.filter(|_| self.written < self.compared)
-                && !is_unchanged(rules, old, self.read_after, context)?
+                && !is_unchanged(rules, (&rules.locate(old)?, old), self.read_after, context)?
             {
                 return Poll::Ready(Err(already_modified(change)));
             }
@@ -170,15 +170,14 @@ impl<'p> WriteExec<'p> {
     }
 }
 
-/// Returns whether the `old` row is current. It is locked, so only the statement's own user code
+/// Returns whether the `old` row at `location` is current. It is locked, so only the statement's own user code
 /// can have changed it, after the statement numbered `read_after`.
-fn is_unchanged(
+pub(crate) fn is_unchanged(
     rules: RowRules<'_>,
-    old: &[Datum],
+    (location, old): (&RowLocation, &[Datum]),
     read_after: Option<u64>,
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
-    let location = rules.locate(old)?;
     let Some(command_id) = read_after else {
         // No user code has written to the table. The read only tells the reader the row's bucket.
         return Ok(context.reader.get(rules.table, location.0, &location.1)?.is_some());
@@ -195,12 +194,12 @@ fn is_unchanged(
         let mut bytes = Vec::new();
         rules.layout.encode(&kept.collect::<Vec<_>>(), &mut bytes).map(|()| bytes)
     };
-    let stored = rules.stored_row(&location, context)?;
+    let stored = rules.stored_row(location, context)?;
     Ok(stored.as_deref().map(encode).transpose()? == Some(encode(old)?))
 }
 
 /// Returns the error (27000) for a `change` whose old row is not current.
-fn already_modified(change: Change<'_>) -> SqlError {
+pub(crate) fn already_modified(change: Change<'_>) -> SqlError {
     let verb = if change.new.is_some() { "updated" } else { "deleted" };
     let message = format!(
         "tuple to be {verb} was already modified by an operation triggered by the current command"

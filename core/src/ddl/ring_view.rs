@@ -29,12 +29,13 @@ impl<'a> RingView<'a> {
         database: DatabaseId,
         transaction: Option<&Transaction>,
     ) -> SqlResult<RingView<'a>> {
-        let view = match RingView::new(ring, transaction)? {
-            RingView::Database(draft) => draft,
-            RingView::Committed(_) => ring.ok_or_else(starting)?.in_database(database),
-        };
-        view.catalog.database()?;
-        Ok(RingView::Database(view))
+        Ok(RingView::Database(match RingView::new(ring, transaction)? {
+            RingView::Database(draft) => {
+                draft.catalog.database()?;
+                draft
+            }
+            RingView::Committed(_) => ring.ok_or_else(starting)?.in_existing_database(database)?,
+        }))
     }
 
     /// Returns the view of the draft of `transaction`, or the whole catalog if there is no draft.

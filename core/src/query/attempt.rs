@@ -9,7 +9,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity;
 use basalt_exec::{
-    CommandTag, ConstraintModes, DeferredFkCheck, ExecOutcome, Execution, RowSink, Slice,
+    CommandTag, DeferredFkCheck, ExecOutcome, Execution, Memory, PointWrite, RowSink, Slice,
 };
 use basalt_expr::EvalContext;
 use basalt_plan::Prepared;
@@ -33,8 +33,8 @@ pub type StatementResult = (SqlResult<CommandTag>, Option<LogIndex>);
 /// One attempt at executing a statement against a single MVCC snapshot.
 pub struct StatementAttempt<'a> {
     pub statement: Statement<'a>,
-    /// The execution, or `None` while a time slice is advancing it.
-    pub execution: Option<Execution<'a>>,
+    /// The execution, or `None` while a time slice is advancing it and for a [`PointWrite`].
+    pub execution: Option<Box<Execution<'a>>>,
     /// The statement timestamp, in microseconds since 2000-01-01 UTC.
     pub time: i64,
     /// The MVCC timestamp at which the statement reads.
@@ -66,7 +66,7 @@ pub struct StatementAttempt<'a> {
     pub selected_rows: Cell<usize>,
     /// The tables that have been read since the last [admission](State::admit_reached_tables), if
     /// the statement may skip partitions.
-    tables_read: RefCell<BTreeSet<TableId>>,
+    tables_read: Option<RefCell<BTreeSet<TableId>>>,
     /// The locks to wait for before the statement's error is final, the most recent last.
     pub error_locks: Vec<LockRequest>,
     /// The owner of the row locks that do not block this statement.
@@ -128,6 +128,17 @@ impl<'a> StatementAttempt<'a> {
         statement: Statement<'a>,
         lock_owner: Option<TransactionId>,
     ) -> SqlResult<StatementAttempt<'a>> {
+        let mut attempt = StatementAttempt::without_execution(state, statement, lock_owner)?;
+        attempt.create_execution(state).map(|()| attempt)
+    }
+
+    /// Like [`StatementAttempt::begin`], for a statement that [`State::run_point_write`] executes.
+    #[inline]
+    pub fn without_execution(
+        state: &mut State,
+        statement: Statement<'a>,
+        lock_owner: Option<TransactionId>,
+    ) -> SqlResult<StatementAttempt<'a>> {
         let Statement { prepared, context, .. } = statement;
         if prepared.access.relations.reads_sequence {
             state.show_sequences(&prepared.access.relations.reads)?;
@@ -141,10 +152,6 @@ impl<'a> StatementAttempt<'a> {
             None => None,
         };
         state.check_local_global_writes(&prepared.access, transaction_progress)?;
-        let constraint_modes = transaction_progress
-            .map_or_else(ConstraintModes::default, |progress| {
-                state.transactions.constraint_modes(progress.id)
-            });
         let shard = state.shard.as_ref().filter(|_| reads_user_tables);
         let newest = || shard.map_or(Timestamp::MAX, |shard| shard.clock.last());
         Ok(StatementAttempt {
@@ -152,12 +159,7 @@ impl<'a> StatementAttempt<'a> {
             departures: shard.map_or(0, |shard| shard.ledger.departures()),
             transaction: transaction_progress,
             lock_owner: transaction_progress.map(|progress| progress.id).or(lock_owner),
-            ..StatementAttempt::new(
-                state,
-                statement,
-                snapshot.unwrap_or_else(newest),
-                constraint_modes,
-            )?
+            ..StatementAttempt::new(state, statement, snapshot.unwrap_or_else(newest))
         })
     }
 
@@ -174,29 +176,24 @@ impl<'a> StatementAttempt<'a> {
         let shard = state.shard.as_ref().ok_or_else(starting)?;
         let read_ts = pinned.unwrap_or_else(|| shard.newest_timestamp());
         let read = FollowerRead { is_pinned: pinned.is_some() };
-        let attempt = StatementAttempt::new(state, statement, read_ts, ConstraintModes::default())?;
-        Ok(StatementAttempt { follower: Some(read), ..attempt })
+        let mut attempt = StatementAttempt::new(state, statement, read_ts);
+        attempt.follower = Some(read);
+        attempt.create_execution(state).map(|()| attempt)
     }
 
     /// Returns an attempt that reads at `read_ts`, outside any transaction and term.
-    fn new(
-        state: &State,
-        statement: Statement<'a>,
-        read_ts: Timestamp,
-        constraint_modes: ConstraintModes,
-    ) -> SqlResult<StatementAttempt<'a>> {
-        let execution =
-            Execution::new(statement.prepared, statement.params, state.statement_memory())?;
+    #[inline]
+    fn new(state: &State, statement: Statement<'a>, read_ts: Timestamp) -> StatementAttempt<'a> {
         let access = &statement.prepared.access;
         let store = state.shard.as_ref().map(|shard| &shard.store);
         let store =
             store.filter(|store| store.has_cold_tables() && !access.relations.writes.is_empty());
         let uses_cold_table =
             store.is_some_and(|store| access.tables().any(|id| store.is_cold(id)));
-        Ok(StatementAttempt {
+        StatementAttempt {
             validates_reads: access.effects.may_wait || uses_cold_table || access.has_packed_rows,
             statement,
-            execution: Some(execution.constraint_modes(constraint_modes)),
+            execution: None,
             time: state.now.wall.since_2000(),
             read_ts,
             term: None,
@@ -211,20 +208,30 @@ impl<'a> StatementAttempt<'a> {
             rows_to_lock: RefCell::default(),
             has_claims: Cell::new(false),
             selected_rows: Cell::new(0),
-            tables_read: RefCell::default(),
+            tables_read: access.relations.unconditional.as_ref().map(|_| RefCell::default()),
             error_locks: Vec::new(),
             lock_owner: None,
-        })
+        }
+    }
+
+    fn create_execution(&mut self, state: &State) -> SqlResult<()> {
+        let Statement { prepared, params, .. } = self.statement;
+        let mut execution = Box::new(Execution::new(prepared, params, state.statement_memory())?);
+        if let Some(progress) = &self.transaction {
+            execution.set_constraint_modes(state.transactions.constraint_modes(progress.id));
+        }
+        self.execution = Some(execution);
+        Ok(())
     }
 
     /// Takes the execution for one time slice, which must put it back.
-    pub fn take_execution(&mut self) -> Execution<'a> {
+    pub fn take_execution(&mut self) -> Box<Execution<'a>> {
         self.execution.take().expect("no other slice is advancing the execution")
     }
 
     /// Takes the foreign key checks that the finished execution has deferred until commit.
     pub fn take_deferred_checks(&mut self) -> Vec<DeferredFkCheck> {
-        self.execution.as_mut().map_or(Vec::new(), Execution::take_deferred_checks)
+        self.execution.as_deref_mut().map_or(Vec::new(), Execution::take_deferred_checks)
     }
 
     /// Calls `read` with a reader of the attempt's snapshot in `state`. `settings` are the rows of
@@ -260,7 +267,7 @@ impl<'a> StatementAttempt<'a> {
         });
         let overlay = overlay.map(|overlay| TxnOverlay { locking, ..overlay });
         // A follower begins the statement with all tables, because it has no table locks.
-        let may_skip_tables = touches.relations.unconditional.is_some() && self.follower.is_none();
+        let tables_read = self.tables_read.as_ref().filter(|_| self.follower.is_none());
         let ring = state.ring_for(context)?;
         let reader = StoreReader::new(shard, &ring, context.user, settings, at);
         let reader = reader
@@ -268,7 +275,7 @@ impl<'a> StatementAttempt<'a> {
             .with_bucket_changes(self.bucket_changes)
             .with_overlay(overlay)
             .with_access(touches)
-            .with_tables_read(may_skip_tables.then_some(&self.tables_read))
+            .with_tables_read(tables_read)
             .view_context(known, &context.objects, &state.analyze.tables);
         Ok(read(&reader))
     }
@@ -284,15 +291,42 @@ impl State {
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<ExecOutcome>> {
         let mut execution = attempt.take_execution();
+        let advanced = self.without_waiting(attempt, |reader, eval, slice| {
+            execution.advance(reader, eval, slice, sink)
+        });
+        attempt.execution = Some(execution);
+        advanced
+    }
+
+    /// Like [`State::advance_without_waiting`], for an `attempt` whose statement is `point`.
+    pub fn run_point_write(
+        &self,
+        attempt: &mut StatementAttempt<'_>,
+        point: &PointWrite<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<ExecOutcome>> {
+        let resources = &self.query.resources;
+        let memory = Memory::new(self.config.limits.statement_memory, &resources.memory);
+        self.without_waiting(attempt, |reader, eval, slice| {
+            Poll::Ready(point.execute(reader, eval, (&memory, slice), &resources.point, sink))
+        })
+    }
+
+    /// Calls `advance` with the snapshot of `attempt` and one time slice. Returns `Pending` instead
+    /// of its result if it has reached a wait.
+    #[inline]
+    fn without_waiting(
+        &self,
+        attempt: &mut StatementAttempt<'_>,
+        advance: impl FnOnce(&StoreReader<'_>, EvalContext<'_>, &Slice) -> Poll<SqlResult<ExecOutcome>>,
+    ) -> Poll<SqlResult<ExecOutcome>> {
         let (slice, time) = (Slice::new(attempt.slice_rows), attempt.time);
         let calls = CallContext::new(CallMode::FastPath(self), attempt.statement);
         let read = attempt.with_reader(self, &attempt.statement.setting_rows(), |reader| {
-            let advance = |eval: EvalContext<'_>| execution.advance(reader, eval, &slice, sink);
-            let advanced = calls.evaluate(time, &slice, advance);
+            let advanced = calls.evaluate(time, &slice, |eval| advance(reader, eval, &slice));
             let advanced = if reader.take_wait().is_some() { Poll::Pending } else { advanced };
             (advanced, reader.observed(), reader.take_error_locks())
         });
-        attempt.execution = Some(execution);
         let (advanced, observed, error_locks) = read?;
         attempt.observed = attempt.observed.max(observed).max(calls.observed.get());
         attempt.error_locks = error_locks;
@@ -380,9 +414,9 @@ impl State {
         attempt: &mut StatementAttempt<'_>,
     ) -> Option<AttemptOutcome> {
         let statement = attempt.statement;
-        statement.prepared.access.relations.unconditional.as_ref()?;
-        let reads = attempt.tables_read.take();
-        let writes = attempt.execution.as_mut().map_or(Vec::new(), Execution::take_routed_tables);
+        let reads = attempt.tables_read.as_ref()?.take();
+        let writes =
+            attempt.execution.as_deref_mut().map_or(Vec::new(), Execution::take_routed_tables);
         let has_new_tables =
             statement.side_effects.reached_tables.borrow_mut().add(&reads, &writes);
         // After its first slice, a statement has too much to lose by restarting for backpressure.

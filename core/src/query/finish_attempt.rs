@@ -104,6 +104,9 @@ impl State {
         writes: &[RowWrite],
     ) -> Option<LockRequest> {
         let (store, transactions) = (&self.shard.as_ref()?.store, &mut self.transactions);
+        if requests.is_empty() && attempt.transaction.is_none() && transactions.locks.count() == 0 {
+            return None;
+        }
         let written = writes.iter().flat_map(|write| write_locks(store, write));
         // As in PostgreSQL, a statement waits for its own rows before it checks foreign keys. It
         // may no longer need the parents afterward.
@@ -272,8 +275,10 @@ impl State {
                 false => AttemptOutcome::Large(outcome),
             };
         }
-        let requests: Vec<_> =
-            attempt.take_lock_requests(std::mem::take(&mut outcome.locks)).collect();
+        let mut requests = Vec::new();
+        if !outcome.locks.is_empty() || !attempt.rows_to_lock.borrow().is_empty() {
+            requests.extend(attempt.take_lock_requests(std::mem::take(&mut outcome.locks)));
+        }
         if let Some(blocked) = self.lock_rows(attempt, &requests, &outcome.writes) {
             return AttemptOutcome::Blocked(blocked);
         }

@@ -28,7 +28,7 @@ use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_exec::{ExecOutcome, Execution, RowSink};
+use basalt_exec::{ExecOutcome, Execution, PointWrite, RowSink};
 use basalt_plan::WaitPolicy;
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::row_locks::Locker;
@@ -68,9 +68,19 @@ pub fn try_run(
     if needs_fiber(statement) || state.transaction_to_spill(statement.context).is_some() {
         return Poll::Pending;
     }
-    match StatementAttempt::begin(state, statement, None) {
-        Ok(attempt) => try_attempt(state, attempt, sink),
-        Err(error) => Poll::Ready((Err(error), None)),
+    let has_params = statement.params.len() == statement.prepared.params.len();
+    let Some(point) = PointWrite::of(statement.prepared).filter(|_| has_params) else {
+        return match StatementAttempt::begin(state, statement, None) {
+            Ok(attempt) => try_attempt(state, attempt, sink),
+            Err(error) => Poll::Ready((Err(error), None)),
+        };
+    };
+    match &mut StatementAttempt::without_execution(state, statement, None) {
+        Ok(attempt) => {
+            let advanced = state.run_point_write(attempt, &point, sink);
+            end_in_turn(state, attempt, advanced)
+        }
+        Err(error) => Poll::Ready((Err(error.clone()), None)),
     }
 }
 
@@ -87,10 +97,18 @@ pub fn try_attempt(
     mut attempt: StatementAttempt<'_>,
     sink: &mut dyn RowSink,
 ) -> Poll<StatementResult> {
-    let Statement { context, side_effects, .. } = attempt.statement;
     let advanced = state.advance_without_waiting(&mut attempt, sink);
-    let Poll::Ready(AttemptOutcome::Finished(result)) = state.end_slice(&mut attempt, advanced)
-    else {
+    end_in_turn(state, &mut attempt, advanced)
+}
+
+/// Ends an `attempt` whose only time slice has `advanced` so far, or undoes it if it needs more.
+fn end_in_turn(
+    state: &mut State,
+    attempt: &mut StatementAttempt<'_>,
+    advanced: Poll<SqlResult<ExecOutcome>>,
+) -> Poll<StatementResult> {
+    let Statement { context, side_effects, .. } = attempt.statement;
+    let Poll::Ready(AttemptOutcome::Finished(result)) = state.end_slice(attempt, advanced) else {
         side_effects.roll_back_fast_path(state, context);
         return Poll::Pending;
     };
@@ -355,7 +373,7 @@ pub async fn run_attempt(
             Poll::Ready(end) => break end,
             Poll::Pending => {}
         }
-        let execution = attempt.get_mut().execution.as_ref();
+        let execution = attempt.get_mut().execution.as_deref();
         let waits_for_disk = execution.is_some_and(Execution::waits_for_disk);
         if waits_for_disk {
             basalt_runtime::sometimes!("statement: waits for spill I/O");

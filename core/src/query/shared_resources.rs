@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_base::LogIndex;
-use basalt_exec::{Pool, point_query};
+use basalt_exec::{PointScratch, Pool, point_query};
 use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::{Mono, Rng};
 use basalt_session::CommitBarrier;
@@ -21,6 +21,7 @@ pub struct StatementResources {
     /// The memory pool for results that clients have not read yet.
     pub results: Rc<Pool>,
     pub key: point_query::KeyBuffer,
+    pub point: PointScratch,
     pub rng: Rc<RefCell<Rng>>,
     /// The most recently created commit barrier, with its log index and reason, cached so that
     /// responses that wait for the same index share it.
@@ -37,6 +38,7 @@ impl StatementResources {
             memory: Pool::new(memory, "Running statements"),
             results: Pool::new(memory, "Results that clients have not read yet"),
             key: point_query::KeyBuffer::default(),
+            point: PointScratch::default(),
             rng: Rc::new(RefCell::new(rng)),
             last_barrier: None,
         }

@@ -11,7 +11,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use basalt_base::{DatabaseId, GroupId, LogIndex, Term};
+use basalt_base::{DatabaseId, GroupId, LogIndex, SqlResult, Term};
 use basalt_cluster::homes::Home;
 use basalt_cluster::{Applied, ApplyOutcome, RingEntry, RingState};
 use basalt_consensus::group::Group;
@@ -60,6 +60,8 @@ pub struct RingReplica {
     pub state: RingState,
     /// The views of `state` that sessions have asked for since it last changed.
     views: RefCell<BTreeMap<DatabaseId, Rc<RingState>>>,
+    /// The latest result of [`RingReplica::in_existing_database`] since `state` last changed.
+    last_view: RefCell<Option<(DatabaseId, Rc<RingState>)>>,
     /// The homes in `state`, if they have been asked for since it last changed.
     homes: OnceCell<BTreeMap<DatabaseId, Home>>,
     /// The index of the last entry applied to `state`.
@@ -85,6 +87,7 @@ impl RingReplica {
             group,
             state,
             views: RefCell::default(),
+            last_view: RefCell::default(),
             homes: OnceCell::new(),
             applied,
             proposers: CommitWaiters::default(),
@@ -102,6 +105,18 @@ impl RingReplica {
         self.views.borrow_mut().entry(database).or_insert_with(new).clone()
     }
 
+    /// Like [`RingReplica::in_database`], but fails with `3D000` if `database` does not exist.
+    pub fn in_existing_database(&self, database: DatabaseId) -> SqlResult<Rc<RingState>> {
+        if let Some((_, view)) = self.last_view.borrow().as_ref().filter(|(id, _)| *id == database)
+        {
+            return Ok(view.clone());
+        }
+        let view = self.in_database(database);
+        view.catalog.database()?;
+        self.last_view.replace(Some((database, view.clone())));
+        Ok(view)
+    }
+
     /// Returns the homes that contain tables, by database.
     pub fn homes(&self) -> &BTreeMap<DatabaseId, Home> {
         self.homes.get_or_init(|| self.state.homes())
@@ -109,6 +124,7 @@ impl RingReplica {
 
     fn forget_derived_state(&mut self) {
         self.views.get_mut().clear();
+        self.last_view.take();
         self.homes.take();
     }
 

@@ -145,8 +145,15 @@ impl State {
         reads: &DefinitionReads,
     ) -> SqlResult<()> {
         let Some(transaction) = tracking(context, reads) else { return Ok(()) };
-        let current = self.committed_catalog(context.database)?;
         let mut known = transaction.definitions.borrow_mut();
+        if let Some(known) = known.as_mut().filter(|known| !known.is_fixed)
+            && [&known.reads, reads].iter().all(|reads| reads.is_valid_at(self.catalog_version()))
+            && !has_fixed_snapshot(transaction)
+        {
+            known.reads.absorb(reads);
+            return Ok(());
+        }
+        let current = self.committed_catalog(context.database)?;
         let known = known.get_or_insert_with(|| TransactionDefinitions {
             reads: DefinitionReads::default(),
             snapshot: current.clone(),

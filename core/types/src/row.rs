@@ -418,6 +418,33 @@ impl<'a> RowRef<'a> {
         (0..self.len()).map(|column| self.datum(column)).collect()
     }
 
+    /// Returns whether [`RowRef::encode_with`] can set `column` to `value`, because that changes
+    /// neither the length nor the header of the row.
+    pub fn can_overwrite(&self, column: usize, value: &Datum) -> bool {
+        self.present == self.len()
+            && schema_version(self.bytes) == Some(self.layout.version)
+            && matches!(self.layout.slots.get(column), Some(ColumnSlot::Fixed { .. }))
+            && !self.is_null_bit(column)
+            && !value.is_null()
+    }
+
+    /// Appends the encoding of this row with other `values` in some columns, without decoding the
+    /// rest. [`RowRef::can_overwrite`] must hold for each.
+    ///
+    /// Errors: as [`RowLayout::encode`].
+    pub fn encode_with(&self, values: &[(usize, Datum)], out: &mut Vec<u8>) -> SqlResult<()> {
+        let fixed = out.len() + self.fixed;
+        out.extend_from_slice(self.bytes);
+        for (column, value) in values {
+            let ColumnSlot::Fixed { offset, width } = self.layout.slots[*column] else {
+                panic!("column {column} has no fixed width");
+            };
+            check_readable(value)?;
+            self.layout.encode_fixed(*column, value, fixed + offset, width, out)?;
+        }
+        Ok(())
+    }
+
     fn is_null_bit(&self, column: usize) -> bool {
         self.fixed > HEADER_BYTES
             && self.bytes[HEADER_BYTES + column / 8] & (1 << (column % 8)) != 0
@@ -695,6 +722,39 @@ mod tests {
                     let _ = row.datum(column);
                     prop_assert_eq!(raw.ok(), row.raw(column).ok());
                 }
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn overwriting_equals_encoding(
+            old in any::<(Option<i32>, Option<String>, Option<i64>, Option<bool>)>(),
+            new in any::<(Option<i32>, Option<i64>, Option<bool>)>(),
+            stored_columns in 3..=4_usize,
+        ) {
+            let types = [SqlType::Int4, SqlType::Text, SqlType::Int8, SqlType::Bool];
+            let or_null = |value: Option<Datum>| value.unwrap_or(Datum::Null);
+            let text = old.1.map(|text| Datum::text(text.replace('\0', "")));
+            let mut row =
+                [old.0.map(Datum::Int4), text, old.2.map(Datum::Int8), old.3.map(Datum::Bool)].map(or_null);
+            let narrow = RowLayout::from_types(types.into_iter().take(stored_columns), 1);
+            let stored = encoded(&narrow, &row[..stored_columns]);
+            let layout = RowLayout::from_types(types, 1);
+            let stored = RowRef::new(&layout, &stored).unwrap();
+            let values = [
+                (0, or_null(new.0.map(Datum::Int4))),
+                (1, Datum::text("a")),
+                (2, or_null(new.1.map(Datum::Int8))),
+                (3, or_null(new.2.map(Datum::Bool))),
+            ];
+            let values: Vec<_> =
+                values.into_iter().filter(|(at, value)| stored.can_overwrite(*at, value)).collect();
+            if !values.is_empty() {
+                values.iter().for_each(|(at, value)| row[*at] = value.clone());
+                let mut out = vec![9];
+                stored.encode_with(&values, &mut out).unwrap();
+                prop_assert_eq!(&out[1..], encoded(&layout, &row));
             }
         }
     }

@@ -1,29 +1,41 @@
-//! Point writes: an `INSERT` of one row, or an `UPDATE` or `DELETE` by primary key.
+//! Point writes: an `INSERT` of one row, an `UPDATE`, `DELETE` or locking `SELECT` by primary key,
+//! or the write of one row that a trigger has seen.
 //!
 //! Such a statement needs no operators and no write set if its change affects no other key. Its row
 //! passes through the same [rules](RowRules) as in the rest of the pipeline, and becomes the only
-//! write.
+//! write. An update of fixed-width columns that no rule reads changes them in the stored encoding.
 
 use basalt_base::SqlResult;
-use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
-use basalt_plan::physical::{Access, TableScan};
-use basalt_plan::{Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, Update};
-use basalt_types::{RowRef, RowWrite};
+use basalt_expr::{ColumnSource, EvalContext, Expr};
+use basalt_plan::hosted::{RowChange, Step};
+use basalt_plan::logical::OwnChanges;
+use basalt_plan::physical::{Access, LockPhase, TableScan};
+use basalt_plan::{
+    Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
+};
+use basalt_types::schema::TableDef;
+use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
-use super::row_rules::{RowLocation, RowRules, assign};
+use super::row_rules::{RowLocation, RowRules};
 use super::unique_key::UniqueKey;
-use crate::operator::{Row, eval_exprs, project};
-use crate::{CommandTag, ExecContext, ExecOutcome, RowSink, scan};
+use super::write_set::Change;
+use crate::operator::{eval_exprs, project};
+use crate::step::{already_modified, is_unchanged};
+use crate::{
+    CommandTag, ConstraintLocks, CteRows, ExecContext, ExecOutcome, Memory, Reader, RowSink, Slice,
+    VirtualRows, scan,
+};
 
 /// The space that is reserved for an encoded row, in bytes, so that most need one allocation.
 const ROW_BYTES: usize = 256;
 
-/// A statement that changes at most one row, and nothing else.
+/// A statement that changes or locks at most one row, and nothing else.
 pub struct PointWrite<'p> {
     rules: RowRules<'p>,
     command: Command<'p>,
+    /// The `RETURNING` list, or the select list of a locking query.
     returning: Option<&'p [Expr]>,
 }
 
@@ -32,6 +44,9 @@ enum Command<'p> {
     Insert(&'p [Expr], Option<&'p [Expr]>),
     Update(Lookup<'p>, &'p Update),
     Delete(Lookup<'p>),
+    Lock(Lookup<'p>, RowLocking),
+    /// A [`Step::Write`], with its `read_after`.
+    Step(&'p RowChange, Option<u64>),
 }
 
 /// A scan of one primary key.
@@ -50,20 +65,32 @@ impl<'p> Lookup<'p> {
         key.iter().all(|value| value.ty().element().is_none()).then_some(Lookup { scan, key })
     }
 
-    /// Returns the row if it exists and passes the filter.
-    fn find(&self, context: &ExecContext<'_>) -> SqlResult<Option<(RowLocation, Row)>> {
-        let TableScan { table, layout, filter, columns, .. } = self.scan;
+    /// Returns the stored row if it exists and passes the filter.
+    fn find(&self, context: &ExecContext<'_>) -> SqlResult<Option<(RowLocation, Bytes)>> {
+        let TableScan { table, layout, filter, .. } = self.scan;
         let Some((bucket, key)) = scan::scalar_key(table, self.key, context)? else {
             return Ok(None);
         };
         let Some(stored) = context.reader.get(table, bucket, &key)? else { return Ok(None) };
-        let row = RowRef::new(layout, &stored)?;
         if let Some(filter) = filter
-            && !filter.eval_condition(&row, &context.eval)?
+            && !filter.eval_condition(&RowRef::new(layout, &stored)?, &context.eval)?
         {
             return Ok(None);
         }
-        Ok(Some(((bucket, key), project(row, columns)?)))
+        Ok(Some(((bucket, key), stored)))
+    }
+}
+
+/// The parts of an [`ExecContext`] that a point write leaves empty, so that all can share them.
+#[derive(Default)]
+pub struct PointScratch {
+    cte_rows: CteRows,
+    virtual_cache: VirtualRows,
+}
+
+impl std::fmt::Debug for PointScratch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PointScratch")
     }
 }
 
@@ -73,10 +100,7 @@ impl<'p> PointWrite<'p> {
     pub fn of(prepared: &'p Prepared) -> Option<PointWrite<'p>> {
         let (rules, command, returning) = match &prepared.plan {
             Plan::Insert(plan) => {
-                let (projection, source) = match &plan.source {
-                    Physical::Project { input, exprs } => (Some(&exprs[..]), &**input),
-                    source => (None, source),
-                };
+                let (projection, source) = split_projection(&plan.source);
                 let Physical::Values { rows } = source else { return None };
                 let ([row], OnConflict::Error) = (&rows[..], &plan.on_conflict) else {
                     return None;
@@ -86,95 +110,295 @@ impl<'p> PointWrite<'p> {
                     return None;
                 }
                 let rules = RowRules::new(&plan.table, &plan.layout, &plan.checks);
-                (rules, Command::Insert(row, projection), &plan.returning)
+                (rules, Command::Insert(row, projection), plan.returning.as_deref())
             }
             Plan::Update(plan) if plan.policies.is_empty() => {
-                let lookup = Lookup::of(&plan.source).filter(|_| plan.preserves_keys())?;
+                // The assignments are evaluated on the stored row, so they must number its columns.
+                let is_whole = |lookup: &Lookup<'_>| {
+                    lookup.scan.columns.iter().map(|at| usize::from(*at)).eq(0..plan.layout.len())
+                };
+                let lookup = Lookup::of(&plan.source).filter(is_whole);
+                let lookup = lookup.filter(|_| plan.preserves_keys())?;
                 let rules = RowRules::new(&plan.table, &plan.layout, &plan.checks);
-                (rules, Command::Update(lookup, plan), &plan.returning)
+                (rules, Command::Update(lookup, plan), plan.returning.as_deref())
             }
             Plan::Delete(plan) if !plan.table.has_global_indexes() => {
                 let rules = RowRules::new(&plan.table, &plan.layout, &[]);
-                (rules, Command::Delete(Lookup::of(&plan.source)?), &plan.returning)
+                (rules, Command::Delete(Lookup::of(&plan.source)?), plan.returning.as_deref())
+            }
+            Plan::Query(plan) => {
+                let (projection, source) = split_projection(plan);
+                let Physical::LockRows { input, tables, top: None, phase: LockPhase::Direct } =
+                    source
+                else {
+                    return None;
+                };
+                let ([locked], lookup) = (&tables[..], Lookup::of(input)?) else { return None };
+                if locked.routing.is_some()
+                    || locked.locking.wait == WaitPolicy::Skip
+                    || !matches!(
+                        locked.own_changes,
+                        OwnChanges::Ignored | OwnChanges::OfOtherStatements
+                    )
+                {
+                    return None;
+                }
+                let rules = RowRules::new(&lookup.scan.table, &lookup.scan.layout, &[]);
+                (rules, Command::Lock(lookup, locked.locking), projection)
+            }
+            Plan::Step(step) => {
+                let Step::Write { table, changes, read_after } = &**step else { return None };
+                let [change] = &changes[..] else { return None };
+                if affects_other_keys(&table.table, change) {
+                    return None;
+                }
+                let rules = RowRules::new(&table.table, &table.layout, &[]);
+                (rules, Command::Step(change, *read_after), None)
             }
             _ => return None,
         };
         let is_simple = prepared.hosted.is_none()
+            && prepared.analyze.is_none()
+            && prepared.outer_params == 0
             && prepared.routings.is_empty()
             && prepared.foreign_keys.is_none()
             && prepared.subqueries.is_empty()
             && prepared.plan.returning_query().is_none()
             && !prepared.access.has_packed_rows
             && !prepared.access.writes_at_owners;
-        is_simple.then_some(PointWrite { rules, command, returning: returning.as_deref() })
+        let is_chosen = is_simple
+            && !basalt_runtime::buggify!("statement: a point write takes the general path");
+        is_chosen.then_some(PointWrite { rules, command, returning })
+    }
+
+    /// Executes the statement without an [`Execution`](crate::Execution), and sends its `RETURNING`
+    /// row to `sink`. `eval` must have the parameters that the statement requires, and `reader` must
+    /// be local.
+    ///
+    /// # Errors
+    /// As [`Execution::advance`](crate::Execution::advance).
+    pub fn execute(
+        &self,
+        reader: &dyn Reader,
+        eval: EvalContext<'_>,
+        (memory, slice): (&Memory, &Slice),
+        PointScratch { cte_rows, virtual_cache }: &PointScratch,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<ExecOutcome> {
+        let (instrumentation, hosted) = (None, None);
+        let context = ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation,
+            hosted,
+        };
+        self.run(&context, sink)
     }
 
     /// Executes the statement, and sends its `RETURNING` row to `sink`.
     ///
     /// # Errors
     /// As [`DmlExec::advance`](super::statement::DmlExec::advance).
-    pub fn run(&self, context: &ExecContext<'_>, sink: &mut dyn RowSink) -> SqlResult<ExecOutcome> {
-        let (rules, tag) = (self.rules, self.command.tag());
+    pub(crate) fn run(
+        &self,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<ExecOutcome> {
         context.slice.charge_rows(1);
-        let (location, row, lock) = match &self.command {
+        let count = |write: &Option<RowWrite>| u64::from(write.is_some());
+        let (tag, write) = match &self.command {
             Command::Insert(values, projection) => {
-                let mut row = eval_exprs(values.iter(), &NoRow, context)?;
-                if let Some(exprs) = projection {
-                    row = eval_exprs(exprs.iter(), &row, context)?;
-                }
-                rules.place_nearby(&mut row, context)?;
-                rules.complete_row(&mut row, context)?;
-                (rules.locate(&row)?, row, RowLock::Instant)
+                (CommandTag::Insert(1), Some(self.insert(values, *projection, context, sink)?))
             }
-            Command::Update(lookup, _) | Command::Delete(lookup) => {
-                let Some((location, old)) = lookup.find(context)? else {
-                    return Ok(ExecOutcome::without_writes(tag(0)));
-                };
-                if let Command::Update(_, plan) = self.command {
-                    let mut new = assign(&old, &plan.assignments, &old, context)?;
-                    rules.complete_row(&mut new, context)?;
-                    (location, new, RowLock::NoKeyUpdate)
-                } else {
-                    (location, old, RowLock::Update)
-                }
+            Command::Update(lookup, plan) => {
+                let write = self.update(lookup, plan, context, sink)?;
+                (CommandTag::Update(count(&write)), write)
+            }
+            Command::Delete(lookup) => {
+                let write = self.delete(lookup, context, sink)?;
+                (CommandTag::Delete(count(&write)), write)
+            }
+            Command::Lock(lookup, locking) => {
+                (CommandTag::Select(self.lock(lookup, *locking, context, sink)?), None)
+            }
+            Command::Step(change, read_after) => {
+                (CommandTag::Select(0), Some(self.step(change, *read_after, context)?))
             }
         };
-        let write = self.encode(&location, &row)?;
-        context.memory.reserve(write.key.len() + write.row.as_ref().map_or(0, Bytes::len))?;
-        if let Command::Insert(..) = self.command {
-            UniqueKey::new(rules, Arbiter::PrimaryKey).require_absent(location, &row, context)?;
-        }
-        if let Some(exprs) = self.returning {
-            let values = eval_exprs(exprs.iter(), &row, context).inspect_err(|error| {
-                if error.state.is_data_error() {
-                    context.reader.lock_before_error(rules.table, write.bucket, &write.key, lock);
-                }
-            })?;
-            sink.row(&values)?;
-        }
-        Ok(ExecOutcome { writes: vec![write], ..ExecOutcome::without_writes(tag(1)) })
+        let writes = write.map_or(Vec::new(), |write| vec![write]);
+        Ok(ExecOutcome { tag, writes, locks: ConstraintLocks::new() })
     }
 
-    /// Returns the write of `row`, whose key and value share one allocation.
-    fn encode(&self, (bucket, key): &RowLocation, row: &Row) -> SqlResult<RowWrite> {
-        let has_row = !matches!(self.command, Command::Delete(_));
-        let mut bytes = Vec::with_capacity(key.len() + if has_row { ROW_BYTES } else { 0 });
-        bytes.extend_from_slice(key);
-        if has_row {
-            self.rules.layout.encode(row, &mut bytes)?;
+    fn insert(
+        &self,
+        values: &[Expr],
+        projection: Option<&[Expr]>,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<RowWrite> {
+        let rules = self.rules;
+        let mut row = eval_exprs(values.iter(), &NoRow, context)?;
+        if let Some(exprs) = projection {
+            row = eval_exprs(exprs.iter(), &row, context)?;
         }
-        let mut bytes = Bytes::from(bytes);
-        let (table, key) = (self.rules.table.id, bytes.split_to(key.len()));
-        Ok(RowWrite { table, bucket: *bucket, key, row: has_row.then_some(bytes) })
+        rules.place_nearby(&mut row, context)?;
+        rules.complete_row(&mut row, context)?;
+        let write = self.add_row(&row, context)?;
+        self.send_returning(&row, &write, RowLock::Instant, context, sink).map(|()| write)
+    }
+
+    /// Returns the write of a complete new `row`. Fails with 23505 if its key exists.
+    fn add_row(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<RowWrite> {
+        let location = self.rules.locate(row)?;
+        let write = self.encode(&location, context, |out| self.rules.layout.encode(row, out))?;
+        UniqueKey::new(self.rules, Arbiter::PrimaryKey).require_absent(location, row, context)?;
+        Ok(write)
+    }
+
+    fn remove_row(&self, (bucket, key): RowLocation) -> RowWrite {
+        RowWrite { table: self.rules.table.id, bucket, key: key.into(), row: None }
+    }
+
+    fn step(
+        &self,
+        RowChange { old, new }: &RowChange,
+        read_after: Option<u64>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<RowWrite> {
+        let change = Change::new(old.as_deref(), new.as_deref());
+        let Some(old) = change.old else {
+            return self.add_row(change.new.expect("a change has a row"), context);
+        };
+        let location = self.rules.locate(old)?;
+        if !is_unchanged(self.rules, (&location, old), read_after, context)? {
+            return Err(already_modified(change));
+        }
+        match change.new {
+            Some(new) => self.encode(&location, context, |out| self.rules.layout.encode(new, out)),
+            None => Ok(self.remove_row(location)),
+        }
+    }
+
+    /// Selects the row of `lookup` for locking and sends it to `sink`. Returns the number of rows.
+    fn lock(
+        &self,
+        lookup: &Lookup<'_>,
+        locking: RowLocking,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<u64> {
+        let Some(((bucket, key), stored)) = lookup.find(context)? else { return Ok(0) };
+        let mut row = project(RowRef::new(self.rules.layout, &stored)?, &lookup.scan.columns)?;
+        context.reader.lock_row(self.rules.table, bucket, &key, locking)?;
+        if let Some(exprs) = self.returning {
+            row = eval_exprs(exprs.iter(), &row, context)?;
+        }
+        sink.row(&row).map(|_| 1)
+    }
+
+    fn delete(
+        &self,
+        lookup: &Lookup<'_>,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<Option<RowWrite>> {
+        let Some((location, stored)) = lookup.find(context)? else { return Ok(None) };
+        let write = self.remove_row(location);
+        if self.returning.is_some() {
+            let row = project(RowRef::new(self.rules.layout, &stored)?, &lookup.scan.columns)?;
+            self.send_returning(&row, &write, RowLock::Update, context, sink)?;
+        }
+        Ok(Some(write))
+    }
+
+    fn update(
+        &self,
+        lookup: &Lookup<'_>,
+        plan: &Update,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<Option<RowWrite>> {
+        let Some((location, stored)) = &lookup.find(context)? else { return Ok(None) };
+        let (rules, old) = (self.rules, RowRef::new(self.rules.layout, stored)?);
+        let mut values = Vec::with_capacity(plan.assignments.len());
+        for (column, value) in &plan.assignments {
+            values.push((usize::from(*column), value.eval(&old, &context.eval)?));
+        }
+        let is_in_place = rules.checks.is_empty()
+            && values.iter().all(|(column, value)| old.can_overwrite(*column, value));
+        if is_in_place {
+            let write = self.encode(location, context, |out| old.encode_with(&values, out))?;
+            if let (Some(_), Some(new)) = (self.returning, &write.row) {
+                let new = RowRef::new(rules.layout, new)?;
+                self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink)?;
+            }
+            return Ok(Some(write));
+        }
+        let mut new = project(old, &lookup.scan.columns)?;
+        values.into_iter().for_each(|(column, value)| new[column] = value);
+        rules.complete_row(&mut new, context)?;
+        let write = self.encode(location, context, |out| rules.layout.encode(&new, out))?;
+        self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink).map(|()| Some(write))
+    }
+
+    /// Sends the `RETURNING` values of `row`, if there are any. An error in them is final only once
+    /// the row of `write` could be locked in `mode`.
+    fn send_returning(
+        &self,
+        row: &dyn ColumnSource,
+        write: &RowWrite,
+        mode: RowLock,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> SqlResult<()> {
+        let Some(exprs) = self.returning else { return Ok(()) };
+        let values = eval_exprs(exprs.iter(), row, context).inspect_err(|error| {
+            if error.state.is_data_error() {
+                context.reader.lock_before_error(self.rules.table, write.bucket, &write.key, mode);
+            }
+        })?;
+        sink.row(&values).map(drop)
+    }
+
+    /// Returns the write of the row that `encode` appends. Its key and value share one allocation.
+    fn encode(
+        &self,
+        (bucket, key): &RowLocation,
+        context: &ExecContext<'_>,
+        encode: impl FnOnce(&mut Vec<u8>) -> SqlResult<()>,
+    ) -> SqlResult<RowWrite> {
+        let mut bytes = Vec::with_capacity(key.len() + ROW_BYTES);
+        bytes.extend_from_slice(key);
+        encode(&mut bytes)?;
+        context.memory.reserve(bytes.len())?;
+        let mut row = Bytes::from(bytes);
+        let (table, key) = (self.rules.table.id, row.split_to(key.len()));
+        Ok(RowWrite { table, bucket: *bucket, key, row: Some(row) })
     }
 }
 
-impl Command<'_> {
-    fn tag(&self) -> fn(u64) -> CommandTag {
-        match self {
-            Command::Insert(..) => CommandTag::Insert,
-            Command::Update(..) => CommandTag::Update,
-            Command::Delete(_) => CommandTag::Delete,
+/// Returns the expressions of the projection at the top of `plan`, if any, and the plan beneath it.
+fn split_projection(plan: &Physical) -> (Option<&[Expr]>, &Physical) {
+    match plan {
+        Physical::Project { input, exprs } => (Some(exprs), input),
+        plan => (None, plan),
+    }
+}
+
+/// Returns whether `change` to a row of `table` involves a unique key other than one primary key.
+fn affects_other_keys(table: &TableDef, change: &RowChange) -> bool {
+    match (&change.old, &change.new) {
+        (Some(old), Some(new)) => {
+            let unique = table.indexes.iter().filter(|index| index.unique);
+            let keys = unique.flat_map(|index| &index.columns).map(|indexed| indexed.column);
+            let mut keys = keys.chain(table.primary_key.iter().copied()).map(usize::from);
+            keys.any(|key| old[key] != new[key])
         }
+        (None, _) => table.indexes.iter().any(|index| index.unique),
+        (Some(_), None) => table.has_global_indexes(),
     }
 }

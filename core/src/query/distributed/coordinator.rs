@@ -428,8 +428,8 @@ async fn attempt(
         .map_or_else(ConstraintModes::default, |of| of.constraint_modes());
     let (prepared, memory) =
         (distributed.as_ref().unwrap_or(statement.prepared), instance.borrow().statement_memory());
-    let mut execution =
-        Execution::new(prepared, statement.params, memory)?.constraint_modes(constraint_modes);
+    let mut execution = Execution::new(prepared, statement.params, memory)?;
+    execution.set_constraint_modes(constraint_modes);
     let result = Box::pin(execute(&executor, statement, &mut execution, &cache, rows)).await;
     let deferred_checks = execution.take_deferred_checks();
     drop(execution);
