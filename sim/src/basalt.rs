@@ -251,6 +251,7 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     Some(match request {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
         BufferWrites { .. } | ApplyWrites { .. } | Lock { .. } => ProtocolStep::Write,
+        Sequence(_) => ProtocolStep::Statement,
         Draft(_) => ProtocolStep::Schema,
         Apply { then, .. } if matches!(**then, Validate { .. }) => ProtocolStep::Validate,
         Apply { .. } | Prepare { .. } => ProtocolStep::Prepare,

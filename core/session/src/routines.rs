@@ -16,6 +16,7 @@ use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::portal::Statements;
 use crate::result_rows::ResultFormats;
+use crate::sequences::CachedValues;
 use crate::statement_snapshot::StatementSnapshot;
 use crate::temporary_tables::TempTables;
 use crate::transaction::RoutineState;
@@ -36,6 +37,7 @@ pub struct SessionRoutines {
     pub copy: RefCell<Option<CopyEvents>>,
     /// Whether the routines of the latest statement have committed changes.
     pub has_committed: Cell<bool>,
+    pub sequence_values: RefCell<CachedValues>,
 }
 
 impl SessionRoutines {

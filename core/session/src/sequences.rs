@@ -1,8 +1,8 @@
-//! Per-session sequence state for `currval` and `lastval`.
+//! Per-session sequence state for `currval` and `lastval`, and the values that a session has fetched ahead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId, wire_struct};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, wire_struct};
 
 /// The most recent value of each sequence that the session has used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,3 +43,66 @@ impl SessionSequences {
 }
 
 wire_struct!(SessionSequences { values, last });
+
+/// The values of other replica sets' sequences that a session has fetched for later statements.
+///
+/// Unlike [`SessionSequences`], they never leave the session's instance, and no retry restores them,
+/// so each is used at most once.
+#[derive(Debug, Default)]
+pub struct CachedValues(BTreeMap<TableId, Cached>);
+
+#[derive(Debug)]
+struct Cached {
+    /// The catalog version before the values were fetched.
+    version: CatalogVersion,
+    /// The value that precedes `values`, which was the last one to be taken.
+    previous: i64,
+    values: VecDeque<i64>,
+}
+
+impl CachedValues {
+    /// Takes up to `count` values of `sequence`, or returns `None` if there is none.
+    ///
+    /// The values are discarded if the catalog `version` has changed, or if the session's `current`
+    /// value of the sequence has come from elsewhere, because they would then be out of order.
+    pub fn take(
+        &mut self,
+        sequence: TableId,
+        count: usize,
+        version: CatalogVersion,
+        current: Option<i64>,
+    ) -> Option<Vec<i64>> {
+        let mut cached = self.0.remove(&sequence)?;
+        if (cached.version, Some(cached.previous)) != (version, current) {
+            return None;
+        }
+        let taken: Vec<i64> = cached.values.drain(..count.min(cached.values.len())).collect();
+        cached.previous = *taken.last()?;
+        if !cached.values.is_empty() {
+            self.0.insert(sequence, cached);
+        }
+        Some(taken)
+    }
+
+    /// Returns the first `count` of the `values` that were fetched from `sequence` in the catalog
+    /// `version`, and keeps the others.
+    pub fn keep(
+        &mut self,
+        sequence: TableId,
+        mut values: Vec<i64>,
+        count: usize,
+        version: CatalogVersion,
+    ) -> Vec<i64> {
+        let rest = values.split_off(count.min(values.len()));
+        if let (Some(&previous), false) = (values.last(), rest.is_empty()) {
+            self.0.retain(|_, cached| cached.version == version);
+            self.0.insert(sequence, Cached { version, previous, values: rest.into() });
+        }
+        values
+    }
+
+    /// Discards the values of `sequence`.
+    pub fn discard(&mut self, sequence: TableId) {
+        self.0.remove(&sequence);
+    }
+}

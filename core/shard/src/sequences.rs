@@ -189,6 +189,11 @@ impl Sequences {
         }
     }
 
+    /// Returns the index of the latest log entry of the sequence `id` in this term, or 0.
+    pub fn logged(&self, id: TableId) -> LogIndex {
+        self.open.get(&id).map_or(LogIndex(0), |open| open.logged)
+    }
+
     /// Drops the cached state of the relation `id`, whose row is being replaced by another cluster's.
     pub fn forget(&mut self, id: TableId) {
         self.open.remove(&id);

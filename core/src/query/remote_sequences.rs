@@ -1,35 +1,59 @@
-//! The sequence operations of a distributed statement, which run as internal statements on the
-//! replica set that owns the sequence.
+//! The operations on a sequence that another replica set owns, on both sides of their request.
 //!
 //! In PostgreSQL, `ALTER SEQUENCE` waits for the transactions that have advanced the sequence. Such
 //! a lock would make the owner a participant of every transaction that inserts a serial key. A
 //! transaction remembers the sequence's version instead, and fails if it would use another one.
+//!
+//! A session fetches the sequence's `CACHE` values at once, and [keeps](basalt_session::sequences::CachedValues) the rest.
 
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, wire_struct};
+use basalt_consensus::group::commit_waiters::EntryOutcome;
+use basalt_planner::bind::is_temporary;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, SessionContext};
-use basalt_shard::sequences;
+use basalt_shard::sequences::row_location;
+use basalt_types::lock_tag::TableLockMode;
 use basalt_types::sequence::SequenceValue;
-use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::fiber::FiberHost;
 use crate::ddl::message::SequenceOperation;
 use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
 use crate::logical::read_only::is_worker;
+use crate::membership::readiness::wait_for_known_catalog;
 use crate::rpc::client;
-use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind, WaitingSession};
+use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::stream_reader::read_result;
 use crate::state::{InstanceHandle, State};
+use crate::txn::message::ShardRequest;
+use crate::txn::table_admission::wait_for_tables;
 use crate::wait;
 
-/// How long one request waits for a locked sequence before its sender checks for an interrupt.
-const LOCK_WAIT: &str = "50ms";
+/// How long one request waits for a locked sequence before its sender checks for an interrupt, in
+/// milliseconds.
+const LOCK_WAIT_MS: u64 = 50;
+/// The maximum number of values that one request takes.
+const VALUES_MAX: u64 = 10_000;
+/// The maximum number of values that a session fetches ahead, whatever the sequence's `CACHE`.
+const CACHED_MAX: usize = 1_000;
 
-/// Allocates the next `count` values of `sequence` for a statement of the session `context`.
+/// An operation on a committed sequence. The sender has checked the session's privileges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SequenceRequest {
+    pub sequence: TableId,
+    /// The version of the sender's definition of the sequence.
+    pub version: CatalogVersion,
+    pub operation: SequenceOperation,
+    /// Whether the operation is allowed in a read-only cluster.
+    pub ignores_read_only: bool,
+}
+
+wire_struct!(SequenceRequest { sequence, version, operation, ignores_read_only });
+
+/// Allocates the next values of `sequence` for a statement of the session `context`: at least one,
+/// and at most `count`.
 ///
 /// # Errors
 /// `57P03` if the sequence's replica set has no leader, or the error of `nextval`.
@@ -43,19 +67,35 @@ pub async fn next_values(
         let operation = SequenceOperation::Next { count: count as u64 };
         return owners.change_sequence(sequence, operation).await;
     }
-    let instance = host.instance;
-    let next = |name: &str| {
-        format!("SELECT pg_catalog.nextval({name}) FROM pg_catalog.generate_series(1, {count})")
-    };
+    let (instance, cached) = (host.instance, &context.routines.sequence_values);
+    let version = instance.borrow().catalog_version();
+    let current = context.sequences.borrow().current_value(sequence);
+    let mut values = cached.borrow_mut().take(sequence, count, version, current).unwrap_or_default();
+    if !values.is_empty() {
+        basalt_runtime::sometimes!("statement: sequence values come from the session's cache");
+        instance.borrow().remember_sequence(context, sequence);
+    }
+    let missing = count - values.len();
+    if missing == 0 {
+        return Ok(values);
+    }
+    let wanted = missing.max(instance.borrow().cache_size(context, sequence));
+    let operation = SequenceOperation::Next { count: wanted as u64 };
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
-        match query_when_unlocked(host, context, sequence, &next, deadline).await {
+        match call_when_unlocked(host, context, sequence, operation, deadline).await {
             // Retrying is safe, because sequences may have gaps.
             Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
                 basalt_runtime::sometimes!("statement: sequence fetch retried");
                 wait::pause(instance).await;
             }
-            values => return values,
+            Ok(fetched) => {
+                values.extend(cached.borrow_mut().keep(sequence, fetched, missing, version));
+                return Ok(values);
+            }
+            // The call that needs a further value meets the error again.
+            Err(error) if error.state.is_data_error() && !values.is_empty() => return Ok(values),
+            Err(error) => return Err(error),
         }
     }
 }
@@ -69,18 +109,15 @@ pub async fn set_value(
     host: FiberHost<'_>,
     context: &SessionContext,
     sequence: TableId,
-    value: SequenceValue,
+    SequenceValue { last, is_called }: SequenceValue,
 ) -> SqlResult<()> {
-    let SequenceValue { last, is_called } = value;
+    let (instance, operation) = (host.instance, SequenceOperation::Set { last, is_called });
     if let Some(owners) = draft_owners(host, context, sequence) {
-        let operation = SequenceOperation::Set { last, is_called };
         return owners.change_sequence(sequence, operation).await.map(drop);
     }
-    let instance = host.instance;
-    let set = |name: &str| format!("SELECT pg_catalog.setval({name}, {last}, {is_called})");
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
-        match query_when_unlocked(host, context, sequence, &set, deadline).await {
+        match call_when_unlocked(host, context, sequence, operation, deadline).await {
             // The caller can no longer restart its statement, so wait for the handover here.
             Err(error) if error.is_bucket_not_owned() && instance.borrow().now.mono < deadline => {
                 wait::pause(instance).await;
@@ -101,21 +138,21 @@ fn draft_owners<'a>(
     owners.has_changed(sequence).then_some(owners)
 }
 
-/// Runs [`query_sequence`], and repeats it while another transaction is changing the sequence.
+/// Runs [`call_owner`], and repeats it while another transaction is changing the sequence.
 ///
 /// # Errors
 /// Also `55P03` after `lock_timeout`. A transaction fails with `40001` at `deadline`, because the
 /// other one may be waiting for its locks, and deadlock detection does not see this wait.
-async fn query_when_unlocked(
+async fn call_when_unlocked(
     FiberHost { instance, interrupt, .. }: FiberHost<'_>,
     context: &SessionContext,
     sequence: TableId,
-    query: &dyn Fn(&str) -> String,
+    operation: SequenceOperation,
     deadline: Mono,
 ) -> SqlResult<Vec<i64>> {
     let (began, mut leader_deadline) = (instance.borrow().now.mono, deadline);
     loop {
-        let locked = match query_sequence(instance, context, sequence, query, leader_deadline).await
+        let locked = match call_owner(instance, context, sequence, operation, leader_deadline).await
         {
             Err(error) if error.state == SqlState::LockNotAvailable => error,
             outcome => {
@@ -134,36 +171,77 @@ async fn query_when_unlocked(
     }
 }
 
-/// Runs a query on the replica set that owns `sequence`, and returns its single `bigint` column.
-/// `query` builds the SQL from the sequence's name as a quoted literal.
+/// Applies `operation` on the replica set that owns `sequence`, and returns the values taken.
 ///
 /// # Errors
-/// `08007` if the outcome is unknown, or `57P03` if no leader executed the query by `deadline`.
-async fn query_sequence(
+/// `08007` if the outcome is unknown, or `57P03` if no leader executed the request by `deadline`.
+async fn call_owner(
     instance: &InstanceHandle,
     context: &SessionContext,
     sequence: TableId,
-    query: &dyn Fn(&str) -> String,
+    operation: SequenceOperation,
     deadline: Mono,
 ) -> SqlResult<Vec<i64>> {
-    let (group, statement) =
-        instance.borrow_mut().build_sequence_query(context, sequence, query)?;
-    let request = RequestKind::Statement { group, statement };
-    match client::call_leader(instance, group, request, deadline).await {
-        RpcOutcome::Response(ResponseKind::Rows { rows, .. }) => {
-            let mut values: Vec<Vec<Datum>> = Vec::new();
-            read_result(instance, &rows, &[SqlType::Int8], &Interrupt::default(), &mut values)
-                .await
-                .map_err(|_| outcome_unknown())?;
-            let integer = |value: &Datum| match value {
-                Datum::Int8(value) => Some(*value),
-                _ => None,
-            };
-            Ok(values.iter().flatten().filter_map(integer).collect())
-        }
+    let (group, request) = {
+        let state = instance.borrow();
+        let ring = state.ring_for(context)?;
+        let table = ring.catalog.by_id(sequence).ok_or_else(SqlError::table_changed)?;
+        let ignores_read_only = is_worker(context) || is_temporary(&table.schema);
+        let request =
+            SequenceRequest { sequence, version: table.version, operation, ignores_read_only };
+        (state.bucket_map.owner(row_location(table)?.0), ShardRequest::Sequence(request))
+    };
+    match client::call_leader(instance, group, RequestKind::Shard { group, request }, deadline)
+        .await
+    {
+        RpcOutcome::Response(ResponseKind::SequenceValues(values)) => Ok(values),
         RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
         RpcOutcome::NotExecuted => Err(errors::no_leader(group)),
         _ => Err(outcome_unknown()),
+    }
+}
+
+/// Executes `request` on the leader that owns its sequence, and responds once the log entry that
+/// covers the new value has committed.
+pub async fn handle_request(
+    instance: &InstanceHandle,
+    request: SequenceRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let uses = [(request.sequence, TableLockMode::RowExclusive)].into_iter();
+    let waiter = WaitingSession { pid: 0, timeout_ms: Some(LOCK_WAIT_MS) };
+    if wait_for_known_catalog(instance, interrupt).await.is_err() {
+        return ResponseKind::Failed(SqlError::table_changed());
+    }
+    if let Err(error) = wait_for_tables(instance, None, uses, waiter, interrupt).await {
+        return ResponseKind::Failed(error);
+    }
+    let (values, committed) = {
+        let state = &mut *instance.borrow_mut();
+        if !state.is_shard_leader() {
+            return ResponseKind::NotLeader(None);
+        }
+        let values = state.change_own_sequence(request);
+        let Ok(_) = state.log_sequences() else { return ResponseKind::NotLeader(None) };
+        // An error, too, can depend on a value that is not committed yet.
+        let index = state.query.sequences.get_mut().logged(request.sequence);
+        let (index, spawner) = (state.uncommitted_index(index), state.spawner.clone());
+        let waiting = index.zip(state.shard.as_mut());
+        (values, waiting.map(|(index, shard)| shard.wait_committed(&spawner, index)))
+    };
+    let is_set = values.is_ok() && matches!(request.operation, SequenceOperation::Set { .. });
+    let outcome = match committed {
+        Some(committed) => committed.await,
+        None => Some(EntryOutcome::Committed),
+    };
+    match outcome {
+        Some(EntryOutcome::Committed) => {
+            values.map_or_else(ResponseKind::Failed, ResponseKind::SequenceValues)
+        }
+        Some(EntryOutcome::Overwritten) => ResponseKind::NotLeader(None),
+        // Setting the value again could undo the `nextval` calls in between.
+        _ if is_set => ResponseKind::Failed(outcome_unknown()),
+        _ => ResponseKind::NotLeader(None),
     }
 }
 
@@ -202,32 +280,40 @@ impl State {
         }
     }
 
-    /// Builds an internal statement on the sequence `id`, and returns it with the replica set that
-    /// owns the sequence. `query` produces the SQL text from the sequence's name as a quoted
-    /// literal.
-    fn build_sequence_query(
-        &mut self,
-        context: &SessionContext,
-        id: TableId,
-        query: &dyn Fn(&str) -> String,
-    ) -> SqlResult<(GroupId, ForwardedStatement)> {
-        let ring = self.ring_for(context)?;
-        let table = ring.catalog.by_id(id).ok_or_else(SqlError::table_changed)?;
-        let (bucket, _) = sequences::row_location(table)?;
-        let group = self.bucket_map.owner(bucket);
-        let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
-        let mut forwarded = ForwardedStatement::as_superuser(
-            context.database,
-            query(&format!("'{}'", name.replace('\'', "''"))),
-        );
-        forwarded.settings.push(("lock_timeout".to_owned(), LOCK_WAIT.to_owned()));
-        // A subscription may use sequences in a read-only cluster.
-        if is_worker(context) {
-            forwarded.settings.push(("session_replication_role".to_owned(), "replica".to_owned()));
+    /// Returns the number of values of the sequence `id` that the session `context` fetches at once.
+    fn cache_size(&self, context: &SessionContext, id: TableId) -> usize {
+        // Any other context lasts for only one statement.
+        let has_session = !context.is_remote && context.values.backend_pid != 0;
+        let ring = self.ring_for(context).ok().filter(|_| has_session);
+        let cache = ring.and_then(|ring| Some(ring.catalog.by_id(id)?.sequence()?.cache));
+        cache.map_or(1, |cache| usize::try_from(cache).unwrap_or(CACHED_MAX).min(CACHED_MAX))
+    }
+
+    /// Applies `request` to a sequence of this leader, and returns the values taken.
+    /// [`State::log_sequences`] must follow in the same turn.
+    fn change_own_sequence(&self, request: SequenceRequest) -> SqlResult<Vec<i64>> {
+        let SequenceRequest { sequence, version, operation, ignores_read_only } = request;
+        let ring = &self.ring.as_ref().ok_or_else(errors::starting)?.state;
+        let table = ring.catalog.databases.table(sequence).filter(|known| known.version == version);
+        let table = table.ok_or_else(SqlError::table_changed)?;
+        let is_set = matches!(operation, SequenceOperation::Set { .. });
+        if ring.is_read_only() && !ignores_read_only {
+            let function = if is_set { "setval()" } else { "nextval()" };
+            return Err(basalt_cluster::parameters::read_only_error(function));
         }
-        let context = self.forwarded_context(&forwarded)?;
-        let prepared = self.prepare(&context, &forwarded.sql, &[])?;
-        forwarded.definitions.clone_from(&prepared.access.relations.definitions);
-        Ok((group, forwarded))
+        let (local, sequences) =
+            (self.local_sequence(table)?, &mut self.query.sequences.borrow_mut());
+        match operation {
+            SequenceOperation::Set { last, is_called } => {
+                local.def.check_value(&table.name, last)?;
+                sequences.set(local, SequenceValue { last, is_called }).map(|()| Vec::new())
+            }
+            SequenceOperation::Next { count } => {
+                let first = sequences.next(local)?.value;
+                // The rest stops at the sequence's limit, which only a later call has to report.
+                let rest = (1..count.min(VALUES_MAX)).map_while(|_| sequences.next(local).ok());
+                Ok([first].into_iter().chain(rest.map(|next| next.value)).collect())
+            }
+        }
     }
 }

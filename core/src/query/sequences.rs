@@ -105,25 +105,6 @@ impl CallContext<'_> {
         sequences.last_value()
     }
 
-    /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
-    /// shard does not own the sequence or has a different version of it.
-    fn local_sequence<'s>(&self, state: &'s State, table: &TableDef) -> SqlResult<SequenceRef<'s>> {
-        state.check_redundancy()?;
-        let shard = state
-            .shard
-            .as_ref()
-            .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
-        let (bucket, _) = row_location(table)?;
-        if !shard.ledger.owns(bucket) {
-            return Err(SqlError::bucket_not_owned());
-        }
-        let known = shard.store.table(table.id).filter(|known| known.version == table.version);
-        let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
-            return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
-        };
-        Ok(SequenceRef { shard, table: known, def })
-    }
-
     fn check_may_write(&self, function: &str, sequence: TableId) -> SqlResult<()> {
         let context = self.statement.context;
         let is_in_temporary_schema = |state: &State| {
@@ -153,7 +134,7 @@ impl CallContext<'_> {
     fn lock_sequence(&self, id: TableId) -> SqlResult<bool> {
         let Statement { prepared, context, .. } = self.statement;
         self.with_state(|state| state.check_sequence_unchanged(context, id))?;
-        // A distributed statement passes a literal name to the owner of the sequence.
+        // For a distributed statement, the owner of the sequence waits for its lock.
         if matches!(self.mode, CallMode::DryRun(_) | CallMode::Distributed(..))
             || prepared.access.effects.advanced_sequences.contains(&id)
         {
@@ -210,7 +191,7 @@ impl CallContext<'_> {
     }
 
     fn next_local(&self, state: &State, table: &TableDef) -> SqlResult<i64> {
-        let sequence = self.local_sequence(state, table)?;
+        let sequence = state.local_sequence(table)?;
         let allocation = state.query.sequences.borrow_mut().next(sequence)?;
         self.observed.set(self.observed.get().max(allocation.logged));
         if matches!(self.mode, CallMode::FastPath(_)) {
@@ -223,7 +204,7 @@ impl CallContext<'_> {
     }
 
     /// Returns the next fetched value of the sequence `id`. If there is none, first fetches the
-    /// values for all announced calls in one request.
+    /// values for the announced calls together.
     fn next_remote(&self, fiber: &StatementFiber<'_>, id: TableId) -> SqlResult<i64> {
         let (effects, context) = (self.statement.side_effects, self.statement.context);
         let count = {
@@ -232,12 +213,16 @@ impl CallContext<'_> {
             if let Some(value) = sequence.fetched.pop_front() {
                 return Ok(value);
             }
-            std::mem::take(&mut sequence.expected_calls).max(1)
+            sequence.expected_calls.max(1)
         };
         let values = remote_sequences::next_values(fiber.host, context, id, count);
         let mut values = fiber.wait(values)?.into_iter();
-        let first = values.next().ok_or_else(|| SqlError::internal("nextval returned no rows"))?;
-        effects.current().remote_sequences.entry(id).or_default().fetched.extend(values);
+        let mut current = effects.current();
+        let sequence = current.remote_sequences.entry(id).or_default();
+        sequence.expected_calls = sequence.expected_calls.saturating_sub(values.len());
+        let first =
+            values.next().ok_or_else(|| SqlError::internal("no sequence value was fetched"))?;
+        sequence.fetched.extend(values);
         Ok(first)
     }
 
@@ -249,19 +234,20 @@ impl CallContext<'_> {
         // Detect a stale plan or route while the statement can still be retried.
         self.with_state(|state| {
             let table = &*self.sequence(state, id, SequenceOperation::Set)?;
-            if is_remote { Ok(()) } else { self.local_sequence(state, table).map(drop) }
+            if is_remote { Ok(()) } else { state.local_sequence(table).map(drop) }
         })?;
         self.lock_sequence(id)?;
         let fiber = self.begin_irreversible_call()?;
         // Values that were fetched earlier do not follow the new value.
         effects.sequence_values.borrow_mut().remove(&id);
+        context.routines.sequence_values.borrow_mut().discard(id);
         if is_remote {
             effects.current().remote_sequences.remove(&id);
             fiber.wait(remote_sequences::set_value(fiber.host, context, id, value))?;
         } else {
             self.with_state(|state| {
                 let table = &*self.sequence(state, id, SequenceOperation::Set)?;
-                let local = self.local_sequence(state, table)?;
+                let local = state.local_sequence(table)?;
                 local.def.check_value(&table.name, value.last)?;
                 state.query.sequences.borrow_mut().set(local, value)
             })?;
@@ -282,6 +268,27 @@ impl CallContext<'_> {
                 SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
             })
         })
+    }
+}
+
+impl State {
+    /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
+    /// shard does not own the sequence or has a different version of it.
+    pub fn local_sequence(&self, table: &TableDef) -> SqlResult<SequenceRef<'_>> {
+        self.check_redundancy()?;
+        let shard = self
+            .shard
+            .as_ref()
+            .ok_or_else(|| SqlError::internal("no local store is available to this selfment"))?;
+        let (bucket, _) = row_location(table)?;
+        if !shard.ledger.owns(bucket) {
+            return Err(SqlError::bucket_not_owned());
+        }
+        let known = shard.store.table(table.id).filter(|known| known.version == table.version);
+        let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
+            return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
+        };
+        Ok(SequenceRef { shard, table: known, def })
     }
 }
 

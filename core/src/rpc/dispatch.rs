@@ -203,6 +203,10 @@ pub async fn dispatch(
         RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
             Box::pin(ddl::participant::handle_request(instance, request, interrupt)).await
         }
+        RequestKind::Shard { request: ShardRequest::Sequence(request), .. } => {
+            Box::pin(crate::query::remote_sequences::handle_request(instance, request, interrupt))
+                .await
+        }
         RequestKind::Shard { request: ShardRequest::Feed(request), .. } => {
             Box::pin(crate::feed::source::handle_request(instance, request, interrupt)).await
         }

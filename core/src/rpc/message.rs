@@ -697,6 +697,8 @@ mod tests {
         round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Response(Response { id: 6, kind: activity() }));
         round_trip(Body::Response(Response { id: 6, kind: ResponseKind::Locked(true) }));
+        let kind = ResponseKind::SequenceValues(vec![7, -1]);
+        round_trip(Body::Response(Response { id: 6, kind }));
         let kind = ResponseKind::RowsLocked(vec![true, false]);
         round_trip(Body::Response(Response { id: 6, kind }));
         let registration = crate::advisory::message::Registration { term: 300, number: 1 };

@@ -7,7 +7,6 @@ use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, Term, Timestamp,
     TransactionId, TransactionProgress, UserId, Wire,
 };
-use basalt_catalog::roles::ADMIN;
 use basalt_cluster::activity::Activity;
 use basalt_cluster::draft::CommitRequest;
 use basalt_consensus::raft;
@@ -425,19 +424,6 @@ pub struct ForwardedStatement {
     pub result_types: Option<u32>,
 }
 
-impl ForwardedStatement {
-    /// Returns an internal statement that runs in `database` as the superuser, outside any session.
-    pub fn as_superuser(database: DatabaseId, sql: String) -> ForwardedStatement {
-        ForwardedStatement {
-            user: ADMIN,
-            database,
-            sql,
-            search_path: vec!["public".into()],
-            ..ForwardedStatement::default()
-        }
-    }
-}
-
 impl Wire for ForwardedStatement {
     fn write(&self, w: &mut Writer) {
         w.u32(self.user.0);
@@ -579,6 +565,8 @@ pub enum ResponseKind {
     Registered(Registration),
     /// Whether each requested row could be locked without waiting.
     RowsLocked(Vec<bool>),
+    /// The values that were taken from a sequence, in order.
+    SequenceValues(Vec<i64>),
     /// The source of a migration will never hand over the rows of the attempt in question.
     MigrationAbandoned,
     /// The progress of a table lock or of an uncommitted schema change.
@@ -739,6 +727,10 @@ impl ResponseKind {
                 w.u8(17);
                 registration.write(w);
             }
+            ResponseKind::SequenceValues(values) => {
+                w.u8(29);
+                values.write(w);
+            }
             ResponseKind::RowsLocked(rows) => {
                 w.u8(18);
                 rows.write(w);
@@ -795,6 +787,7 @@ impl ResponseKind {
             16 => ResponseKind::Claims(Wire::read(r)?),
             17 => ResponseKind::Registered(Wire::read(r)?),
             18 => ResponseKind::RowsLocked(Wire::read(r)?),
+            29 => ResponseKind::SequenceValues(Wire::read(r)?),
             19 => ResponseKind::WrongBootId(BootId(r.u64()?)),
             30 => ResponseKind::LogPosition { term: Term(r.varint()?), committed: Wire::read(r)? },
             tag => return r.unknown_tag(tag),

@@ -63,3 +63,62 @@ fn currval_is_per_session_and_rows_get_values_in_order() {
         assert!(world.returns(at, CONN, "select 'v' || lastval() || 'v'", &last));
     }
 }
+
+/// Returns three sharded replica sets with a table `t` whose key comes from a sequence `s` with the
+/// given `options`, and a node that does not own that sequence.
+fn remote_sequence(options: &str) -> (World, usize) {
+    let mut world = super::distributed::replica_sets(3);
+    let create = format!(
+        "create sequence s {options};
+         create table t (id int8 primary key default nextval('s'), n int) distributed by (id)"
+    );
+    (0..3).for_each(|at| world.connect(at, CONN));
+    world.expect(
+        0,
+        CONN,
+        &[("alter system set default_placement = sharded", "ALTER"), (&create, "CREATE")],
+    );
+    let owns_sequence = |state: &State| {
+        let table = state.ring.as_ref().unwrap().state.catalog.lookup(Some("public"), "s").unwrap();
+        state.owns(basalt_shard::sequences::row_location(table).unwrap().0)
+    };
+    let at = (0..3).find(|at| !world.state(*at, owns_sequence)).unwrap();
+    (world, at)
+}
+
+/// Inserts a row for each of `keys` through node `at`, and checks that it gets that key.
+fn expect_keys(world: &mut World, at: usize, conn: ConnId, keys: impl IntoIterator<Item = i64>) {
+    for key in keys {
+        let insert = "insert into t (n) values (0) returning 'key ' || id || '.'";
+        world.expect(at, conn, &[(insert, &format!("key {key}."))]);
+    }
+}
+
+#[test]
+fn sessions_fetch_the_cached_values_of_a_remote_sequence_at_once() {
+    let (mut world, at) = remote_sequence("cache 10");
+    world.connect(at, RECONNECTED);
+    expect_keys(&mut world, at, CONN, [1]);
+    expect_keys(&mut world, at, RECONNECTED, [11, 12]);
+    expect_keys(&mut world, at, CONN, (2..=10).chain([21]));
+
+    let rows = "insert into t (n) values (0), (0), (0), (0), (0), (0), (0), (0), (0)";
+    world.expect(at, RECONNECTED, &[(rows, "INSERT 0 9"), ("select 'key ' || lastval()", "key 31")]);
+
+    // The cached values never follow a later one, or a change of the sequence.
+    world.expect(at, CONN, &[("select 'key ' || nextval('s')", "key 41")]);
+    expect_keys(&mut world, at, CONN, [42]);
+    world.expect(at, CONN, &[("select setval('s', 100, false)", "100")]);
+    expect_keys(&mut world, at, CONN, [100]);
+    world.expect(at, CONN, &[("discard sequences", "DISCARD")]);
+    expect_keys(&mut world, at, CONN, [110]);
+    world.expect(at, CONN, &[("alter sequence s restart 200", "ALTER")]);
+    expect_keys(&mut world, at, CONN, [200]);
+}
+
+#[test]
+fn a_cache_stops_at_the_limit_of_its_sequence() {
+    let (mut world, at) = remote_sequence("cache 10 maxvalue 3");
+    expect_keys(&mut world, at, CONN, 1..=3);
+    world.expect(at, CONN, &[("insert into t (n) values (0)", "2200H")]);
+}

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use super::fragment_message::FragmentRequest;
 use crate::ddl::message::DraftRequest;
 use crate::feed::message::FeedRequest;
+use crate::query::remote_sequences::SequenceRequest;
 
 /// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
 /// migration modules describe the order in which these are sent.
@@ -100,6 +101,8 @@ pub enum ShardRequest {
     Draft(DraftRequest),
     /// Reads or controls the change feed.
     Feed(FeedRequest),
+    /// Takes values from a sequence, or sets it.
+    Sequence(SequenceRequest),
     /// To the primary participant: logs the commit decision, and returns a stamp above `clock`.
     /// `others` are the other prepared participants.
     Decide { transaction: TransactionId, others: Vec<GroupId>, clock: Timestamp },
@@ -458,6 +461,7 @@ impl Wire for ShardRequest {
                 put!(w, 5, transaction, others, clock)
             }
             ShardRequest::Feed(request) => put!(w, 210, request),
+            ShardRequest::Sequence(request) => put!(w, 29, request),
             ShardRequest::End { transaction, commit, is_early } => {
                 put!(w, 6, transaction, commit, is_early)
             }
@@ -525,6 +529,7 @@ impl Wire for ShardRequest {
                 clock: Wire::read(r)?,
             },
             210 => ShardRequest::Feed(Wire::read(r)?),
+            29 => ShardRequest::Sequence(Wire::read(r)?),
             6 => ShardRequest::End {
                 transaction: Wire::read(r)?,
                 commit: Wire::read(r)?,
@@ -658,6 +663,12 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::Decide { transaction: id, others: vec![other], clock },
         ShardRequest::End { transaction: id, commit: Some(clock), is_early: true },
         ShardRequest::Feed(FeedRequest::Advance { to: clock }),
+        ShardRequest::Sequence(SequenceRequest {
+            sequence: TableId(9),
+            version: CatalogVersion(4),
+            operation: crate::ddl::message::SequenceOperation::Next { count: 20 },
+            ignores_read_only: true,
+        }),
         ShardRequest::ResolveOutcome { transaction: id },
         ShardRequest::RunFragment { transaction, waiter, request: Box::default() },
         ShardRequest::ApplyWrites { transaction, waiter },

@@ -182,6 +182,7 @@ pub async fn handle_request(
         }
         ShardRequest::Draft(_)
         | ShardRequest::Feed(_)
+        | ShardRequest::Sequence(_)
         | ShardRequest::ApplyWrites { .. }
         | ShardRequest::Apply { .. } => Err(SqlError::internal("misrouted request")),
         ShardRequest::Decide { transaction, others, clock } => {

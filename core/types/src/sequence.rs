@@ -18,8 +18,8 @@ pub struct SequenceDef {
     pub increment: i64,
     pub min: i64,
     pub max: i64,
-    /// The `CACHE` value. It is only reported in `pg_sequence`, because values are allocated
-    /// through the log in blocks of an internal size.
+    /// The `CACHE` value. A session fetches this many values at once from another replica set.
+    /// The log reserves values in blocks of an internal size.
     pub cache: i64,
     pub cycle: bool,
     /// The value that the first `nextval` returns: `start`, or the value of the latest

@@ -1,16 +1,17 @@
 //! Checks sequences and foreign keys.
 //!
 //! `nextval` must never return a value twice, or a value lower than one that was returned before
-//! the call began. No child row may ever exist without its parent row.
+//! the call began. With `CACHE`, that order holds only within a client. No child row may ever exist without its parent row.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::workload::{History, Op, Outcome};
 
 /// Checks all `nextval` results and orphan counts, and returns the first violation.
 pub fn check(history: &History) -> Result<(), String> {
     let operations = history.operations();
-    let mut given = BTreeSet::new();
+    let (mut given, mut given_cached, mut last_cached) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
     // Pairs of (end position, value). After sorting, each value is replaced by the running maximum.
     let mut known: Vec<(u64, i64)> = Vec::new();
     for operation in &operations {
@@ -21,7 +22,12 @@ pub fn check(history: &History) -> Result<(), String> {
         };
         let client = operation.invocation.client;
         match (operation.invocation.op, rows.as_slice()) {
-            (Op::TakeNumber, [(number, None)]) => {
+            (Op::TakeNumber, [(number, cached)]) => {
+                if let Some(value) = *cached
+                    && (!given_cached.insert(value) || last_cached.insert(client, value) > *cached)
+                {
+                    return Err(format!("c{client} got the cached value {value} twice or late"));
+                }
                 if !given.insert(*number) {
                     return Err(format!("c{client} got the duplicate sequence value {number}"));
                 }
@@ -73,6 +79,19 @@ mod tests {
         assert_eq!(run(&[1, 2, 34]), Ok(()));
         assert!(run(&[1, 2, 2]).is_err(), "twice");
         assert!(run(&[1, 34, 2]).is_err(), "decreasing");
+    }
+
+    #[test]
+    fn cached_values_are_unique_and_increase_for_each_client() {
+        let run = |cached: &[i64]| {
+            let taken = |(number, value): (i64, &i64)| {
+                (0, Op::TakeNumber, Outcome::Ok(vec![(number, Some(*value))]))
+            };
+            check(&History::sequential((1..).zip(cached).map(taken)))
+        };
+        assert_eq!(run(&[1, 2, 7]), Ok(()));
+        assert!(run(&[1, 2, 2]).is_err(), "twice");
+        assert!(run(&[1, 7, 2]).is_err(), "decreasing");
     }
 
     #[test]

@@ -390,6 +390,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         (SetupOption::Bulk, bulk),
         (SetupOption::Bulk, "CREATE INDEX IF NOT EXISTS bulk_c ON bulk (c)"),
         (SetupOption::SequenceAndForeignKey, "CREATE SEQUENCE IF NOT EXISTS numbers"),
+        (SetupOption::SequenceAndForeignKey, "CREATE SEQUENCE IF NOT EXISTS cached CACHE 3"),
         (
             SetupOption::SequenceAndForeignKey,
             "CREATE TABLE IF NOT EXISTS parents (p BIGINT PRIMARY KEY)",
@@ -533,6 +534,9 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
              WHERE pid <> pg_backend_pid() AND pid % 3 = $1 AND pg_terminate_backend(pid)",
             vec![part.into()],
         ),
+        Op::TakeNumber if client.is_multiple_of(2) => {
+            ("SELECT nextval('numbers'), nextval('cached')", vec![])
+        }
         Op::TakeNumber => ("SELECT nextval('numbers')", vec![]),
         Op::Family { change } => foreign_key_statement(change),
         Op::Orphans => (
