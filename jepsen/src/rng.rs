@@ -1,29 +1,24 @@
-//! A small seeded pseudorandom number generator that gives the same sequence on every platform
-//! (SplitMix64, Steele et al. 2014).
+//! A seeded pseudorandom number generator that gives the same sequence on every platform.
 
-/// A SplitMix64 generator. Not suitable for cryptography.
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{RngCore, SeedableRng};
+
+/// The random choices of a workload or a nemesis.
 #[derive(Clone, Debug)]
-pub struct SeededRng(u64);
+pub struct SeededRng(ChaCha8Rng);
 
 impl SeededRng {
     pub fn new(seed: u64) -> SeededRng {
-        SeededRng(seed)
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        SeededRng(ChaCha8Rng::seed_from_u64(seed))
     }
 
     /// Returns a uniformly distributed number in `0..bound`. `bound` must be positive.
     pub fn below(&mut self, bound: usize) -> usize {
-        ((u128::from(self.next()) * bound as u128) >> 64) as usize
+        ((u128::from(self.0.next_u64()) * bound as u128) >> 64) as usize
     }
 
     /// Returns true with the given probability, from 0.0 to 1.0.
     pub fn chance(&mut self, probability: f64) -> bool {
-        ((self.next() >> 11) as f64) < probability * (1u64 << 53) as f64
+        ((self.0.next_u64() >> 11) as f64) < probability * (1u64 << 53) as f64
     }
 }

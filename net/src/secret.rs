@@ -9,7 +9,7 @@ use std::fmt;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// The minimum length of a secret. A shorter one could be brute-forced from a captured handshake.

@@ -4,6 +4,8 @@
 //! fragmentation, and reports its allocated bytes, which an instance compares with its `--memory`
 //! limit. The storage layer's memory accounting uses jemalloc's size classes.
 
+#![allow(unsafe_code, reason = "jemalloc is configured through its C interface")]
+
 use std::os::raw::c_char;
 use std::sync::{Mutex, PoisonError};
 

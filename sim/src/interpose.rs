@@ -7,6 +7,8 @@
 //! calls, which takes `unsafe` functions with the C signatures. They are in the executable alone, so
 //! the server and the users of the simulator's library never contain them.
 
+#![allow(unsafe_code, reason = "functions of libc are replaced")]
+
 use basalt_sim::plugin::ambient;
 use libc::{c_int, c_uint, c_void, clockid_t, timespec};
 

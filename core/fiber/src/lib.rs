@@ -21,6 +21,8 @@
 //! wakes the task that was running when a completion was polled. This crate exists to isolate one
 //! `unsafe` call, and must not know about the database.
 
+#![allow(unsafe_code, reason = "a fiber borrows from the stack of its creator")]
+
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::marker::PhantomData;

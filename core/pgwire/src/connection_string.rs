@@ -53,13 +53,18 @@ impl ConnectionString {
     /// # Errors
     /// `42601` for invalid syntax or an unsupported option or value.
     pub fn parse(text: &str) -> SqlResult<ConnectionString> {
+        ConnectionString::parse_with(text, KEYWORDS)
+    }
+
+    /// Like [`ConnectionString::parse`], for a client that supports only the options `keywords`.
+    pub fn parse_with(text: &str, keywords: &[&str]) -> SqlResult<ConnectionString> {
         let uri =
             ["postgresql://", "postgres://"].iter().find_map(|scheme| text.strip_prefix(scheme));
         let mut options = uri.map_or_else(|| keyword_options(text), uri_options)?;
         options.retain(|_, value| !value.is_empty());
         // An unknown keyword may be part of a password that lacks its quotes.
-        if options.keys().any(|keyword| !KEYWORDS.contains(&keyword.as_str())) {
-            let hint = format!("The supported options are {}.", KEYWORDS.join(", "));
+        if options.keys().any(|keyword| !keywords.contains(&keyword.as_str())) {
+            let hint = format!("The supported options are {}.", keywords.join(", "));
             return Err(invalid("invalid connection option").with_hint(hint));
         }
         for (keyword, choices) in CHOICES {

@@ -22,8 +22,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_runtime::Rng;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 
 use super::protocol_violation;
 
@@ -254,7 +255,7 @@ impl Server {
         let signed = signed.map(str::as_bytes);
         let client_key = xor(&proof, &hmac(&self.verifier.stored_key, &signed));
         let proof_matches =
-            constant_time_eq(&Sha256::digest(client_key).into(), &self.verifier.stored_key);
+            bool::from(Sha256::digest(client_key)[..].ct_eq(&self.verifier.stored_key));
         if self.uses_mock_verifier || !proof_matches {
             return Err(authentication_failed(&self.user));
         }
@@ -334,7 +335,7 @@ impl Client {
         let signature = BASE64.decode(attribute(Some(server_final), 'v')?).ok();
         let signature: Option<Key> = signature.and_then(|s| s.try_into().ok());
         match (signature, self.server_signature) {
-            (Some(a), Some(b)) if constant_time_eq(&a, &b) => Ok(()),
+            (Some(a), Some(b)) if bool::from(Key::as_slice(&a).ct_eq(Key::as_slice(&b))) => Ok(()),
             _ => Err(malformed("The server's signature is wrong.")),
         }
     }
@@ -375,12 +376,6 @@ fn hmac(key: &[u8], parts: &[&[u8]]) -> Key {
 
 fn xor(a: &Key, b: &Key) -> Key {
     std::array::from_fn(|k| a[k] ^ b[k])
-}
-
-/// Compares two keys in constant time, so that timing does not reveal the position of the first
-/// difference.
-fn constant_time_eq(a: &Key, b: &Key) -> bool {
-    a.iter().zip(b).fold(0, |difference, (x, y)| difference | (x ^ y)) == 0
 }
 
 #[cfg(test)]

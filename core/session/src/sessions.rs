@@ -11,6 +11,7 @@ use basalt_exec::{Pool, SpoolSpace};
 use basalt_pgwire::CancelKey;
 use basalt_runtime::{ConnKind, Rng, Spawner};
 use bytes::Bytes;
+use subtle::ConstantTimeEq;
 
 use super::engine::{Engine, InterruptReason};
 use super::handle::{SessionHandle, SessionShared};
@@ -212,7 +213,7 @@ impl Sessions {
     pub fn cancel(&self, key: &CancelKey) {
         let sessions = self.registered.borrow();
         if let Some(session) = sessions.get(&key.pid)
-            && constant_time_eq(&session.secret, &key.secret)
+            && bool::from(session.secret.ct_eq(&key.secret))
         {
             session.handle.cancel();
         }
@@ -243,10 +244,4 @@ impl Sessions {
 
 fn next(number: u32) -> u32 {
     number % pid::SESSIONS_MAX + 1
-}
-
-/// Compares two secrets in constant time, so that timing does not reveal the position of the first
-/// difference.
-fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len() && a.iter().zip(b).fold(0, |d, (x, y)| d | (x ^ y)) == 0
 }

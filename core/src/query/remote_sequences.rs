@@ -70,7 +70,8 @@ pub async fn next_values(
     let (instance, cached) = (host.instance, &context.routines.sequence_values);
     let version = instance.borrow().catalog_version();
     let current = context.sequences.borrow().current_value(sequence);
-    let mut values = cached.borrow_mut().take(sequence, count, version, current).unwrap_or_default();
+    let mut values =
+        cached.borrow_mut().take(sequence, count, version, current).unwrap_or_default();
     if !values.is_empty() {
         basalt_runtime::sometimes!("statement: sequence values come from the session's cache");
         instance.borrow().remember_sequence(context, sequence);

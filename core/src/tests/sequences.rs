@@ -103,7 +103,11 @@ fn sessions_fetch_the_cached_values_of_a_remote_sequence_at_once() {
     expect_keys(&mut world, at, CONN, (2..=10).chain([21]));
 
     let rows = "insert into t (n) values (0), (0), (0), (0), (0), (0), (0), (0), (0)";
-    world.expect(at, RECONNECTED, &[(rows, "INSERT 0 9"), ("select 'key ' || lastval()", "key 31")]);
+    world.expect(
+        at,
+        RECONNECTED,
+        &[(rows, "INSERT 0 9"), ("select 'key ' || lastval()", "key 31")],
+    );
 
     // The cached values never follow a later one, or a change of the sequence.
     world.expect(at, CONN, &[("select 'key ' || nextval('s')", "key 41")]);

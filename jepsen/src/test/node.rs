@@ -1,5 +1,7 @@
 //! One node of a test cluster: a `basalt run` process with its options and files.
 
+#![allow(unsafe_code, reason = "child processes are configured before `exec`")]
+
 use std::fs::{File, OpenOptions};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;

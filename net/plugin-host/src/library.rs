@@ -1,5 +1,7 @@
 //! The loading of a plugin's dynamic library.
 
+#![allow(unsafe_code, reason = "plugins are loaded through a C interface")]
+
 use std::error::Error;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

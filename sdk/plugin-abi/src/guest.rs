@@ -4,6 +4,8 @@
 //! switch only inside host calls, so a thread-local variable can hold the running invocation's
 //! host table, provided that every host call restores it.
 
+#![allow(unsafe_code, reason = "this is a C interface")]
+
 use std::any::Any;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -1,5 +1,7 @@
 //! The server's side of the boundary.
 
+#![allow(unsafe_code, reason = "this is a C interface")]
+
 use std::any::Any;
 use std::ffi::c_void;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -1,5 +1,7 @@
 //! The function tables that the server and a plugin exchange.
 
+#![allow(unsafe_code, reason = "this is a C interface")]
+
 use std::ffi::c_void;
 
 use serde::de::DeserializeOwned;

@@ -5,11 +5,15 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
-use percent_encoding::percent_decode_str;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use basalt_core::pgwire::connection_string::ConnectionString;
 
 const DEFAULT_PORT: u16 = 4327;
 const DEFAULT_DATABASE: &str = "basalt";
+#[rustfmt::skip]
+const PARAMETERS: [&str; 9] = [
+    "application_name", "dbname", "host", "options", "password", "port", "sslmode", "sslrootcert", "user",
+];
 
 /// A server and the credentials to log in with. It omits `Debug` to keep the password out of logs.
 #[derive(Clone)]
@@ -69,38 +73,32 @@ impl Target {
     /// Parses a URL. `env` looks up the environment variables that supply missing parts. Errors do
     /// not quote the URL, because it may contain a password.
     pub fn from_url(url: &str, env: impl Fn(&str) -> Option<String>) -> Result<Target> {
-        let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
-        let rest = rest.context("the URL must start with postgres:// or postgresql://")?;
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
-        let (credentials, host_port) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-        let (host, port) = host_and_port(host_port)?;
-
-        let (mut ssl_mode, mut root_cert) = (env("PGSSLMODE"), env("PGSSLROOTCERT"));
-        let mut parameters = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').context("a URL parameter has no value")?;
-            match name {
-                "sslmode" => ssl_mode = decode(value)?,
-                "sslrootcert" => root_cert = decode(value)?,
-                "application_name" | "options" => {
-                    parameters.push((name.to_owned(), decode(value)?.unwrap_or_default()));
-                }
-                _ => bail!(
-                    "URL parameter {name:?} is not supported; the supported parameters are \
-                     sslmode, sslrootcert, application_name and options"
-                ),
-            }
-        }
-        let ssl_mode = SslMode::parse(ssl_mode.as_deref().unwrap_or("prefer"), root_cert)?;
-        let user = decode(user)?.or_else(|| env("PGUSER"));
+        let is_url = ["postgres://", "postgresql://"].iter().any(|scheme| url.starts_with(scheme));
+        ensure!(is_url, "the URL must start with postgres:// or postgresql://");
+        let options = ConnectionString::parse_with(url, &PARAMETERS).map_err(|error| {
+            anyhow!(
+                "{}{}",
+                error.message,
+                error.fields.hint.map_or(String::new(), |hint| format!(". {hint}"))
+            )
+        })?;
+        let get =
+            |keyword, variable| options.get(keyword).map(str::to_owned).or_else(|| env(variable));
+        let host = options.get("host").unwrap_or("localhost").to_owned();
+        ensure!(!host.contains(','), "URLs with multiple hosts are not supported");
+        ensure!(!host.starts_with('/'), "use `basalt admin` to connect to a Unix socket");
+        let port = options.get("port").map_or(Ok(DEFAULT_PORT), str::parse);
+        let port = port.ok().context("the URL has an invalid port")?;
+        let ssl_mode = get("sslmode", "PGSSLMODE").unwrap_or_else(|| "prefer".to_owned());
+        let ssl_mode = SslMode::parse(&ssl_mode, get("sslrootcert", "PGSSLROOTCERT"))?;
+        let user = get("user", "PGUSER");
+        let parameter = |name: &str| Some((name.to_owned(), options.get(name)?.to_owned()));
         Ok(Target {
             address: Address::Tcp { host, port, ssl_mode },
             user: user.context("the URL has no user name; use postgres://USER@HOST:PORT")?,
-            password: decode(password)?.or_else(|| env("PGPASSWORD")),
-            database: decode(database)?.unwrap_or_else(|| DEFAULT_DATABASE.to_owned()),
-            parameters,
+            password: get("password", "PGPASSWORD"),
+            database: options.get("dbname").unwrap_or(DEFAULT_DATABASE).to_owned(),
+            parameters: ["application_name", "options"].into_iter().filter_map(parameter).collect(),
         })
     }
 }
@@ -119,27 +117,6 @@ impl SslMode {
             ),
         })
     }
-}
-
-/// Parses `host`, `host:port`, `[ipv6]` or `[ipv6]:port` into a host and a port, which default to
-/// `localhost` and `DEFAULT_PORT`. Fails on an invalid port, a list of hosts or a Unix socket path.
-fn host_and_port(text: &str) -> Result<(String, u16)> {
-    ensure!(!text.contains(','), "URLs with multiple hosts are not supported");
-    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => (host, port.parse().ok().context("the URL has an invalid port")?),
-        None => (text, DEFAULT_PORT),
-    };
-    let host = decode(host.trim_start_matches('[').trim_end_matches(']'))?;
-    let host = host.unwrap_or_else(|| "localhost".to_owned());
-    ensure!(!host.starts_with('/'), "use `basalt admin` to connect to a Unix socket");
-    Ok((host, port))
-}
-
-/// Percent-decodes a part of a URL. Returns `None` if it is empty.
-fn decode(text: &str) -> Result<Option<String>> {
-    let text = percent_decode_str(text).decode_utf8().context("the URL is not valid UTF-8")?;
-    ensure!(!text.contains('\0'), "the URL must not contain %00");
-    Ok(Some(text.into_owned()).filter(|text| !text.is_empty()))
 }
 
 #[cfg(test)]
@@ -173,11 +150,15 @@ mod tests {
             ("postgres://h", "no user name"),
             ("postgres://a:secret/@h", "invalid port"),
             ("postgres://a:secret@h,i", "multiple hosts"),
-            ("postgres://a:secret%00@h", "%00"),
+            ("postgres://a:secret%00@h", "zero byte"),
             ("postgres://a:secret@h?sslmode=verify-ca", "\"verify-ca\" is not supported"),
             ("postgres://a:secret@h?sslmode=verify-full", "requires sslrootcert"),
             ("postgres://a:secret@h?sslrootcert=ca.pem", "requires sslmode=verify-full"),
-            ("postgres://a@h?sslpassword=secret", "\"sslpassword\" is not supported"),
+            ("postgres://a@h?sslpassword=secret", "invalid connection option"),
+            (
+                "postgres://a:secret@h?sslcert=a.pem",
+                "The supported options are application_name, dbname",
+            ),
         ] {
             let error = Target::from_url(url, |_| None).err().unwrap().to_string();
             assert!(error.contains(expected) && !error.contains("secret"), "{url}: {error}");

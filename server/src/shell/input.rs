@@ -1,5 +1,7 @@
 //! The shell's input: lines from a terminal or a script, assembled into statements.
 
+#![allow(unsafe_code, reason = "signals are handled through libc")]
+
 use std::collections::VecDeque;
 use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;

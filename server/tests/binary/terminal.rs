@@ -1,5 +1,7 @@
 //! The interactive shell, driven through a pseudo-terminal.
 
+#![allow(unsafe_code, reason = "the terminal is set up through libc")]
+
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
