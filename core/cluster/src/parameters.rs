@@ -95,13 +95,13 @@ pub static PARAMETERS: [Parameter; 20] = [
     parameter(
         PASSWORD_DIGITS,
         ValueKind::Bool,
-        "true",
+        "false",
         "Requires new passwords to contain a digit.",
     ),
     parameter(
         PASSWORD_LOWERCASE,
         ValueKind::Bool,
-        "true",
+        "false",
         "Requires new passwords to contain a lowercase letter.",
     ),
     parameter(
@@ -113,7 +113,7 @@ pub static PARAMETERS: [Parameter; 20] = [
     parameter(
         PASSWORD_UPPERCASE,
         ValueKind::Bool,
-        "true",
+        "false",
         "Requires new passwords to contain an uppercase letter.",
     ),
     parameter(

@@ -56,6 +56,15 @@ mod tests {
         let violation = |state: &RingState, password: &str| {
             check_password(state, password).err().map(|e| e.message)
         };
+        let set = |key: &str, value: &str| RingEntry::SetConfig {
+            key: key.into(),
+            tier: String::new(),
+            value: Some(value.into()),
+        };
+        assert_eq!(violation(&state, "secret_word"), None);
+        for class in [PASSWORD_UPPERCASE, PASSWORD_LOWERCASE, PASSWORD_DIGITS] {
+            apply(&mut state, set(class, "on")).unwrap();
+        }
         assert_eq!(violation(&state, "T0psecret"), None);
         for (password, missing) in [
             ("T0p", "at least 8 characters"),
@@ -66,11 +75,6 @@ mod tests {
             let message = format!("invalid password: must contain {missing}");
             assert_eq!(violation(&state, password), Some(message));
         }
-        let set = |key: &str, value: &str| RingEntry::SetConfig {
-            key: key.into(),
-            tier: String::new(),
-            value: Some(value.into()),
-        };
         apply(&mut state, set(PASSWORD_SPECIALCHARS, "on")).unwrap();
         assert!(violation(&state, "T0psecret").is_some());
         assert_eq!(violation(&state, "T0psecret!"), None);

@@ -35,6 +35,7 @@
 //! | `t.*::text`, `($1).*` | `t::text`, `"$1".*` |
 //! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)`, see [`in_list_elements`] |
 //! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)`, see [`split_frame_exclusion`] |
+//! | `range '1 day'::interval preceding` | `range ('1 day'::interval) preceding` |
 //!
 //! `TABLE t` is rewritten separately, in [`super::table_query`].
 
@@ -50,6 +51,8 @@ use crate::Exclusion;
 const DEFAULT_TABLESPACE: &str = "pg_default";
 /// The most tokens between `TYPE` and `COLLATE`.
 const TYPE_TOKENS_MAX: usize = 16;
+/// The most tokens in the offset of a window frame that starts with a string.
+const OFFSET_TOKENS_MAX: usize = 64;
 /// The maximum number of rewrite passes. Reordered arguments may contain further constructs to
 /// rewrite, and each level of such nesting needs another pass.
 const PASSES_MAX: usize = 8;
@@ -255,6 +258,30 @@ impl<'a> TokenRewriter<'a> {
         self.replace(at, Vec::new());
     }
 
+    /// Parenthesizes the offset of a window frame that ends before `end`, if it starts with a string.
+    /// sqlparser would take that string for the whole offset.
+    fn frame_offset(&mut self, end: usize) {
+        use Keyword::{AND, BETWEEN, GROUPS, RANGE, ROWS};
+        let mut depth = 0;
+        for at in (end.saturating_sub(OFFSET_TOKENS_MAX)..end).rev() {
+            match self.tokens[at] {
+                Token::RParen => depth += 1,
+                Token::LParen | Token::Comma if depth == 0 => return,
+                Token::LParen => depth -= 1,
+                _ if depth == 0
+                    && matches!(self.keyword(at), AND | BETWEEN | GROUPS | RANGE | ROWS) =>
+                {
+                    if at + 2 < end && matches!(self.tokens[at + 1], Token::SingleQuotedString(_)) {
+                        self.insert(at + 1, vec![Token::LParen]);
+                        self.insert(end, vec![Token::RParen]);
+                    }
+                    return;
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// Returns the index of the parenthesis that closes the one at `open`, or `None` if it is
     /// unclosed or nested too deeply.
     fn closing(&self, open: usize) -> Option<usize> {
@@ -325,6 +352,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::BETWEEN => self.between(at),
             Keyword::OPERATOR => self.operator(at),
             Keyword::EXCLUDE => self.exclude(at),
+            Keyword::PRECEDING | Keyword::FOLLOWING => self.frame_offset(at),
             Keyword::ROW if self.is(at + 1, &Token::LParen) => self.row(at),
             Keyword::ROLLUP | Keyword::CUBE | Keyword::SETS if self.is(at + 1, &Token::LParen) => {
                 self.grouping_elements(at + 1);

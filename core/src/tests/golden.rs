@@ -686,6 +686,11 @@ fn updatable_views_script() {
 }
 
 #[test]
+fn dump_forms_script() {
+    check("dump_forms.txt", include_str!("scripts/dump_forms.txt"));
+}
+
+#[test]
 fn idioms_script() {
     check("idioms.txt", include_str!("scripts/idioms.txt"));
 }

@@ -28,6 +28,8 @@ use crate::sql_type::TypeInfo;
 
 /// The gap between the positions of appended labels, which leaves space for later insertions.
 const SPACING: u32 = 1 << 16;
+/// The gap between two positions above which a new label takes the middle, as in PostgreSQL.
+const HALVED_GAP_MIN: u32 = 1 << 10;
 /// The maximum number of labels in a new enum type.
 pub const LABELS_MAX: usize = 10_000;
 
@@ -62,7 +64,17 @@ impl EnumDef {
     pub fn position_for_insert(&self, at: usize) -> Option<u32> {
         let before = at.checked_sub(1).map_or(0, |at| self.labels[at].position);
         let position = match self.labels.get(at) {
-            Some(next) => before + (next.position - before) / 2,
+            Some(next) if next.position - before > HALVED_GAP_MIN => {
+                before + (next.position - before) / 2
+            }
+            // Further labels tend to go next to the older neighbor, so most of the gap stays there.
+            Some(next) => {
+                let step = ((next.position - before) / 8).max(1);
+                let follows_newer =
+                    at.checked_sub(1).is_some_and(|at| self.labels[at].oid > next.oid);
+                let position = if follows_newer { before + step } else { next.position - step };
+                Some(position).filter(|position| *position < next.position)?
+            }
             None => before.checked_add(SPACING)?,
         };
         (position > before).then_some(position)

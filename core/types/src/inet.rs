@@ -106,10 +106,17 @@ impl Inet {
             Some((address, bits)) => (address, Some(bits)),
             None => (text.trim(), None),
         };
-        let address: IpAddr = address.parse().map_err(|_| invalid())?;
+        let (address, given) = match address.parse::<IpAddr>() {
+            Ok(address) => (address, width(address) as u8),
+            Err(_) => abbreviated(address).ok_or_else(invalid)?,
+        };
+        let is_whole = u32::from(given) == width(address);
         let bits = match bits {
-            Some(bits) => bits.parse().ok().filter(|bits| u32::from(*bits) <= width(address)),
-            None => u8::try_from(width(address)).ok(),
+            Some(bits) => bits.parse().ok().filter(|bits| {
+                u32::from(*bits) <= width(address) && (ty == SqlType::Cidr || bits / 8 <= given / 8)
+            }),
+            None if is_whole => Some(given),
+            None => (ty == SqlType::Cidr).then(|| classful_bits(address, given)),
         };
         let inet = Inet { address, bits: bits.ok_or_else(invalid)? };
         if ty == SqlType::Cidr && inet.network() != address {
@@ -150,6 +157,31 @@ impl Inet {
                 .with_detail("Value has bits set to right of mask."));
         }
         Ok(inet)
+    }
+}
+
+/// Parses an IPv4 address that omits its last octets, such as `10.1`. Returns it with the number of
+/// bits given.
+fn abbreviated(text: &str) -> Option<(IpAddr, u8)> {
+    let (mut octets, mut count) = ([0; 4], 0);
+    for part in text.split('.') {
+        let is_decimal = part.bytes().all(|byte| byte.is_ascii_digit());
+        *octets.get_mut(usize::from(count))? = part.parse().ok().filter(|_| is_decimal)?;
+        count += 1;
+    }
+    Some((IpAddr::from(octets), count * 8))
+}
+
+/// Returns the prefix length of an abbreviated `cidr` that has none: that of its address class, or
+/// the `given` number of bits if that is higher.
+fn classful_bits(address: IpAddr, given: u8) -> u8 {
+    let IpAddr::V4(address) = address else { return given };
+    match address.octets()[0] {
+        224 if given == 8 => 4,
+        240.. => 32,
+        192..224 => given.max(24),
+        128..192 => given.max(16),
+        _ => given,
     }
 }
 

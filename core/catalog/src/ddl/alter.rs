@@ -469,11 +469,7 @@ impl Resolver<'_> {
             table.columns[usize::from(*column)].nullable = false;
         }
         let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
-        table.primary_key_name = match name {
-            Some(name) if name == table.primary_key_name => name.to_owned(),
-            Some(name) => names.claim(name)?,
-            None => table.primary_key_name.clone(),
-        };
+        table.primary_key_name = names.for_primary_key(table, name)?;
         table.primary_key = columns.to_vec();
         builder.update_default_distribution_key();
         hidden.into_iter().for_each(|column| builder.drop_column(column));

@@ -42,10 +42,10 @@ impl Resolver<'_> {
             for key in &index.columns {
                 table.columns[usize::from(key.column)].nullable = false;
             }
-            if index.name == table.primary_key_name {
-                let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
-                table.primary_key_name = names.choose(&table.name, "", "rowid");
-            }
+        }
+        if index.name == table.primary_key_name && !table.has_primary_key() {
+            let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
+            table.primary_key_name = names.choose(&table.name, "", "rowid");
         }
         table.indexes.push(index);
         Ok(())
@@ -61,10 +61,8 @@ pub(super) fn index_name(
     columns: &str,
     names: &mut NameAllocator<'_>,
 ) -> SqlResult<String> {
-    // The hidden key has reserved the name that a primary key would get.
-    let is_reserved = wanted.is_none_or(|name| name == table.primary_key_name);
     match (exclusion.kind, wanted) {
-        (ExclusionKind::PrimaryKey, _) if is_reserved => Ok(table.primary_key_name.clone()),
+        (ExclusionKind::PrimaryKey, _) => names.for_primary_key(table, wanted),
         (_, Some(name)) => names.claim(name),
         (ExclusionKind::Unique, None) => Ok(names.choose(&table.name, columns, "key")),
         (_, None) => Ok(names.choose(&table.name, columns, "excl")),

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::limits::NAME_BYTES_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::schema::TableDef;
 
 use super::{SchemaOp, Tables, check_name};
 use crate::catalog::Catalog;
@@ -38,6 +39,28 @@ impl<'a> NameAllocator<'a> {
         }
         self.reserved.insert(name.to_owned());
         Ok(name.to_owned())
+    }
+
+    /// Reserves the name `wanted`, or a generated one, for a new primary key of `table`. The name of
+    /// the key that the same statement drops counts as free.
+    pub fn for_primary_key(&mut self, table: &TableDef, wanted: Option<&str>) -> SqlResult<String> {
+        let is_replaced = |name: &str| match self.tables.relation(self.schema, name) {
+            Some(Relation::Index(owner, index)) if owner == table.id => {
+                table.indexes.iter().all(|kept| kept.id != index)
+            }
+            _ => false,
+        };
+        let is_free = |name: &str| {
+            is_replaced(name)
+                || self.is_free(name) && table.indexes.iter().all(|index| index.name != name)
+        };
+        let name = match wanted {
+            Some(name) if is_free(name) => check_name(name).map(|()| name.to_owned())?,
+            Some(name) => return Err(duplicate_relation(name)),
+            None => choose_name(&table.name, "", "pkey", is_free),
+        };
+        self.reserve(&name);
+        Ok(name)
     }
 
     /// Marks a name as taken without checking it.

@@ -194,8 +194,8 @@ pub(super) fn names(table: &TableDef) -> impl Iterator<Item = (&str, Relation)> 
         .iter()
         .map(|index| (index.name.as_str(), Relation::Index(table.id, index.id)));
     let primary = (&*table.primary_key_name, Relation::Index(table.id, table.primary_key_id));
-    // The primary key index of a view or sequence is internal and does not occupy a name.
-    let primary = (table.kind == RelationKind::Table).then_some(primary);
+    // A hidden key, and that of a view or sequence, is internal and does not occupy a name.
+    let primary = (table.kind == RelationKind::Table && table.has_primary_key()).then_some(primary);
     [(table.name.as_str(), Relation::Table(table.id))].into_iter().chain(primary).chain(secondary)
 }
 

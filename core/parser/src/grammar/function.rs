@@ -283,13 +283,18 @@ fn text(cursor: &mut Cursor<'_>) -> SqlResult<FunctionText> {
     if cursor.consume_keyword("AS") {
         return Ok(FunctionText::String(cursor.string()?));
     }
+    let is_block = cursor.consume_keywords(&["BEGIN", "ATOMIC"]);
     if cursor.consume_keyword("RETURN") {
         let start = cursor.offset();
         cursor.with_sqlparser(Parser::parse_expr)?;
         let text = cursor.range_from(start);
+        if is_block {
+            cursor.expect_token(&Token::SemiColon)?;
+            cursor.expect_keyword("END")?;
+        }
         return Ok(FunctionText::Query { text, body: FunctionBody::Return });
     }
-    if !cursor.consume_keywords(&["BEGIN", "ATOMIC"]) {
+    if !is_block {
         return Err(cursor.unexpected());
     }
     let mut text = cursor.offset()..cursor.offset();

@@ -411,6 +411,7 @@ impl Binder<'_> {
                 let own = scope_table(&relation, alias);
                 for table in &mut scope.tables {
                     (table.relation, table.row_type) = (own.relation, own.row_type);
+                    table.schema.clone_from(&own.schema);
                 }
                 self.protect_columns(&mut scope, id);
                 return Ok((plan, scope));

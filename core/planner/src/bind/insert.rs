@@ -297,7 +297,7 @@ impl Binder<'_> {
         };
         let arbiter = match &conflict.conflict_target {
             Some(target) => Some(self.arbiter(table, target)),
-            None => conflict_target::get(insert).map(|of| self.inferred_arbiter(table, &of)),
+            None => conflict_target::get(insert).map(|of| self.inferred_arbiter(table, alias, &of)),
         };
         let arbiter = match arbiter.transpose() {
             // A dump creates functions before unique indexes, which PostgreSQL infers only at run
@@ -354,7 +354,7 @@ impl Binder<'_> {
         match target {
             ConflictTarget::OnConstraint(name) => {
                 let name = object_name(name)?.name;
-                if name == table.primary_key_name {
+                if name == table.primary_key_name && table.has_primary_key() {
                     return Ok(primary_key_arbiter(table));
                 }
                 let found = table.indexes.iter().position(|i| i.is_constraint && i.name == name);
@@ -379,13 +379,15 @@ impl Binder<'_> {
 
     /// Finds the unique index that an `ON CONFLICT` target with expressions or a `WHERE` clause
     /// refers to. The index must have exactly the target's keys, and its predicate, if any, must
-    /// follow from the `WHERE` clause.
+    /// follow from the `WHERE` clause. Both call the table `alias`.
     fn inferred_arbiter(
         &mut self,
         table: &TableRef,
+        alias: &str,
         inference: &ConflictInference,
     ) -> SqlResult<Arbiter> {
-        let draft = table_draft(table);
+        let mut draft = table_draft(table);
+        alias.clone_into(&mut draft.name);
         let mut key_columns = Vec::with_capacity(inference.keys.len());
         for key in &inference.keys {
             key_columns.push(match without_parens(self.without_own_collation(key, table)?) {

@@ -372,13 +372,19 @@ impl Binder<'_> {
     ) -> SqlResult<(Vec<u32>, Vec<String>)> {
         let noun = if kind == RoutineKind::Procedure { "procedure" } else { "function" };
         let (mut oids, mut notices) = (Vec::new(), Vec::new());
-        for (name, types) in functions {
+        'functions: for (name, types) in functions {
             let mut overloads = self.sql_functions(name);
             let mut display_name = name.name.clone();
             if let Some(types) = types {
                 let mut expected = Vec::with_capacity(types.len());
                 for ty in types {
-                    expected.push(self.signature_type(ty)?);
+                    match self.signature_type(ty) {
+                        Err(error) if if_exists && error.state == SqlState::UndefinedObject => {
+                            notices.push(format!("{}, skipping", error.message));
+                            continue 'functions;
+                        }
+                        resolved => expected.push(resolved?),
+                    }
                 }
                 // A procedure may also be named with the types of its output parameters.
                 let has_inputs = overloads.iter().any(|def| def.types() == expected);

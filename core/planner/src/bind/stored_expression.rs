@@ -304,7 +304,10 @@ pub(super) fn is_immutable(expr: &Expr) -> bool {
         // A cast to or from an enum is not immutable, because labels can be renamed.
         let casts_enum =
             matches!(part, Expr::Cast { input, ty, .. } if input.ty().is_enum() != ty.is_enum());
-        is_mutable |= casts_enum || part.depends_on_session();
+        // PostgreSQL declares the output of these types immutable, although settings affect it.
+        let is_trusted = matches!(part, Expr::Cast { input, .. }
+            if matches!(input.ty(), SqlType::Float4 | SqlType::Float8 | SqlType::Bytea | SqlType::Point));
+        is_mutable |= casts_enum || part.depends_on_session() && !is_trusted;
     });
     !is_mutable
 }

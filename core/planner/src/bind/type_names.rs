@@ -195,7 +195,11 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     {
         return timestamp(Some(digits), &TimezoneInfo::Tz);
     }
-    let known = match qualified.name.as_str() {
+    let (name, is_array) = match qualified.name.strip_prefix('_') {
+        Some(element) if !is_own_name(element) => (element, true),
+        _ => (qualified.name.as_str(), false),
+    };
+    let known = match name {
         "name" => Some(SqlType::Name),
         "oid" => Some(SqlType::Oid),
         "xid" => Some(SqlType::Xid),
@@ -261,13 +265,40 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
         "oidvector" => Some(SqlType::OidVector),
         _ => None,
     };
-    if let (Some(ty), true) = (known, arguments.is_empty()) {
-        return Ok((ty, NO_TYPMOD));
+    match known {
+        Some(ty) if is_array && ty.array().is_none() => undefined(),
+        Some(ty) => {
+            let typmod = modifier(ty, arguments)?;
+            Ok((ty.array().filter(|_| is_array).unwrap_or(ty), typmod))
+        }
+        None if is_unsupported_type(&qualified.name) => {
+            Err(SqlError::unsupported(format_args!("type {}", qualified.name)))
+        }
+        None => undefined(),
     }
-    if known.is_some() || is_unsupported_type(&qualified.name) {
-        return Err(SqlError::unsupported(format_args!("type {}", qualified.name)));
-    }
-    undefined()
+}
+
+/// Returns the type modifier for the `arguments` after the catalog name of `ty`, as in `bpchar(3)`.
+fn modifier(ty: SqlType, arguments: &[String]) -> SqlResult<i32> {
+    use SqlType::{Bit, Bpchar, Numeric, Time, TimeTz, Timestamp, TimestampTz, Varbit, Varchar};
+    let numbers: Option<Vec<u64>> = arguments.iter().map(|text| text.parse().ok()).collect();
+    let length = |length| Some(CharacterLength::IntegerLength { length, unit: None });
+    let (_, typmod) = match (ty, numbers.as_deref()) {
+        (_, Some([])) => return Ok(NO_TYPMOD),
+        (Bpchar, Some(&[count])) => characters(ty, "char", &length(count), None)?,
+        (Varchar, Some(&[count])) => characters(ty, "varchar", &length(count), None)?,
+        (Bit | Varbit, Some(&[count])) => bits(ty, Some(count))?,
+        (Time | TimeTz | Timestamp | TimestampTz, Some(&[digits])) => {
+            timestamp(Some(digits), &TimezoneInfo::None)?
+        }
+        (Numeric, Some(&[precision])) => numeric(&ExactNumberInfo::Precision(precision))?,
+        (Numeric, Some(&[precision, scale])) => {
+            let scale = i64::try_from(scale).unwrap_or(i64::MAX);
+            numeric(&ExactNumberInfo::PrecisionAndScale(precision, scale))?
+        }
+        _ => return Err(SqlError::unsupported(format_args!("type {}", ty.info().name))),
+    };
+    Ok(typmod)
 }
 
 /// Returns the `42704` error for a type `name` that does not exist.

@@ -81,6 +81,7 @@ pub static INERT_SETTINGS: &[Setting] = &[
     row("debug_print_rewritten", "off", SettingKind::Bool),
     row("default_statistics_target", "100", int(Unit::None)),
     row("default_toast_compression", "pglz", SettingKind::Enum(&["pglz", "lz4"])),
+    row("default_with_oids", "off", ONLY_OFF),
     row("dynamic_library_path", "$libdir", SettingKind::Text),
     row("dynamic_shared_memory_type", "posix", RESTART),
     row("effective_io_concurrency", "1", int(Unit::None)),

@@ -333,7 +333,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         }));
     }
     rows.extend(composites(view).map(|(def, type_def)| {
-        class(&ClassRow {
+        let mut row = class(&ClassRow {
             oid: def.relation_oid,
             name: &def.name,
             schema: schema_oid(&view.ring.catalog, &type_def.schema),
@@ -352,7 +352,9 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             table: None,
             is_partition: false,
             bound: None,
-        })
+        });
+        row[RELTYPE] = Datum::Oid(def.oid);
+        row
     }));
     rows.extend(system_relations(view).map(|(schema, t)| {
         class(&ClassRow {
@@ -427,6 +429,9 @@ fn composites<'a>(
 pub(super) fn is_view(table: &VirtualTable) -> bool {
     table.schema != PG_CATALOG || table.oid >= 12_000 || Extension::of_oid(table.oid).is_some()
 }
+
+/// The position of `reltype` in a row of `pg_class`.
+const RELTYPE: usize = 3;
 
 fn class(c: &ClassRow<'_>) -> Vec<Datum> {
     let no = Datum::Bool(false);
