@@ -95,6 +95,7 @@ fn accounts() -> TableRef {
         is_constraint: false,
         is_partial: false,
         nulls_not_distinct: false,
+        options: Default::default(),
         include: Vec::new(),
         method: IndexMethod::Tree,
         exclusion: None,

@@ -23,9 +23,20 @@ use super::typecheck::SLICE;
 
 /// The functions that SQL calls with a keyword and no parentheses.
 #[rustfmt::skip]
+/// The keywords for the Unicode normalization forms.
+pub const NORMAL_FORMS: [&str; 4] = ["NFC", "NFD", "NFKC", "NFKD"];
+
 const VALUE_FUNCTIONS: [&str; 10] = [
-    "current_catalog", "current_date", "current_role", "current_time", "current_timestamp",
-    "current_user", "localtime", "localtimestamp", "session_user", "user",
+    "current_catalog",
+    "current_date",
+    "current_role",
+    "current_time",
+    "current_timestamp",
+    "current_user",
+    "localtime",
+    "localtimestamp",
+    "session_user",
+    "user",
 ];
 
 /// Returns whether the function `name` implements a cast to `result`, an OID alias type.
@@ -201,6 +212,12 @@ impl Deparser<'_> {
             {
                 format!("EXTRACT({field} FROM {})", arg(source))
             }
+            ("normalize", [string, form]) => match form.as_constant() {
+                Some(Datum::Text(form)) if NORMAL_FORMS.contains(&&**form) => {
+                    format!("NORMALIZE({}, {})", arg(string), &**form)
+                }
+                _ => format!("\"normalize\"({}, {})", arg(string), arg(form)),
+            },
             ("position", [string, part]) => {
                 format!("POSITION(({}) IN ({}))", arg(part), arg(string))
             }

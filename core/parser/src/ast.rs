@@ -115,11 +115,10 @@ pub enum Definition {
         identity: Option<Identity>,
         options: SequenceOptions,
     },
-    /// `ALTER INDEX`. Without a new name, it only tunes PostgreSQL's storage, and has no effect.
     AlterIndex {
         name: QualifiedName,
         if_exists: bool,
-        rename: Option<String>,
+        action: IndexAction,
     },
     CreateView(CreateViewStmt),
     CreateTableAs(CreateTableAsStmt),
@@ -823,4 +822,16 @@ pub enum Exclusion {
     Group,
     /// Excludes the peers of the current row, but not the row itself.
     Ties,
+}
+
+/// The action of an `ALTER INDEX`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IndexAction {
+    Rename(String),
+    /// `SET` or `RESET`: the name of each storage parameter, and its value unless it is reset.
+    Parameters(Vec<(String, Option<String>)>),
+    /// `OWNER TO`, which has no effect, because an index belongs to the owner of its table.
+    SetOwner,
+    /// `ALTER COLUMN … SET STATISTICS`, which has no effect.
+    SetStatistics,
 }

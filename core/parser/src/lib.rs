@@ -81,6 +81,7 @@ mod trigger_ast;
 mod variables;
 
 pub use access_ast::*;
+pub use ast::IndexAction;
 pub use ast::*;
 pub use cache::parse_cached;
 pub use create_table_like::{LikeClause, LikeOptions};
@@ -88,7 +89,6 @@ pub use database_ast::{DatabaseChange, DatabaseOptions, DatabaseStmt};
 pub use dialect::unary_call;
 pub use error::offset_error_position;
 pub use forward_option::ForwardMode;
-pub use grammar::alter_index::check_index_parameter;
 pub use identifiers::{fold, object_name};
 pub use locate::{
     ItemEnd, NaturalJoinText, locate_from_item, locate_natural_join, locate_select_item,
@@ -102,6 +102,7 @@ pub use portable::{append_tokens, period_offsets, portable_text};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use table_actions::TableAction;
+pub use table_actions::parameter_text;
 pub use token_rewrite::{
     DropColumnProperty, as_drop_action, in_list_elements, is_only, lock_clauses,
     split_frame_exclusion, with_ties,

@@ -6,6 +6,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::Deferral;
 use sqlparser::ast::AlterTableOperation;
+use sqlparser::ast::Expr;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -117,8 +118,8 @@ fn action(cursor: &mut Cursor<'_>) -> SqlResult<Option<TableAction>> {
         TableAction::SetUnlogged
     } else if cursor.consume_keywords(&["CLUSTER", "ON"]) {
         TableAction::ClusterOn(cursor.name()?)
-    } else if let Some(names) = parameters(cursor)? {
-        TableAction::Parameters(names)
+    } else if let Some(parameters) = parameters(cursor)? {
+        TableAction::Parameters(parameters.into_iter().map(|(name, _)| name).collect())
     } else if cursor.consume_keywords(&["ALTER", "CONSTRAINT"]) {
         TableAction::SetDeferral { constraint: cursor.name()?, deferral: deferral(cursor)? }
     } else if cursor.consume_keyword("ALTER") {
@@ -140,8 +141,8 @@ fn column_action(column: String, cursor: &mut Cursor<'_>) -> SqlResult<Option<Ta
         one_of(cursor.name()?, &["plain", "external", "extended", "main"], "invalid storage type")?;
     } else if cursor.consume_keywords(&["SET", "COMPRESSION"]) {
         one_of(cursor.name()?, &["default", "pglz", "lz4"], "invalid compression method")?;
-    } else if let Some(names) = parameters(cursor)? {
-        for name in names {
+    } else if let Some(parameters) = parameters(cursor)? {
+        for (name, _) in parameters {
             one_of(
                 name,
                 &["n_distinct", "n_distinct_inherited", "pg_attver"],
@@ -168,31 +169,51 @@ pub(crate) fn statistics_target(cursor: &mut Cursor<'_>) -> SqlResult<()> {
 }
 
 /// Fails with 22023 and the message `problem` unless `word` is one of `known`.
-pub(crate) fn one_of(word: String, known: &[&str], problem: &str) -> SqlResult<()> {
+fn one_of(word: String, known: &[&str], problem: &str) -> SqlResult<()> {
     if known.contains(&word.as_str()) {
         return Ok(());
     }
     Err(SqlError::new(SqlState::InvalidParameterValue, format!("{problem} \"{word}\"")))
 }
 
-/// Parses `SET (…)` or `RESET (…)` if it comes next, and returns the names of the parameters.
-pub(crate) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<String>>> {
-    let has_list = *cursor.peek_token_at(1) == Token::LParen;
+/// Parses `SET (…)` or `RESET (…)`, and returns each parameter's name and, for `SET`, its value.
+/// Returns `None` if neither follows.
+pub(crate) fn parameters(
+    cursor: &mut Cursor<'_>,
+) -> SqlResult<Option<Vec<(String, Option<String>)>>> {
+    let (has_list, is_set) =
+        (*cursor.peek_token_at(1) == Token::LParen, cursor.peek_keywords(&["SET"]));
     if !has_list || !cursor.consume_keyword("SET") && !cursor.consume_keyword("RESET") {
         return Ok(None);
     }
     cursor.advance();
-    let names = cursor.list(|cursor| {
+    let parameters = cursor.list(|cursor| {
         let mut name = cursor.name()?;
         if name == "toast" && cursor.consume_token(&Token::Period) {
             name = cursor.name()?;
         }
-        if cursor.consume_token(&Token::Eq) && !cursor.consume_keyword("ON") {
-            cursor.with_sqlparser(Parser::parse_expr)?;
-        }
-        Ok(name)
+        let value = if !cursor.consume_token(&Token::Eq) {
+            "true".to_owned()
+        } else if cursor.consume_keyword("ON") {
+            "on".to_owned()
+        } else {
+            parameter_text(&cursor.with_sqlparser(Parser::parse_expr)?)
+        };
+        Ok((name, is_set.then_some(value)))
     })?;
-    cursor.expect_token(&Token::RParen).map(|()| Some(names))
+    cursor.expect_token(&Token::RParen).map(|()| Some(parameters))
+}
+
+/// Returns the name or value of a storage parameter as text. As in PostgreSQL, a bare word is the
+/// same as a string.
+pub fn parameter_text(value: &Expr) -> String {
+    match value {
+        Expr::Identifier(ident) => crate::fold(ident),
+        Expr::Value(literal) => {
+            literal.value.clone().into_string().unwrap_or_else(|| literal.to_string())
+        }
+        other => other.to_string(),
+    }
 }
 
 fn deferral(cursor: &mut Cursor<'_>) -> SqlResult<Deferral> {

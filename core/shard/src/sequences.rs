@@ -215,6 +215,11 @@ impl Sequences {
         Ok(Allocation { value: last, previous, logged })
     }
 
+    /// Returns the current value of a sequence. It is durable once the entry at [`Sequences::logged`] commits.
+    pub fn value(&mut self, sequence: SequenceRef<'_>) -> SqlResult<SequenceValue> {
+        self.open(sequence).map(|open| open.value)
+    }
+
     /// Returns the current value of a sequence whose row is in the table `storage`, and drops its
     /// cached state. The caller must log the next value before the turn ends.
     pub fn take_value(

@@ -85,6 +85,8 @@ pub enum SequenceOperation {
     Next { count: u64 },
     /// Sets the value, as `setval` does.
     Set { last: i64, is_called: bool },
+    /// Returns the last value that was taken, if there is one.
+    Read,
 }
 
 /// A leader's response to a [`DraftRequest`].
@@ -126,6 +128,7 @@ wire_struct!(CheckSelection { tables, skipped });
 wire_enum!(SequenceOperation {
     0 = Next { count },
     1 = Set { last, is_called },
+    2 = Read,
 });
 wire_struct!(Installation { table, draft, committed });
 wire_struct!(DraftStatus {

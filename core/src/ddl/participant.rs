@@ -393,6 +393,7 @@ impl State {
                 value = SequenceValue { last, is_called };
                 values.push(last);
             }
+            SequenceOperation::Read => values.extend(value.is_called.then_some(value.last)),
             SequenceOperation::Next { count } => {
                 for _ in 0..count.clamp(1, SEQUENCE_VALUES_MAX) {
                     let last = match def.next(&table.name, value) {

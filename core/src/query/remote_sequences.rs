@@ -112,9 +112,39 @@ pub async fn set_value(
     sequence: TableId,
     SequenceValue { last, is_called }: SequenceValue,
 ) -> SqlResult<()> {
-    let (instance, operation) = (host.instance, SequenceOperation::Set { last, is_called });
+    apply(host, context, sequence, SequenceOperation::Set { last, is_called }).await.map(drop)
+}
+
+/// Returns the last value that any session took from `sequence`, or `None` if none was taken.
+///
+/// # Errors
+/// `57P03` if the sequence's replica set has no leader.
+pub async fn last_value(
+    host: FiberHost<'_>,
+    context: &SessionContext,
+    sequence: TableId,
+) -> SqlResult<Option<i64>> {
+    loop {
+        match apply(host, context, sequence, SequenceOperation::Read).await {
+            Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
+                host.interrupt.check()?;
+                wait::pause(host.instance).await;
+            }
+            values => return Ok(values?.first().copied()),
+        }
+    }
+}
+
+/// Applies `operation` to `sequence` wherever it is, and returns the resulting values.
+async fn apply(
+    host: FiberHost<'_>,
+    context: &SessionContext,
+    sequence: TableId,
+    operation: SequenceOperation,
+) -> SqlResult<Vec<i64>> {
+    let instance = host.instance;
     if let Some(owners) = draft_owners(host, context, sequence) {
-        return owners.change_sequence(sequence, operation).await.map(drop);
+        return owners.change_sequence(sequence, operation).await;
     }
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
@@ -123,7 +153,7 @@ pub async fn set_value(
             Err(error) if error.is_bucket_not_owned() && instance.borrow().now.mono < deadline => {
                 wait::pause(instance).await;
             }
-            set => return set.map(drop),
+            values => return values,
         }
     }
 }
@@ -156,6 +186,7 @@ async fn call_when_unlocked(
         let locked = match call_owner(instance, context, sequence, operation, leader_deadline).await
         {
             Err(error) if error.state == SqlState::LockNotAvailable => error,
+            outcome if operation == SequenceOperation::Read => return outcome,
             outcome => {
                 return outcome.inspect(|_| instance.borrow().remember_sequence(context, sequence));
             }
@@ -219,7 +250,10 @@ pub async fn handle_request(
     }
     let (values, committed) = {
         let state = &mut *instance.borrow_mut();
-        if !state.is_shard_leader() {
+        // A read logs nothing, so only the lease shows that no other leader has taken values.
+        let has_lease = || state.shard.as_ref().is_some_and(|shard| shard.may_serve(state.now));
+        if !state.is_shard_leader() || request.operation == SequenceOperation::Read && !has_lease()
+        {
             return ResponseKind::NotLeader(None);
         }
         let values = state.change_own_sequence(request);
@@ -298,7 +332,7 @@ impl State {
         let table = ring.catalog.databases.table(sequence).filter(|known| known.version == version);
         let table = table.ok_or_else(SqlError::table_changed)?;
         let is_set = matches!(operation, SequenceOperation::Set { .. });
-        if ring.is_read_only() && !ignores_read_only {
+        if ring.is_read_only() && !ignores_read_only && operation != SequenceOperation::Read {
             let function = if is_set { "setval()" } else { "nextval()" };
             return Err(basalt_cluster::parameters::read_only_error(function));
         }
@@ -308,6 +342,10 @@ impl State {
             SequenceOperation::Set { last, is_called } => {
                 local.def.check_value(&table.name, last)?;
                 sequences.set(local, SequenceValue { last, is_called }).map(|()| Vec::new())
+            }
+            SequenceOperation::Read => {
+                let value = sequences.value(local)?;
+                Ok(Vec::from_iter(value.is_called.then_some(value.last)))
             }
             SequenceOperation::Next { count } => {
                 let first = sequences.next(local)?.value;

@@ -1,4 +1,4 @@
-//! The sequence functions (`nextval`, `setval`, `currval` and `lastval`). The counters themselves
+//! The sequence functions (`nextval`, `setval`, `currval`, `lastval` and `pg_sequence_last_value`). The counters themselves
 //! are kept in [`Sequences`](basalt_shard::sequences::Sequences).
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
@@ -37,6 +37,7 @@ impl CallContext<'_> {
             }
             ("currval", [sequence]) => self.current(sequence),
             ("lastval", []) => self.last(),
+            ("pg_sequence_last_value", [sequence]) => return Some(self.last_taken(sequence)),
             _ => return None,
         };
         Some(number.map(Datum::Int8))
@@ -103,6 +104,16 @@ impl CallContext<'_> {
             _ => Ok(()),
         })?;
         sequences.last_value()
+    }
+
+    /// Implements `pg_sequence_last_value`.
+    fn last_taken(&self, sequence: &Datum) -> SqlResult<Datum> {
+        let id = self.sequence_id(sequence)?;
+        self.with_state(|state| self.sequence(state, id, SequenceOperation::Read))?;
+        let fiber = self.fiber()?;
+        let value =
+            fiber.wait(remote_sequences::last_value(fiber.host, self.statement.context, id))?;
+        Ok(value.map_or(Datum::Null, Datum::Int8))
     }
 
     fn check_may_write(&self, function: &str, sequence: TableId) -> SqlResult<()> {
@@ -279,7 +290,7 @@ impl State {
         let shard = self
             .shard
             .as_ref()
-            .ok_or_else(|| SqlError::internal("no local store is available to this selfment"))?;
+            .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
         let (bucket, _) = row_location(table)?;
         if !shard.ledger.owns(bucket) {
             return Err(SqlError::bucket_not_owned());

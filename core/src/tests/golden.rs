@@ -691,6 +691,16 @@ fn dump_forms_script() {
 }
 
 #[test]
+fn index_options_script() {
+    check("index_options.txt", include_str!("scripts/index_options.txt"));
+}
+
+#[test]
+fn application_functions_script() {
+    check("application_functions.txt", include_str!("scripts/application_functions.txt"));
+}
+
+#[test]
 fn idioms_script() {
     check("idioms.txt", include_str!("scripts/idioms.txt"));
 }

@@ -109,9 +109,9 @@ fn sessions_fetch_the_cached_values_of_a_remote_sequence_at_once() {
         &[(rows, "INSERT 0 9"), ("select 'key ' || lastval()", "key 31")],
     );
 
-    // The cached values never follow a later one, or a change of the sequence.
-    world.expect(at, CONN, &[("select 'key ' || nextval('s')", "key 41")]);
-    expect_keys(&mut world, at, CONN, [42]);
+    // Any statement uses the cached values, until the sequence is changed.
+    world.expect(at, CONN, &[("select 'key ' || nextval('s')", "key 22")]);
+    expect_keys(&mut world, at, CONN, [23]);
     world.expect(at, CONN, &[("select setval('s', 100, false)", "100")]);
     expect_keys(&mut world, at, CONN, [100]);
     world.expect(at, CONN, &[("discard sequences", "DISCARD")]);

@@ -38,6 +38,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         is_constraint: false,
         is_partial: false,
         nulls_not_distinct: false,
+        options: Default::default(),
         include: Vec::new(),
         method: IndexMethod::Tree,
         exclusion: None,

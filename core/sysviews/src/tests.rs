@@ -43,8 +43,12 @@ fn sample() -> RingState {
     orders.columns[1].default = Some("'new'::text".into());
     orders.columns[1].ty = SqlType::Varchar;
     orders.columns[1].typmod = 14;
-    orders.uniques =
-        vec![UniqueRequest { name: None, columns: vec![0, 1], nulls_not_distinct: false }];
+    orders.uniques = vec![UniqueRequest {
+        name: None,
+        columns: vec![0, 1],
+        include: Vec::new(),
+        nulls_not_distinct: false,
+    }];
     run(&mut state, DdlRequest::CreateTable(orders)).unwrap();
     let global = CreateTableRequest {
         distribution: DistributionRequest::Global,
@@ -69,6 +73,7 @@ fn sample() -> RingState {
             }],
             unique: false,
             nulls_not_distinct: false,
+            options: Default::default(),
             predicate: None,
             include: Vec::new(),
             method: IndexMethod::Tree,

@@ -425,6 +425,7 @@ impl TestDb {
                     is_constraint: false,
                     is_partial: false,
                     nulls_not_distinct: false,
+                    options: Default::default(),
                     include: Vec::new(),
                     method: create.method,
                     exclusion: None,
@@ -499,6 +500,7 @@ impl TestDb {
             is_constraint: true,
             is_partial: false,
             nulls_not_distinct: false,
+            options: Default::default(),
             include: Vec::new(),
             method: IndexMethod::Tree,
         };

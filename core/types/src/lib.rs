@@ -58,6 +58,7 @@ pub mod format_settings;
 pub mod function_def;
 pub mod global_index;
 pub mod identifier;
+pub mod index_options;
 pub mod inet;
 pub mod inverted;
 pub mod json;

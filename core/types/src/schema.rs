@@ -13,6 +13,7 @@ use crate::composite::{CompositeDef, CompositeField, CompositeType, ROW_ARRAY_OI
 use crate::exclusion::{Exclusion, ExclusionKind};
 use crate::format_settings::DateOrder;
 use crate::global_index::GlobalIndex;
+use crate::index_options::IndexOptions;
 use crate::inverted::{InvertedColumn, InvertedIndex};
 use crate::memcomparable::KeyOrder;
 use crate::partition::Partitioning;
@@ -302,6 +303,7 @@ pub struct IndexDef {
     /// yields the whole row.
     pub include: Vec<ColumnIndex>,
     pub method: IndexMethod,
+    pub options: IndexOptions,
     /// The exclusion constraint or deferrable key that the index supports. It is then not `unique`.
     pub exclusion: Option<Exclusion>,
 }
@@ -326,6 +328,15 @@ impl IndexDef {
             Some((key.column, InvertedColumn { position, ty, class }))
         });
         typed.collect()
+    }
+
+    /// Returns the name of the access method with which the index was declared.
+    pub fn method_name(&self) -> &'static str {
+        match (self.method, &self.exclusion) {
+            (IndexMethod::Inverted(inverted), _) => inverted.method.name(),
+            (_, Some(exclusion)) if exclusion.kind == ExclusionKind::Gist => "gist",
+            _ => self.options.method.name(),
+        }
     }
 
     /// Returns whether this is a B-tree index, which has one entry for each row.

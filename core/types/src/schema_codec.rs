@@ -117,6 +117,7 @@ wire_struct!(IndexDef {
     is_partial,
     include,
     method,
+    options,
     exclusion
 });
 
@@ -338,6 +339,7 @@ mod tests {
                 is_constraint: true,
                 is_partial: true,
                 nulls_not_distinct: false,
+                options: Default::default(),
                 include: vec![0],
                 method: IndexMethod::Inverted(InvertedIndex::new(
                     &[OperatorClass::Jsonb],

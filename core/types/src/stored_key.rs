@@ -52,6 +52,7 @@ impl TableDef {
             columns: self.primary_key.iter().map(ascending).collect(),
             unique: true,
             nulls_not_distinct: false,
+            options: Default::default(),
             // The table lists the constraint as its primary key.
             is_constraint: false,
             is_partial: false,

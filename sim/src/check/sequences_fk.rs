@@ -1,7 +1,8 @@
 //! Checks sequences and foreign keys.
 //!
 //! `nextval` must never return a value twice, or a value lower than one that was returned before
-//! the call began. With `CACHE`, that order holds only within a client. No child row may ever exist without its parent row.
+//! the call began. With `CACHE`, that order holds only within a client. A sequence's last value is
+//! never below one that was taken earlier. No child row may ever exist without its parent row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,12 @@ pub fn check(history: &History) -> Result<(), String> {
         };
         let client = operation.invocation.client;
         match (operation.invocation.op, rows.as_slice()) {
-            (Op::TakeNumber, [(number, cached)]) => {
+            (Op::TakeNumber, [(number, second)]) => {
+                // An even client adds a cached value, and an odd one may add the last value.
+                let cached = &second.filter(|_| client.is_multiple_of(2));
+                if let Some(last) = second.filter(|last| cached.is_none() && last < number) {
+                    return Err(format!("c{client} took {number}, but the last value is {last}"));
+                }
                 if let Some(value) = *cached
                     && (!given_cached.insert(value) || last_cached.insert(client, value) > *cached)
                 {
@@ -92,6 +98,15 @@ mod tests {
         assert_eq!(run(&[1, 2, 7]), Ok(()));
         assert!(run(&[1, 2, 2]).is_err(), "twice");
         assert!(run(&[1, 7, 2]).is_err(), "decreasing");
+    }
+
+    #[test]
+    fn the_last_value_is_not_below_a_taken_one() {
+        let run = |last| {
+            check(&History::sequential([(3, Op::TakeNumber, Outcome::Ok(vec![(5, Some(last))]))]))
+        };
+        assert_eq!((run(5), run(6)), (Ok(()), Ok(())));
+        assert!(run(4).is_err());
     }
 
     #[test]

@@ -537,6 +537,9 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::TakeNumber if client.is_multiple_of(2) => {
             ("SELECT nextval('numbers'), nextval('cached')", vec![])
         }
+        Op::TakeNumber if client % 4 == 3 => {
+            ("SELECT nextval('numbers'), pg_sequence_last_value('numbers')", vec![])
+        }
         Op::TakeNumber => ("SELECT nextval('numbers')", vec![]),
         Op::Family { change } => foreign_key_statement(change),
         Op::Orphans => (

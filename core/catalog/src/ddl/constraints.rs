@@ -96,6 +96,13 @@ impl Resolver<'_> {
             }
             ConstraintRequest::UsingIndex { name, index, is_primary, deferral } => {
                 let position = index_for_key(&builder.table, index)?;
+                let adopted = &mut builder.table.indexes[position];
+                if *is_primary && !adopted.include.is_empty() {
+                    return Err(SqlError::unsupported("INCLUDE in a primary key"));
+                }
+                if !std::mem::take(&mut adopted.options.parameters).is_empty() {
+                    self.notices.push(parameters_not_recorded(index));
+                }
                 if name != index {
                     self.check_index_name(&builder.table, name)?;
                     let message = format!(
@@ -315,6 +322,15 @@ pub(super) fn disable_unused_expression_columns(table: &mut TableDef) {
     }
 }
 
+/// Returns the notice that the index `name` keeps no storage parameters, because it backs a
+/// constraint, whose definition could not be restored with them.
+pub(super) fn parameters_not_recorded(name: &str) -> SqlError {
+    let message = format!(
+        "storage parameters of index \"{name}\" are not recorded, because it backs a constraint"
+    );
+    SqlError::new(SqlState::SuccessfulCompletion, message)
+}
+
 /// Returns the position in `table.indexes` of the index that `ADD CONSTRAINT … USING INDEX name`
 /// adopts. Fails if the index does not exist or cannot back a primary key or unique constraint.
 fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
@@ -333,10 +349,11 @@ fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
         format!("\"{name}\" is a partial index")
     } else if columns.clone().any(|key| table.columns[usize::from(key.column)].hidden) {
         format!("index \"{name}\" contains expressions")
-    } else if let Some(nth) = columns.position(|key| key.descending || key.nulls_first) {
+    } else if let Some(nth) = columns
+        .position(|key| key.descending || key.nulls_first)
+        .or_else(|| index.options.classes.iter().position(|class| *class != 0))
+    {
         format!("index \"{name}\" column number {} does not have default sorting behavior", nth + 1)
-    } else if !index.include.is_empty() {
-        return Err(SqlError::unsupported("INCLUDE in a key"));
     } else {
         return Ok(position);
     };

@@ -328,7 +328,9 @@ fn translate_index(
 /// Returns whether the index `own` can take the place of `copy`.
 fn is_equivalent(own: &IndexDef, copy: &IndexDef) -> bool {
     let is_constraint = own.is_constraint || copy.is_constraint;
-    *own == IndexDef { id: own.id, name: own.name.clone(), is_constraint, ..copy.clone() }
+    let mut copy = IndexDef { id: own.id, name: own.name.clone(), is_constraint, ..copy.clone() };
+    copy.options.parameters.clone_from(&own.options.parameters);
+    *own == copy
 }
 
 /// Returns whether the index `oid` of `table` is equivalent to the index `from` of its `parent`.

@@ -8,6 +8,7 @@ use basalt_types::SqlType;
 use basalt_types::composite::CompositeField;
 use basalt_types::exclusion::Exclusion;
 use basalt_types::function_def::FunctionDef;
+use basalt_types::index_options::{IndexOptions, IndexParameter};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Deferral, Engine, Identity, IndexMethod, ReferentialAction, ViewDef,
@@ -74,6 +75,12 @@ pub enum DdlRequest {
         schema: String,
         name: String,
         to: String,
+    },
+    /// `ALTER INDEX … SET` or `RESET`, which removes the parameters named in `reset`.
+    SetIndexParameters {
+        index: ObjectName,
+        set: Vec<IndexParameter>,
+        reset: Vec<String>,
     },
     Truncate {
         tables: Vec<ObjectName>,
@@ -327,6 +334,7 @@ pub struct UniqueRequest {
     /// The constraint name. `None` generates a name like `t_a_key`.
     pub name: Option<String>,
     pub columns: Vec<ColumnIndex>,
+    pub include: Vec<ColumnIndex>,
     pub nulls_not_distinct: bool,
 }
 
@@ -600,6 +608,7 @@ pub struct CreateIndexRequest {
     pub predicate: Option<IndexExpression>,
     pub include: Vec<String>,
     pub method: IndexMethod,
+    pub options: IndexOptions,
     /// The constraint that the index supports, if any. `columns` must begin with its equal columns.
     pub exclusion: Option<Exclusion>,
     /// Whether `ONLY` keeps the partitions from getting the index.
@@ -650,6 +659,12 @@ impl Wire for DdlRequest {
                 schema.write(w);
                 name.write(w);
                 to.write(w);
+            }
+            DdlRequest::SetIndexParameters { index, set, reset } => {
+                w.u8(191);
+                index.write(w);
+                set.write(w);
+                reset.write(w);
             }
             DdlRequest::Truncate { tables, restart_identity } => {
                 w.u8(4);
@@ -799,6 +814,11 @@ impl Wire for DdlRequest {
                 schema: Wire::read(r)?,
                 name: Wire::read(r)?,
                 to: Wire::read(r)?,
+            },
+            191 => DdlRequest::SetIndexParameters {
+                index: Wire::read(r)?,
+                set: Wire::read(r)?,
+                reset: Wire::read(r)?,
             },
             4 => DdlRequest::Truncate { tables: Wire::read(r)?, restart_identity: Wire::read(r)? },
             5 => DdlRequest::Drop(Wire::read(r)?),
@@ -1037,7 +1057,7 @@ wire_struct!(CreateTableRequest {
     partition_of,
 });
 wire_struct!(CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks });
-wire_struct!(UniqueRequest { name, columns, nulls_not_distinct });
+wire_struct!(UniqueRequest { name, columns, include, nulls_not_distinct });
 wire_struct!(CheckRequest { name, condition, calls });
 wire_struct!(ColumnSequence { column, name, options });
 wire_struct!(CreateSequenceRequest { schema, name, if_not_exists, owner, options, owned_by });
@@ -1068,6 +1088,7 @@ wire_struct!(CreateIndexRequest {
     predicate,
     include,
     method,
+    options,
     exclusion,
     is_only,
     expected_version,

@@ -14,6 +14,7 @@ use basalt_base::{
     CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId,
 };
 use basalt_expr::{Expr, function};
+use basalt_types::index_options::{IndexOptions, IndexParameter, check_parameters};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod,
@@ -83,6 +84,9 @@ impl Resolver<'_> {
             DdlRequest::AlterTable(request) => self.alter_table(request),
             DdlRequest::CreateIndex(request) => self.create_index(request),
             DdlRequest::RenameIndex { schema, name, to } => self.rename_index(schema, name, to),
+            DdlRequest::SetIndexParameters { index, set, reset } => {
+                self.set_index_parameters(index, set, reset)
+            }
             DdlRequest::Truncate { tables, restart_identity } => {
                 self.truncate(tables, *restart_identity)
             }
@@ -151,6 +155,12 @@ impl Resolver<'_> {
         let primary_key_id = IndexId(self.allocate_oid());
         let primary_key_name = match &request.primary_key_name {
             Some(name) => names.claim(name)?,
+            // A hidden key does not occupy its name.
+            None if request.primary_key.is_empty() => NameAllocator::new(
+                &catalog.tables,
+                &request.schema,
+            )
+            .choose(&request.name, "", "pkey"),
             None => names.choose(&request.name, "", "pkey"),
         };
         if catalog.types.get(&request.schema, &request.name).is_some() {
@@ -330,10 +340,13 @@ impl Resolver<'_> {
     ) -> SqlResult<IndexDef> {
         check_positions(&request.columns, &table.columns)?;
         check_key(&request.columns, &table.columns)?;
+        let listed = [&request.columns[..], &request.include].concat();
+        request.include.chunks(1).try_for_each(|column| check_positions(column, &table.columns))?;
         let name = match &request.name {
             Some(name) => names.claim(name)?,
             None => {
-                names.choose(&table.name, &joined_names(&request.columns, &table.columns), "key")
+                let listed = listed.iter().map(|at| table.columns[usize::from(*at)].name.clone());
+                names.choose(&table.name, &deduplicate_names(listed).join("_"), "key")
             }
         };
         let columns = request
@@ -350,8 +363,9 @@ impl Resolver<'_> {
             nulls_not_distinct: request.nulls_not_distinct,
             is_constraint: true,
             is_partial: false,
-            include: Vec::new(),
+            include: request.include.clone(),
             method: IndexMethod::Tree,
+            options: IndexOptions::default(),
             exclusion: None,
         })
     }
@@ -431,6 +445,7 @@ impl Resolver<'_> {
             is_partial,
             include,
             method: request.method,
+            options: request.options.clone(),
         };
         Ok((index, new))
     }
@@ -449,6 +464,31 @@ impl Resolver<'_> {
         if let Some(found) = table.indexes.iter_mut().find(|i| i.id == index) {
             found.name = to;
         }
+        Ok(Some(SchemaOp::AlterTable(Arc::new(table))))
+    }
+
+    fn set_index_parameters(
+        &mut self,
+        ObjectName { schema, name }: &ObjectName,
+        set: &[IndexParameter],
+        reset: &[String],
+    ) -> SqlResult<Option<SchemaOp>> {
+        let relation = self.catalog.tables.relation(schema, name);
+        let (mut table, id) =
+            self.index(name, relation.ok_or_else(|| undefined_relation(name))?)?;
+        self.check_index_owner(&table, name)?;
+        let index = table.indexes.iter_mut().find(|index| index.id == id);
+        check_parameters(set, index.as_deref().map_or("btree", IndexDef::method_name))?;
+        let Some(index) = index.filter(|index| !index.is_constraint) else {
+            self.notices.extend(
+                (!set.is_empty()).then(|| super::constraints::parameters_not_recorded(name)),
+            );
+            return Ok(None);
+        };
+        let parameters = &mut index.options.parameters;
+        parameters
+            .retain(|old| !reset.contains(&old.name) && set.iter().all(|new| new.name != old.name));
+        parameters.extend_from_slice(set);
         Ok(Some(SchemaOp::AlterTable(Arc::new(table))))
     }
 
@@ -582,12 +622,6 @@ fn index_columns_name(request: &CreateIndexRequest) -> String {
         |at: usize| request.exclusion.as_ref().map_or(at, |of| of.elements[at].position.into());
     let keys = (0..request.columns.len()).map(|at| &request.columns[written(at)].column);
     deduplicate_names(keys.chain(&request.include).cloned()).join("_")
-}
-
-fn joined_names(positions: &[ColumnIndex], columns: &[ColumnDef]) -> String {
-    let names: Vec<&str> =
-        positions.iter().map(|&k| columns[usize::from(k)].name.as_str()).collect();
-    names.join("_")
 }
 
 pub(super) fn check_relation_name(name: &str) -> SqlResult<()> {

@@ -56,6 +56,7 @@ fn index(table: &str, columns: &[&str], unique: bool) -> DdlRequest {
         columns: columns.iter().map(key).collect(),
         unique,
         nulls_not_distinct: false,
+        options: Default::default(),
         predicate: None,
         include: Vec::new(),
         method: IndexMethod::Tree,
@@ -226,6 +227,7 @@ fn generated_names_match_postgresql() {
         name: name.map(str::to_owned),
         columns: vec![0, 1],
         nulls_not_distinct: false,
+        include: Vec::new(),
     };
     let long = "t".repeat(63);
     let request = CreateTableRequest {

@@ -92,6 +92,7 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(16_333, "setval", &[TEXT, INT8], INT8).volatile(),
     Function::catalog(1765, "setval", &[OID, INT8, BOOL], INT8).volatile(),
     Function::catalog(16_334, "setval", &[TEXT, INT8, BOOL], INT8).volatile(),
+    Function::catalog(4032, "pg_sequence_last_value", &[SqlType::Regclass], INT8).volatile(),
     Function::catalog(2559, "lastval", &[], INT8).volatile(),
     Function::catalog(3495, "to_regclass", &[TEXT], REGCLASS),
     Function::catalog(3493, "to_regtype", &[TEXT], REGTYPE),

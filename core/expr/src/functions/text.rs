@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::numeric::out_of_range;
 use basalt_types::{Datum, SqlType};
+use unicode_normalization::UnicodeNormalization;
 
 use super::{bytes, check_length, count, integer, invalid_parameter, text};
 use crate::function::{ANY, Function, row};
@@ -34,6 +35,8 @@ pub(super) static ROWS: &[Function] = &[
     row(2164, "text_pattern_gt", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(text(a, 0)? > text(a, 1)?))),
     row(1258, "textcat", &[TEXT, TEXT], TEXT, |a, _| join(&[text(a, 0)?, text(a, 1)?])),
     row(2011, "byteacat", &[BYTEA, BYTEA], BYTEA, |a, _| join_bytes(bytes(a, 0)?, bytes(a, 1)?)),
+    row(4350, "normalize", &[TEXT, TEXT], TEXT, |a, _| Ok(Datum::text(normalize(a)?))),
+    row(4351, "is_normalized", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(normalize(a)? == text(a, 0)?))),
     row(870, "lower", &[TEXT], TEXT, |a, _| Ok(Datum::text(lower(text(a, 0)?)))),
     row(871, "upper", &[TEXT], TEXT, |a, _| Ok(Datum::text(upper(text(a, 0)?)))),
     row(872, "initcap", &[TEXT], TEXT, |a, _| Ok(Datum::text(initcap(text(a, 0)?)))),
@@ -88,6 +91,24 @@ pub(super) static ROWS: &[Function] = &[
     row(3058, "concat", &[ANY], TEXT, |a, _| concat(a)).non_strict().variadic().stable(),
     row(3059, "concat_ws", &[TEXT, ANY], TEXT, |a, _| concat_ws(a)).non_strict().variadic().stable(),
 ];
+
+/// Returns the first argument in the Unicode normalization form that the second names.
+fn normalize(args: &[Datum]) -> SqlResult<String> {
+    let (input, form) = (text(args, 0)?, text(args, 1)?);
+    let characters: &mut dyn Iterator<Item = char> = match form.to_ascii_uppercase().as_str() {
+        "NFC" => &mut input.nfc(),
+        "NFD" => &mut input.nfd(),
+        "NFKC" => &mut input.nfkc(),
+        "NFKD" => &mut input.nfkd(),
+        _ => return Err(invalid_parameter(format!("invalid normalization form: {form}"))),
+    };
+    let mut normalized = String::with_capacity(input.len());
+    for character in characters {
+        normalized.push(character);
+        check_length(normalized.len())?;
+    }
+    Ok(normalized)
+}
 
 fn join(parts: &[&str]) -> SqlResult<Datum> {
     check_length(parts.iter().map(|p| p.len()).sum())?;

@@ -12,8 +12,8 @@ pub fn is_unsupported(name: &str) -> bool {
 
 /// Returns whether `name` is a function of an `installed` extension that Basalt does not implement.
 pub fn is_unsupported_in(installed: ExtensionSet, name: &str) -> bool {
-    const CIPHERS: [&str; 8] =
-        ["armor", "crypt", "dearmor", "decrypt", "decrypt_iv", "encrypt", "encrypt_iv", "gen_salt"];
+    const CIPHERS: [&str; 6] =
+        ["armor", "dearmor", "decrypt", "decrypt_iv", "encrypt", "encrypt_iv"];
     installed.contains(Extension::Pgcrypto) && (CIPHERS.contains(&name) || name.starts_with("pgp_"))
 }
 

@@ -15,10 +15,12 @@ use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    DropColumnProperty, RoleName, TableAction, as_drop_action, fold, object_name, parse_expression,
+    DropColumnProperty, IndexAction, RoleName, TableAction, as_drop_action, fold, object_name,
+    parse_expression,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
+use basalt_types::index_options::IndexParameter;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
 use basalt_types::trigger::TriggerFiring;
 use basalt_types::{SqlType, quote_identifier, stored_name};
@@ -56,7 +58,10 @@ impl Binder<'_> {
             && let QualifiedName { schema: None, name: to, .. } = object_name(to)?
             && self.is_index(&name)
         {
-            return Ok(Ddl { tag, ..self.alter_index(&name, alter.if_exists, Some(&to))? });
+            return Ok(Ddl {
+                tag,
+                ..self.alter_index(&name, alter.if_exists, &IndexAction::Rename(to))?
+            });
         }
         let table = match self.find_relation(&name) {
             None if alter.if_exists => {
@@ -571,7 +576,7 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         if_exists: bool,
-        rename: Option<&str>,
+        action: &IndexAction,
     ) -> SqlResult<Ddl> {
         let (tag, catalog) = ("ALTER INDEX", self.context.catalog);
         let found = self.existing_index(name, false)?;
@@ -580,7 +585,7 @@ impl Binder<'_> {
         });
         let Some((table, schema, name)) = found else {
             // As in PostgreSQL, either command renames either kind of relation.
-            if let Some(to) = rename
+            if let IndexAction::Rename(to) = action
                 && self.find_relation(name).is_some()
             {
                 let table = self.relation_to_alter(name)?;
@@ -600,11 +605,27 @@ impl Binder<'_> {
             }
             return Err(SqlError::new(SqlState::UndefinedTable, message));
         };
-        let Some(to) = rename.map(str::to_owned) else {
-            return Ok(Ddl::new(
-                tag,
-                DdlRequest::AlterTable(self.alter_request(&table, false, Vec::new())),
-            ));
+        let to = match action {
+            IndexAction::Rename(to) => to.clone(),
+            IndexAction::Parameters(parameters) => {
+                let (mut set, mut reset) = (Vec::new(), Vec::new());
+                for (name, value) in parameters.iter().cloned() {
+                    match value {
+                        Some(value) => set.push(IndexParameter { name, value }),
+                        None => reset.push(name),
+                    }
+                }
+                let index = ObjectName { schema, name };
+                return Ok(Ddl::new(tag, DdlRequest::SetIndexParameters { index, set, reset }));
+            }
+            IndexAction::SetOwner | IndexAction::SetStatistics => {
+                let request = self.alter_request(&table, false, Vec::new());
+                let mut ddl = Ddl::new(tag, DdlRequest::AlterTable(request));
+                if *action == IndexAction::SetOwner {
+                    ddl.notices.push(format!("cannot change owner of index \"{name}\""));
+                }
+                return Ok(ddl);
+            }
         };
         if catalog.index(&schema, &to).is_some() || catalog.relation(&schema, &to).is_some() {
             let message = format!("relation \"{to}\" already exists");

@@ -196,7 +196,9 @@ pub(super) fn set_primary_key(
     if !table.primary_key.is_empty() {
         return Err(multiple_keys(&table.name));
     }
-    reject_include(&key.include)?;
+    if !key.include.is_empty() {
+        return Err(SqlError::unsupported("INCLUDE in a primary key"));
+    }
     let deferral = deferral(key.characteristics.as_ref())?;
     if deferral != Deferral::NotDeferrable {
         let key = Exclusion::key(ExclusionKind::PrimaryKey, deferral, columns.len());
@@ -214,7 +216,7 @@ pub(super) fn multiple_keys(table: &str) -> SqlError {
 }
 
 /// Adds the parsed constraint `unique` to the table being defined, on the already resolved
-/// `columns`. `name` is the constraint's explicit name, if any. Rejects `INCLUDE`.
+/// `columns`. `name` is the constraint's explicit name, if any.
 pub(super) fn add_unique(
     table: &mut CreateTableRequest,
     unique: &ast::UniqueConstraint,
@@ -222,14 +224,16 @@ pub(super) fn add_unique(
     name: Option<String>,
 ) -> SqlResult<()> {
     let deferral = deferral(unique.characteristics.as_ref())?;
-    reject_include(&unique.include)?;
+    let names: Vec<String> = unique.include.iter().map(fold).collect();
+    let include =
+        names.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
     let nulls_not_distinct = unique.nulls_distinct == NullsDistinctOption::NotDistinct;
     if deferral == Deferral::NotDeferrable {
-        table.uniques.push(UniqueRequest { name, columns, nulls_not_distinct });
+        table.uniques.push(UniqueRequest { name, columns, include, nulls_not_distinct });
     } else {
         let key = Exclusion::key(ExclusionKind::Unique, deferral, columns.len());
         let index = deferrable_key(table, name, &columns, key);
-        table.indexes.push(CreateIndexRequest { nulls_not_distinct, ..index });
+        table.indexes.push(CreateIndexRequest { nulls_not_distinct, include: names, ..index });
     }
     Ok(())
 }
@@ -240,9 +244,12 @@ pub(super) fn dedup_unique_constraints(table: &mut CreateTableRequest) {
     let mut retained: Vec<UniqueRequest> = Vec::with_capacity(table.uniques.len());
     for unique in std::mem::take(&mut table.uniques) {
         let same = retained.iter_mut().find(|other| {
-            other.columns == unique.columns && other.nulls_not_distinct == unique.nulls_not_distinct
+            other.columns == unique.columns
+                && other.include == unique.include
+                && other.nulls_not_distinct == unique.nulls_not_distinct
         });
-        let surviving_name = if unique.columns == table.primary_key && !unique.nulls_not_distinct {
+        let is_plain = unique.include.is_empty() && !unique.nulls_not_distinct;
+        let surviving_name = if unique.columns == table.primary_key && is_plain {
             &mut table.primary_key_name
         } else if let Some(other) = same {
             &mut other.name
@@ -257,6 +264,11 @@ pub(super) fn dedup_unique_constraints(table: &mut CreateTableRequest) {
     table.uniques = retained;
 }
 
-fn reject_include(columns: &[ast::Ident]) -> SqlResult<()> {
-    if columns.is_empty() { Ok(()) } else { Err(SqlError::unsupported("INCLUDE")) }
+/// Returns the position of the column `name`, which a key lists in `INCLUDE`.
+fn included_column(table: &CreateTableRequest, name: &str) -> SqlResult<ColumnIndex> {
+    let position = table.columns.iter().position(|column| !column.hidden && column.name == name);
+    position.map(|at| at as ColumnIndex).ok_or_else(|| {
+        let message = format!("column \"{name}\" named in key does not exist");
+        SqlError::new(SqlState::UndefinedColumn, message)
+    })
 }

@@ -146,7 +146,8 @@ fn copy_indexes(
         let nulls_not_distinct = index.nulls_not_distinct;
         if index.is_constraint && index.exclusion.is_none() {
             let columns = index.columns.iter().map(|key| remap(key.column)).collect();
-            table.uniques.push(UniqueRequest { name: None, columns, nulls_not_distinct });
+            let include = index.include.iter().map(|column| remap(*column)).collect();
+            table.uniques.push(UniqueRequest { name: None, columns, include, nulls_not_distinct });
             continue;
         }
         let keys = index.declared_columns();
@@ -169,6 +170,7 @@ fn copy_indexes(
             predicate,
             include: index.include.iter().map(name).collect(),
             method: index.method,
+            options: index.options.clone(),
             exclusion: index.exclusion.clone(),
             is_only: false,
             expected_version: None,

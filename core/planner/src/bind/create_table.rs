@@ -16,6 +16,7 @@ use basalt_parser::{DdlStmt, DistributedClause, fold, object_name, sentinels};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::SqlType;
+use basalt_types::index_options::IndexOptions;
 use basalt_types::inverted::InvertedIndex;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, IndexMethod, TableRef};
 use sqlparser::ast::{
@@ -24,6 +25,7 @@ use sqlparser::ast::{
 
 use super::alter::table_draft;
 use super::constraint::{add_unique, dedup_unique_constraints, set_primary_key};
+use super::index_options;
 use super::scope::Scope;
 use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
@@ -320,7 +322,9 @@ impl Binder<'_> {
 
     fn create_index(&mut self, create: &CreateIndex) -> SqlResult<Ddl> {
         let inverted = self.index_method(create)?;
-        create.with.iter().try_for_each(storage_parameters::check_index_option)?;
+        let tree_method = index_options::tree_method(create)?;
+        let method_name = inverted.map_or(tree_method.name(), |method| method.name());
+        let parameters = index_options::parameters(&create.with, method_name)?;
         let (schema, table) = self.index_table(create)?;
         let name = match &create.name {
             Some(name) => Some(object_name(name)?.name),
@@ -328,7 +332,7 @@ impl Binder<'_> {
         };
         let draft = table_draft(&table);
         let mut columns = Vec::with_capacity(create.columns.len());
-        let mut classes = Vec::new();
+        let (mut classes, mut tree_classes) = (Vec::new(), Vec::new());
         for column in &create.columns {
             let key = &column.column.expr;
             let key = self.without_own_collation(key, &table)?;
@@ -359,7 +363,8 @@ impl Binder<'_> {
                 classes.push(self.inverted_class(method, ty, class.as_ref(), options)?);
             } else {
                 require_orderable(ty)?;
-                class.map_or(Ok(()), |class| check_operator_class(&class.name, ty))?;
+                let name = class.as_ref().map(|class| class.name.as_str());
+                tree_classes.push(index_options::tree_class(tree_method, ty, name)?);
             }
             let descending = is_descending(options)?;
             let nulls_first = options.nulls_first.unwrap_or(descending);
@@ -376,6 +381,9 @@ impl Binder<'_> {
         for column in &create.include {
             self.index_column_type(&table, column)?;
         }
+        if tree_classes.iter().all(|class| *class == 0) {
+            tree_classes.clear();
+        }
         let request = CreateIndexRequest {
             schema,
             table: table.name.clone(),
@@ -391,6 +399,7 @@ impl Binder<'_> {
             method: inverted.map_or(IndexMethod::Tree, |method| {
                 IndexMethod::Inverted(InvertedIndex::new(&classes, method))
             }),
+            options: IndexOptions { method: tree_method, classes: tree_classes, parameters },
             expected_version: uses_column_indexes.then_some(table.version),
         };
         let mut ddl = Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request));
@@ -474,23 +483,6 @@ pub(super) fn already_exists(name: &str, if_not_exists: bool, tag: &'static str)
         return Ok(Ddl::skipped(tag, format!("{message}, skipping")));
     }
     Err(SqlError::new(SqlState::DuplicateTable, message))
-}
-
-/// Checks that a B-tree index supports the operator class `name` for type `ty`. The `*_pattern_ops`
-/// classes are accepted, but the index is sorted by the collation of its column.
-fn check_operator_class(name: &str, ty: SqlType) -> SqlResult<()> {
-    let ty = ty.uncollated();
-    let is_text = matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name);
-    let default = format!("{}_ops", if ty.element().is_some() { "array" } else { ty.info().name });
-    let is_default = name == default || (name == "text_ops" && ty == SqlType::Varchar);
-    if is_default || (is_text && name.ends_with("_pattern_ops")) {
-        return Ok(());
-    }
-    if name.ends_with("_ops") {
-        return Err(SqlError::unsupported(format_args!("operator class \"{name}\" here")));
-    }
-    let message = format!("operator class \"{name}\" does not exist for access method \"btree\"");
-    Err(SqlError::new(SqlState::UndefinedObject, message))
 }
 
 /// Returns `ty` if it can be a B-tree key, and an error if it has no sort order.

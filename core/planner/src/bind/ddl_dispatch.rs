@@ -39,8 +39,8 @@ impl Binder<'_> {
                     TableAlteration::AlterIdentity { column, identity, options },
                 )
             }
-            Definition::AlterIndex { name, if_exists, rename } => {
-                self.alter_index(name, *if_exists, rename.as_deref())
+            Definition::AlterIndex { name, if_exists, action } => {
+                self.alter_index(name, *if_exists, action)
             }
             Definition::CreateView(stmt) if stmt.is_recursive => self.create_recursive_view(stmt),
             Definition::CreateView(stmt) => self.create_view(stmt),

@@ -121,6 +121,7 @@ fn constraint_index(
         columns: Vec::new(),
         unique: false,
         nulls_not_distinct: false,
+        options: Default::default(),
         predicate: None,
         include: Vec::new(),
         method: IndexMethod::Tree,

@@ -111,6 +111,12 @@ impl Binder<'_> {
                 let form = LikeForm { negated: *negated, case_insensitive: true };
                 self.like(expr, pattern, escape_char.as_deref(), form, at)
             }
+            E::IsNormalized { expr, form, negated } => {
+                let form = form.as_ref().map_or("NFC".to_owned(), ToString::to_string);
+                let args = vec![self.expr(expr, at)?, Expr::literal(form.as_str())];
+                let test = self.exprs.call("is_normalized", args)?;
+                Ok(if *negated { Expr::Not(Box::new(test)) } else { test })
+            }
             E::AnyOp { left, compare_op, right, .. } => {
                 self.quantified(left, compare_op, right, false, at)
             }

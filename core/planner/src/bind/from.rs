@@ -485,9 +485,11 @@ impl Binder<'_> {
         if self.in_volatile_call {
             self.volatile_reads.push(relation.id());
         }
+        let lists_sequences =
+            matches!(&relation, Relation::Virtual(of) if of.name == "pg_sequences");
         let (alias, choice) = (name, None);
-        let scan = Scan { relation, alias, conditions, columns, locking, choice };
-        Ok((Logical::Scan(scan), scope))
+        let scan = Logical::Scan(Scan { relation, alias, conditions, columns, locking, choice });
+        Ok((if lists_sequences { self.with_last_values(scan)? } else { scan }, scope))
     }
 
     fn derived(

@@ -3,6 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
+use basalt_expr::deparse::NORMAL_FORMS;
 use basalt_expr::typecheck::{check_sort_collation, check_stored_order, sort_expression};
 use basalt_expr::window::is_window_function;
 use basalt_expr::{CastContext, Expr, SessionUse, function, overload};
@@ -24,10 +25,11 @@ use super::{
 };
 
 /// The name prefixes of the built-in functions that wait for another session or a timer.
-const WAITING_FUNCTIONS: [&str; 9] = [
+const WAITING_FUNCTIONS: [&str; 10] = [
     "basalt_replicate",
     "pg_advisory_",
     "pg_blocking_pids",
+    "pg_sequence_last_value",
     "pg_cancel_backend",
     "pg_current_wal_",
     "pg_sleep",
@@ -203,6 +205,14 @@ impl Binder<'_> {
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
         for arg in &arguments.exprs {
+            if let ("normalize", [_], ast::Expr::Identifier(word)) =
+                (&*name.name, &args[..], &**arg)
+                && let Some(form) =
+                    NORMAL_FORMS.iter().find(|form| form.eq_ignore_ascii_case(&word.value))
+            {
+                args.push(Expr::literal(*form));
+                continue;
+            }
             let marks = at.marks.len();
             args.push(match name.name == "coalesce" && !args.is_empty() {
                 true => self.branch(arg, at)?,
@@ -359,6 +369,10 @@ impl Binder<'_> {
             ("nullif", 2) => {
                 let right = args.remove(1);
                 self.exprs.null_if(args.remove(0), right)
+            }
+            ("normalize" | "is_normalized", 1) => {
+                args.push(Expr::literal("NFC"));
+                self.exprs.call(name, args)
             }
             ("current_timestamp", 0) => self.exprs.call("now", args),
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", 1) => {

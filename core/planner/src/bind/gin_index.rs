@@ -10,8 +10,9 @@ use sqlparser::ast::{CreateIndex, IndexType, OrderByOptions};
 
 use super::Binder;
 
-fn lacks<T>(method: InvertedMethod, feature: &str) -> SqlResult<T> {
-    let message = format!("access method \"{}\" does not support {feature}", method.name());
+/// Fails with 0A000 because the access method called `method` does not support `feature`.
+pub(super) fn lacks<T>(method: &str, feature: &str) -> SqlResult<T> {
+    let message = format!("access method \"{method}\" does not support {feature}");
     Err(SqlError::new(SqlState::FeatureNotSupported, message))
 }
 
@@ -21,7 +22,12 @@ fn no_default_class(method: InvertedMethod, ty: SqlType) -> SqlError {
     if method == InvertedMethod::Gist && (ty.subtype().is_some() || ty == SqlType::Point) {
         return SqlError::unsupported(format_args!("a GiST index on type {name}"));
     }
-    let method = method.name();
+    missing_default_class(method.name(), ty)
+}
+
+/// Returns the 42704 error for a type without a default operator class for the method called `method`.
+pub(super) fn missing_default_class(method: &str, ty: SqlType) -> SqlError {
+    let name = ty.info().sql_name;
     let message =
         format!("data type {name} has no default operator class for access method \"{method}\"");
     SqlError::new(SqlState::UndefinedObject, message).with_hint(
@@ -54,10 +60,10 @@ impl Binder<'_> {
             Some(other) => return Err(SqlError::unsupported(format_args!("index method {other}"))),
         };
         if create.unique {
-            return lacks(method, "unique indexes");
+            return lacks(method.name(), "unique indexes");
         }
         if method != InvertedMethod::Gist && !create.include.is_empty() {
-            return lacks(method, "included columns");
+            return lacks(method.name(), "included columns");
         }
         Ok(Some(method))
     }
@@ -76,10 +82,10 @@ impl Binder<'_> {
         options: &OrderByOptions,
     ) -> SqlResult<OperatorClass> {
         if options.sort.is_some() {
-            return lacks(method, "ASC/DESC options");
+            return lacks(method.name(), "ASC/DESC options");
         }
         if options.nulls_first.is_some() {
-            return lacks(method, "NULLS FIRST/LAST options");
+            return lacks(method.name(), "NULLS FIRST/LAST options");
         }
         let mut classes = OperatorClass::ALL.into_iter().filter(|class| {
             let is_visible = |extension| match name {

@@ -46,6 +46,7 @@ mod function;
 mod gin_index;
 mod grant;
 mod group_by;
+mod index_options;
 mod insert;
 mod locking;
 mod merge;

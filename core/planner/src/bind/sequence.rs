@@ -6,11 +6,11 @@ use basalt_catalog::ddl::{
     AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, CreateTableRequest, DdlRequest,
     ObjectName, OwnedBy, TableAlteration,
 };
-use basalt_expr::Expr;
+use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{ColumnName, SequenceChange, SequenceStmt, parse_name};
-use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
+use basalt_plan::{Ddl, Logical};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, RelationKind, TableRef};
 use basalt_types::sequence::SequenceOptions;
 use basalt_types::{Datum, SqlType};
@@ -22,6 +22,19 @@ use super::{Binder, type_names};
 pub(super) const FUNCTIONS: [&str; 4] = ["nextval", "nextval_internal", "setval", "currval"];
 
 impl Binder<'_> {
+    /// Returns the rows of `pg_sequences` from its `scan`, whose last column holds a sequence's OID
+    /// in place of its last value.
+    pub(super) fn with_last_values(&mut self, scan: Logical) -> SqlResult<Logical> {
+        const FUNCTION: &str = "pg_sequence_last_value";
+        let columns = scan.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty));
+        let mut exprs: Vec<Expr> = columns.collect();
+        let oid = exprs.pop().expect("pg_sequences has columns");
+        let oid = self.exprs.coerce(oid, SqlType::Oid, -1, CastContext::Explicit)?;
+        self.record_call_effects(FUNCTION);
+        exprs.push(self.exprs.call(FUNCTION, vec![oid])?);
+        Ok(Logical::Project { input: Box::new(scan), exprs })
+    }
+
     pub(super) fn create_sequence(
         &mut self,
         name: &QualifiedName,

@@ -12,9 +12,9 @@
 //! is rejected, so that a misspelled parameter cannot silently select the default distribution.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::{DistributedClause, fold, parse_names};
+use basalt_parser::{DistributedClause, fold, parameter_text, parse_names};
 use basalt_types::{Datum, SqlType, text_format};
-use sqlparser::ast::{CreateTableOptions, Expr, Ident, SqlOption};
+use sqlparser::ast::{CreateTableOptions, Ident, SqlOption};
 
 const HEAP_PARAMETERS: [&str; 6] = [
     "fillfactor",
@@ -42,7 +42,7 @@ pub(super) fn distribution(options: &CreateTableOptions) -> SqlResult<Option<Dis
             "tier" => &mut tier,
             _ => continue,
         };
-        if slot.replace(value_text(value)).is_some() {
+        if slot.replace(parameter_text(value)).is_some() {
             return Err(invalid(format!("parameter \"{name}\" specified more than once")));
         }
     }
@@ -84,27 +84,10 @@ pub(super) fn check_heap_parameter(name: &str) -> SqlResult<()> {
     )))
 }
 
-/// Fails with 22023 unless `option`, from `CREATE INDEX … WITH`, sets a known parameter.
-pub(super) fn check_index_option(option: &Expr) -> SqlResult<()> {
-    let name = if let Expr::BinaryOp { left, .. } = option { left } else { option };
-    basalt_parser::check_index_parameter(value_text(name))
-}
-
 fn is_heap_parameter(name: &str) -> bool {
     HEAP_PARAMETERS.contains(&name)
         || name.starts_with("autovacuum_")
         || name.starts_with("vacuum_")
-}
-
-/// Returns a parameter's value as text. As in PostgreSQL, a bare word is the same as a string.
-fn value_text(value: &Expr) -> String {
-    match value {
-        Expr::Identifier(ident) => fold(ident),
-        Expr::Value(literal) => {
-            literal.value.clone().into_string().unwrap_or_else(|| literal.to_string())
-        }
-        other => other.to_string(),
-    }
 }
 
 fn parse_globally(text: &str) -> SqlResult<bool> {

@@ -7,6 +7,7 @@ use basalt_cluster::ring::RingState;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::function::Body;
 use basalt_expr::{Expr, user_function};
+use basalt_types::index_options::IndexParameter;
 use basalt_types::quote_identifier;
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, ReferentialAction, TableDef,
@@ -77,11 +78,12 @@ pub(super) fn create_index(table: &TableDef, index: &IndexInfo<'_>, style: Depar
     let unique = if index.unique { "UNIQUE " } else { "" };
     let keys = index.columns.iter().enumerate().map(|(at, key)| {
         let ty = table.columns[usize::from(key.column)].ty;
-        let class = super::operator_classes::explicit_class(ty, index.method, at);
-        index_key(table, key, style) + &class.map_or(String::new(), |name| format!(" {name}"))
+        let class = super::operator_classes::explicit_class(ty, index, at);
+        let class = class.map_or(String::new(), |name| format!(" {name}"));
+        index_deparse::deparse_key(table, key.column, style) + &class + sort_order(key)
     });
     let keys: Vec<String> = keys.collect();
-    let method = index.method_name();
+    let method = index.method_name;
     let only = if table.is_partitioned() { "ONLY " } else { "" };
     let mut text = format!(
         "CREATE {unique}INDEX {} ON {only}{}.{} USING {method} ({})",
@@ -90,12 +92,12 @@ pub(super) fn create_index(table: &TableDef, index: &IndexInfo<'_>, style: Depar
         quote_identifier(&table.name),
         keys.join(", ")
     );
-    if !index.include.is_empty() {
-        let columns =
-            index.include.iter().map(|column| index_deparse::deparse_key(table, *column, style));
-        text += &format!(" INCLUDE ({})", columns.collect::<Vec<_>>().join(", "));
-    }
+    text += &include_clause(table, index, style);
     text += nulls_clause(index);
+    if !index.options.parameters.is_empty() {
+        let parameters: Vec<String> = index.options.parameters.iter().map(parameter).collect();
+        text += &format!(" WITH ({})", parameters.join(", "));
+    }
     if let Some(predicate) = index.predicate {
         let predicate =
             index_deparse::deparse_generation_expr(table, predicate, style).unwrap_or_default();
@@ -108,14 +110,29 @@ fn nulls_clause(index: &IndexInfo<'_>) -> &'static str {
     if index.nulls_not_distinct { " NULLS NOT DISTINCT" } else { "" }
 }
 
-fn index_key(table: &TableDef, key: &IndexColumn, style: DeparseStyle) -> String {
-    let order = match (key.descending, key.nulls_first) {
+fn sort_order(key: &IndexColumn) -> &'static str {
+    match (key.descending, key.nulls_first) {
         (false, false) => "",
         (false, true) => " NULLS FIRST",
         (true, true) => " DESC",
         (true, false) => " DESC NULLS LAST",
-    };
-    index_deparse::deparse_key(table, key.column, style) + order
+    }
+}
+
+/// Returns the `INCLUDE` clause of `index` with a leading space, or nothing.
+fn include_clause(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) -> String {
+    let columns =
+        index.include.iter().map(|column| index_deparse::deparse_key(table, *column, style));
+    let columns: Vec<String> = columns.collect();
+    if columns.is_empty() { String::new() } else { format!(" INCLUDE ({})", columns.join(", ")) }
+}
+
+/// Formats a storage parameter as in `WITH (…)`.
+fn parameter(IndexParameter { name, value }: &IndexParameter) -> String {
+    match quote_identifier(value) == *value {
+        true => format!("{name}={value}"),
+        false => format!("{name}='{}'", value.replace('\'', "''")),
+    }
 }
 
 /// Formats the foreign key `key` of `table` as SQL, such as
@@ -217,7 +234,8 @@ fn key_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) 
         .iter()
         .map(|key| quote_identifier(&table.columns[usize::from(key.column)].name))
         .collect();
-    format!("{kind}{} ({}){deferrable}", nulls_clause(index), columns.join(", "))
+    let include = include_clause(table, index, style);
+    format!("{kind}{} ({}){include}{deferrable}", nulls_clause(index), columns.join(", "))
 }
 
 /// Formats the `EXCLUDE` constraint that `index` supports, without its deferral.
@@ -229,12 +247,9 @@ fn exclusion_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseS
         .iter()
         .zip(operators)
         .map(|(key, of)| format!("{} WITH {}", name(key.column), of.operator));
-    let method = index.method_name();
+    let method = index.method_name;
     let mut text = format!("EXCLUDE USING {method} ({})", elements.collect::<Vec<_>>().join(", "));
-    if !index.include.is_empty() {
-        let columns: Vec<String> = index.include.iter().map(|column| name(*column)).collect();
-        text += &format!(" INCLUDE ({})", columns.join(", "));
-    }
+    text += &include_clause(table, index, style);
     let predicate =
         index.predicate.and_then(|at| index_deparse::deparse_generation_expr(table, at, style));
     text.extend(predicate.map(|predicate| format!(" WHERE ({predicate})")));

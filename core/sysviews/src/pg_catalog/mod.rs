@@ -60,8 +60,9 @@ use basalt_base::UserId;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::namespaces::{INFORMATION_SCHEMA, PG_CATALOG};
 use basalt_catalog::roles::ADMIN;
-use basalt_types::exclusion::{Exclusion, ExclusionKind};
+use basalt_types::exclusion::Exclusion;
 use basalt_types::extension::Extension;
+use basalt_types::index_options::{IndexOptions, TreeMethod};
 use basalt_types::inverted::InvertedMethod;
 use basalt_types::schema::{ColumnIndex, Deferral, IndexColumn, IndexMethod, TableDef};
 use basalt_types::{Datum, SqlType};
@@ -77,7 +78,6 @@ pub const INFORMATION_SCHEMA_OID: u32 = 13_000;
 const HEAP: u32 = 2;
 /// The OID of the access method of cold tables, from the range that PostgreSQL leaves unassigned.
 const VINYL: u32 = 9_000;
-const BTREE: u32 = 403;
 
 /// Returns all virtual tables in `pg_catalog` and `information_schema`, except the `_pico_*`
 /// tables.
@@ -158,7 +158,14 @@ pub struct IndexInfo<'a> {
     pub predicate: Option<ColumnIndex>,
     pub include: &'a [ColumnIndex],
     pub method: IndexMethod,
+    /// The name of the declared access method.
+    pub method_name: &'static str,
+    pub options: &'a IndexOptions,
 }
+
+/// The options of a primary key's index.
+static NO_OPTIONS: IndexOptions =
+    IndexOptions { method: TreeMethod::Btree, classes: Vec::new(), parameters: Vec::new() };
 
 /// Returns the OID of a table's access method.
 fn table_access_method(table: &basalt_types::schema::TableDef) -> u32 {
@@ -193,6 +200,8 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
             predicate: None,
             include: &[],
             method: IndexMethod::Tree,
+            method_name: TreeMethod::Btree.name(),
+            options: &NO_OPTIONS,
         });
     }
     result.extend(table.declared_indexes().iter().map(|i| IndexInfo {
@@ -208,6 +217,8 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
         predicate: i.predicate(),
         include: &i.include,
         method: i.method,
+        method_name: i.method_name(),
+        options: &i.options,
     }));
     result
 }
@@ -239,17 +250,9 @@ fn is_by_value(ty: SqlType) -> bool {
 }
 
 impl IndexInfo<'_> {
-    /// Returns the access method with which the index was declared, or `None` for a B-tree.
-    fn declared_method(&self) -> Option<InvertedMethod> {
-        match self.method {
-            IndexMethod::Inverted(inverted) => Some(inverted.method),
-            IndexMethod::Tree => {
-                (self.exclusion?.kind == ExclusionKind::Gist).then_some(InvertedMethod::Gist)
-            }
-        }
-    }
-
-    fn method_name(&self) -> &'static str {
-        self.declared_method().map_or("btree", InvertedMethod::name)
+    /// Returns the OID of the declared access method.
+    fn method_oid(&self) -> u32 {
+        let inverted = InvertedMethod::ALL.into_iter().find(|of| of.name() == self.method_name);
+        inverted.map_or(self.options.method.oid(), inverted_method_oid)
     }
 }

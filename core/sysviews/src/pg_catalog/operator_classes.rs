@@ -4,11 +4,12 @@
 use basalt_catalog::roles::ADMIN;
 use basalt_types::SqlType::{Bool, Name, Oid};
 use basalt_types::extension::Extension;
+use basalt_types::index_options::{TREE_CLASSES, TreeClass};
 use basalt_types::inverted::{InvertedMethod, OperatorClass};
 use basalt_types::schema::IndexMethod;
 use basalt_types::{Datum, SqlType, stored_name};
 
-use super::{BTREE, extensions, inverted_method_oid, table};
+use super::{IndexInfo, extensions, inverted_method_oid, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, text};
 
 pub(super) static TABLE: VirtualTable = table(
@@ -27,38 +28,6 @@ pub(super) static TABLE: VirtualTable = table(
     ],
     rows,
 );
-
-const ANY_ARRAY: u32 = 2277;
-
-/// The B-tree operator classes, as (OID, name, family OID, input type OID).
-static BTREE_CLASSES: &[(u32, &str, u32, u32)] = &[
-    (10_003, "bool_ops", 424, 16),
-    (10_006, "bytea_ops", 428, 17),
-    (10_007, "char_ops", 429, 18),
-    (10_028, "name_ops", 1_994, 19),
-    (3_124, "int8_ops", 1_976, 20),
-    (1_979, "int2_ops", 1_976, 21),
-    (1_978, "int4_ops", 1_976, 23),
-    (3_126, "text_ops", 1_994, 25),
-    (1_981, "oid_ops", 1_989, 26),
-    (10_032, "oidvector_ops", 1_991, 30),
-    (10_012, "float4_ops", 1_970, 700),
-    (3_123, "float8_ops", 1_970, 701),
-    (10_004, "bpchar_ops", 426, 1_042),
-    (3_122, "date_ops", 434, 1_082),
-    (10_038, "time_ops", 1_996, 1_083),
-    (3_128, "timestamp_ops", 434, 1_114),
-    (3_127, "timestamptz_ops", 434, 1_184),
-    (10_022, "interval_ops", 1_982, 1_186),
-    (10_041, "timetz_ops", 2_000, 1_266),
-    (3_125, "numeric_ops", 1_988, 1_700),
-    (10_000, "array_ops", 397, ANY_ARRAY),
-    (10_065, "uuid_ops", 2_968, 2_950),
-    (10_088, "jsonb_ops", 4_033, 3_802),
-    (10_071, "tsvector_ops", 3_626, 3_614),
-    (10_074, "tsquery_ops", 3_683, 3_615),
-    (11_090, "citext_ops", 11_090, 11_000),
-];
 
 /// The types that have a class of their own in `btree_gin`, `btree_gist` and `bloom`.
 fn scalar_types() -> impl Iterator<Item = SqlType> {
@@ -120,9 +89,9 @@ impl InvertedClass {
 
 /// Returns the OIDs of the operator classes that belong to extensions.
 pub(super) fn of_extensions() -> impl Iterator<Item = u32> {
-    BTREE_CLASSES
+    TREE_CLASSES
         .iter()
-        .map(|class| class.0)
+        .map(|class| class.oid)
         .chain(InvertedClass::all().map(InvertedClass::oid))
         .filter(|oid| Extension::of_oid(*oid).is_some())
 }
@@ -136,7 +105,7 @@ pub(super) fn inverted_name(oid: u32) -> Option<String> {
 pub(super) fn name_and_method(oid: u32) -> Option<(String, &'static str)> {
     match InvertedClass::all().find(|class| class.oid() == oid) {
         Some(class) => Some((class.name(), class.method.name())),
-        None => BTREE_CLASSES.iter().find(|of| of.0 == oid).map(|of| (of.1.to_owned(), "btree")),
+        None => TreeClass::by_oid(oid).map(|class| (class.name.to_owned(), class.method.name())),
     }
 }
 
@@ -146,26 +115,26 @@ fn inverted_class(ty: SqlType, method: IndexMethod, at: usize) -> Option<Inverte
 }
 
 /// Returns the stored name of the operator class that [`operator_class`] finds, unless it is a default.
-pub(super) fn explicit_class(ty: SqlType, method: IndexMethod, at: usize) -> Option<String> {
-    let found = inverted_class(ty, method, at).filter(|of| !of.class.is_default())?;
+pub(super) fn explicit_class(ty: SqlType, index: &IndexInfo<'_>, at: usize) -> Option<String> {
+    if index.method == IndexMethod::Tree {
+        let default = TreeClass::default_for(index.options.method, ty);
+        let class = index.options.class(at, ty).filter(|class| Some(*class) != default);
+        return class.map(|class| class.name.to_owned());
+    }
+    let found = inverted_class(ty, index.method, at).filter(|of| !of.class.is_default())?;
     Some(match Extension::of_oid(found.oid()) {
         Some(_) => stored_name::reference(found.oid(), &found.name()),
         None => found.name(),
     })
 }
 
-/// Returns the OID of the operator class for the key column at position `at`, which has type `ty`, in an
-/// index of this method. Returns 0 if there is none.
-pub(super) fn operator_class(ty: SqlType, method: IndexMethod, at: usize) -> u32 {
-    if let Some(class) = inverted_class(ty, method, at) {
-        return class.oid();
+/// Returns the OID of the operator class for the key column of `index` at position `at`, which has
+/// type `ty`. Returns 0 if there is none.
+pub(super) fn operator_class(ty: SqlType, index: &IndexInfo<'_>, at: usize) -> u32 {
+    match inverted_class(ty, index.method, at) {
+        Some(class) => class.oid(),
+        None => index.options.class(at, ty).map_or(0, |class| class.oid),
     }
-    let ty = match ty.uncollated() {
-        SqlType::Varchar => SqlType::Text.info().oid,
-        array if array.element().is_some() && !array.is_vector() => ANY_ARRAY,
-        ty => ty.info().oid,
-    };
-    BTREE_CLASSES.iter().find(|(_, _, _, input_type)| *input_type == ty).map_or(0, |(oid, ..)| *oid)
 }
 
 fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -176,7 +145,9 @@ fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.extend([Datum::Bool(is_default), Datum::Oid(0)]);
         Some(row)
     };
-    let trees = BTREE_CLASSES.iter().map(|of| row([of.0, BTREE, of.2, of.3], of.1, true));
+    let trees = TREE_CLASSES
+        .iter()
+        .map(|of| row([of.oid, of.method.oid(), of.family, of.input], of.name, of.is_default));
     // Each class of inverted indexes is a family of its own.
     let inverted = InvertedClass::all().map(|of| {
         let method = inverted_method_oid(of.method);

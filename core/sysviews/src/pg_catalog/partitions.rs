@@ -5,10 +5,10 @@ use basalt_catalog::index_deparse::{deparse_generation_expr, deparse_key};
 use basalt_expr::deparse::DeparseStyle;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Char, Int2, Int2Vector, Int4, Oid, OidVector, Text};
+use basalt_types::index_options::{TreeClass, TreeMethod};
 use basalt_types::partition::PartitionStrategy;
-use basalt_types::schema::{IndexMethod, TableDef};
+use basalt_types::schema::TableDef;
 
-use super::operator_classes::operator_class;
 use super::{table, visible_indexes};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
 
@@ -77,7 +77,9 @@ fn partitioned_table(table: &TableDef) -> Option<Vec<Datum>> {
         small(key.columns.len()),
         Datum::Oid(place.default_position().map_or(0, |at| place.partitions[at].table.0)),
         array(key.columns.iter().map(number)),
-        array(types.iter().map(|ty| Datum::Oid(operator_class(*ty, IndexMethod::Tree, 0)))),
+        array(types.iter().map(|ty| {
+            Datum::Oid(TreeClass::default_for(TreeMethod::Btree, *ty).map_or(0, |class| class.oid))
+        })),
         array(types.iter().map(|ty| Datum::Oid(ty.collation_oid()))),
         if exprs.is_empty() { Datum::Null } else { text(exprs.join(", ")) },
     ])

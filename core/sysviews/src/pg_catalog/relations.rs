@@ -24,8 +24,8 @@ use super::deparse::{create_index, view_definition};
 use super::functions::stored_text::default_display;
 use super::operator_classes::operator_class;
 use super::{
-    HEAP, IndexInfo, alignment, constraints, inverted_method_oid, is_by_value, schema_oid, storage,
-    table, visible_indexes,
+    HEAP, IndexInfo, alignment, constraints, is_by_value, schema_oid, storage, table,
+    visible_indexes,
 };
 use crate::virtual_table::{
     VirtualTable, VirtualTableContext, all, array, int, letter, small, system_relations, text,
@@ -315,7 +315,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 name: index.name,
                 schema,
                 owner,
-                access_method: index.declared_method().map_or(super::BTREE, inverted_method_oid),
+                access_method: index.method_oid(),
                 kind: if table.is_partitioned() { 'I' } else { 'i' },
                 columns: index.columns.len() + index.include.len(),
                 checks: 0,
@@ -325,7 +325,10 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 replica_identity: 'n',
                 persistence,
                 acl: Datum::Null,
-                options: Datum::Null,
+                options: match &index.options.parameters[..] {
+                    [] => Datum::Null,
+                    set => array(set.iter().map(|of| text(format!("{}={}", of.name, of.value)))),
+                },
                 table: None,
                 is_partition: table.partitioning.source_of(index.oid).is_some(),
                 bound: None,
@@ -742,9 +745,11 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 Datum::Bool(table.replica_identity == ReplicaIdentity::Index(IndexId(index.oid))),
                 array(columns.map(number)),
                 array(collations),
-                array(index.columns.iter().enumerate().map(|(at, key)| {
-                    Datum::Oid(operator_class(key_type(key.column), index.method, at))
-                })),
+                array(
+                    index.columns.iter().enumerate().map(|(at, key)| {
+                        Datum::Oid(operator_class(key_type(key.column), &index, at))
+                    }),
+                ),
                 array(options),
                 text_or_null(expressions),
                 text_or_null(predicate),

@@ -1,8 +1,10 @@
 //! The system catalogs for sequences and dependencies: `pg_sequence`, `pg_sequences`, `pg_rewrite`
 //! and `pg_depend`.
 
+use basalt_catalog::catalog::Access;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Char, Int4, Int8, Name, Oid, Text};
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableDef;
 
 use super::relations::rule_oid;
@@ -93,12 +95,15 @@ fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-/// Returns the rows of `pg_sequences`. `last_value` is NULL because only the leader of the
-/// sequence's shard knows it; use `SELECT last_value FROM s` instead.
+/// Returns the rows of `pg_sequences`. Only the sequence's leader knows `last_value`, so that column
+/// holds the sequence's OID, to which the binder applies `pg_sequence_last_value`. It is NULL if the
+/// user may not read the sequence.
 fn sequence_view(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let mut rows = Vec::new();
     for (relation, s) in user_sequences(view) {
+        let read = Access::Relation(relation, Privileges::USAGE | Privileges::SELECT);
+        let is_readable = view.ring.catalog.check(view.user, read).is_ok();
         rows.push(vec![
             text(relation.schema.as_str()),
             text(relation.name.as_str()),
@@ -110,7 +115,7 @@ fn sequence_view(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Int8(s.increment),
             Datum::Bool(s.cycle),
             Datum::Int8(s.cache),
-            Datum::Null,
+            if is_readable { Datum::Int8(relation.id.0.into()) } else { Datum::Null },
         ]);
     }
     rows

@@ -11,6 +11,7 @@ use basalt_types::SqlType::{
     Bool, Char, Int4, Int4Array, Interval, Name, Oid, Text, TextArray, TimestampTz,
 };
 use basalt_types::datetime::zone::{self, TimeZone};
+use basalt_types::index_options::TreeMethod;
 use basalt_types::inverted::InvertedMethod;
 use basalt_types::privilege::RoleAttribute::{
     self, BypassRls, CreateDb, CreateRole, Inherit, Login, Replication, Superuser,
@@ -19,7 +20,7 @@ use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;
 use super::types_and_functions::PLPGSQL;
-use super::{BTREE, HEAP, SchemaInfo, schemas, table};
+use super::{HEAP, SchemaInfo, schemas, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, text, text_or_null};
 
 /// PostgreSQL's encoding ID for UTF8.
@@ -259,7 +260,8 @@ fn tablespaces(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 fn access_methods(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row =
         |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), Datum::Oid(0), letter(kind)];
-    let mut rows = vec![row(HEAP, "heap", 't'), row(BTREE, "btree", 'i')];
+    let mut rows = vec![row(HEAP, "heap", 't')];
+    rows.extend(TreeMethod::ALL.map(|method| row(method.oid(), method.name(), 'i')));
     for method in [InvertedMethod::Gist, InvertedMethod::Gin, InvertedMethod::Bloom] {
         let oid = super::inverted_method_oid(method);
         if super::extensions::schema_of(&view.ring.catalog, oid).is_some() {

@@ -1,7 +1,9 @@
-//! The hash functions and the random generators of `pgcrypto`.
+//! The hash functions, bcrypt password hashes and the random generators of `pgcrypto`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
+use base64::Engine;
+use base64::engine::{GeneralPurpose, general_purpose};
 use sha2::Digest;
 
 use crate::context::EvalContext;
@@ -13,6 +15,17 @@ const TEXT: SqlType = SqlType::Text;
 const BYTEA: SqlType = SqlType::Bytea;
 /// The most bytes that one call of `gen_random_bytes` returns.
 const RANDOM_BYTES_MAX: i64 = 1_024;
+/// The prefix of a bcrypt salt or hash. It is followed by a two-digit cost, `$` and the salt.
+const BCRYPT_PREFIX: &str = "$2a$";
+const BCRYPT_DEFAULT_COST: i64 = 6;
+const BCRYPT_COSTS: std::ops::RangeInclusive<i64> = 4..=31;
+/// The steps to charge for each of the 2^cost rounds of bcrypt. The default budget allows a cost of 12.
+const BCRYPT_ROUND_STEPS: u64 = 25_000;
+/// The encoding of bcrypt's salts and hashes. The last character of a salt has four unused bits.
+const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::BCRYPT,
+    general_purpose::NO_PAD.with_decode_allow_trailing_bits(true),
+);
 
 #[rustfmt::skip]
 pub static ROWS: &[Function] = &[
@@ -21,6 +34,9 @@ pub static ROWS: &[Function] = &[
     row(11_302, "hmac", &[TEXT, TEXT, TEXT], BYTEA, |a, _| hmac(a)),
     row(11_303, "hmac", &[BYTEA, BYTEA, TEXT], BYTEA, |a, _| hmac(a)),
     row(11_304, "gen_random_bytes", &[SqlType::Int4], BYTEA, generate).volatile(),
+    row(11_305, "crypt", &[TEXT, TEXT], TEXT, crypt),
+    row(11_306, "gen_salt", &[TEXT], TEXT, generate_salt).volatile(),
+    row(11_307, "gen_salt", &[TEXT, SqlType::Int4], TEXT, generate_salt).volatile(),
 ];
 
 /// A hash algorithm.
@@ -81,4 +97,52 @@ fn generate(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let mut bytes = vec![0; count as usize];
     random_bytes(&mut bytes, context)?;
     Ok(Datum::Bytea(bytes.into()))
+}
+
+/// Hashes a password with the cost and salt at the start of a bcrypt salt or hash. Only the first 72
+/// bytes of the password count.
+fn crypt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let Some(setting) = text(args, 1)?.strip_prefix(BCRYPT_PREFIX) else {
+        return Err(SqlError::unsupported("crypt() with an algorithm other than bf"));
+    };
+    let (cost, salt) =
+        parse_bcrypt(setting).ok_or_else(|| invalid_parameter("invalid salt".to_owned()))?;
+    context.budget.charge(BCRYPT_ROUND_STEPS << cost)?;
+    let password: Vec<u8> = text(args, 0)?.bytes().chain([0]).take(72).collect();
+    let hash = BCRYPT_BASE64.encode(&bcrypt::bcrypt(cost, salt, &password)[..23]);
+    Ok(Datum::text(format_bcrypt_salt(cost.into(), salt) + &hash))
+}
+
+/// Returns the cost and the salt that follow [`BCRYPT_PREFIX`], or `None` if they are malformed.
+fn parse_bcrypt(setting: &str) -> Option<(u32, [u8; 16])> {
+    let (cost, rest) = setting.split_once('$')?;
+    let is_number = cost.len() == 2 && cost.bytes().all(|byte| byte.is_ascii_digit());
+    let cost = cost
+        .parse()
+        .ok()
+        .filter(|cost: &u32| is_number && BCRYPT_COSTS.contains(&(*cost).into()))?;
+    Some((cost, BCRYPT_BASE64.decode(rest.get(..22)?).ok()?.try_into().ok()?))
+}
+
+fn format_bcrypt_salt(cost: i64, salt: [u8; 16]) -> String {
+    format!("{BCRYPT_PREFIX}{cost:02}${}", BCRYPT_BASE64.encode(salt))
+}
+
+fn generate_salt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    match text(args, 0)?.to_ascii_lowercase().as_str() {
+        "bf" => {}
+        name @ ("des" | "xdes" | "md5") => {
+            return Err(SqlError::unsupported(format_args!("salt algorithm \"{name}\""))
+                .with_hint("Use bf."));
+        }
+        _ => return Err(invalid_parameter("gen_salt: Unknown salt algorithm".to_owned())),
+    }
+    let cost = match if args.len() > 1 { integer(args, 1)? } else { 0 } {
+        0 => BCRYPT_DEFAULT_COST,
+        cost if BCRYPT_COSTS.contains(&cost) => cost,
+        _ => return Err(invalid_parameter("gen_salt: Incorrect number of rounds".to_owned())),
+    };
+    let mut salt = [0; 16];
+    random_bytes(&mut salt, context)?;
+    Ok(Datum::text(format_bcrypt_salt(cost, salt)))
 }

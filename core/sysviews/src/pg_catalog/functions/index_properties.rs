@@ -2,12 +2,13 @@
 //! Information Functions"). An unknown object or property gives NULL.
 
 use basalt_types::Datum;
+use basalt_types::index_options::TreeMethod;
 use basalt_types::inverted::InvertedMethod;
 use basalt_types::schema::IndexMethod;
 
 use super::RingFunctions;
 use crate::pg_catalog::deparse::find_index;
-use crate::pg_catalog::{BTREE, IndexInfo, inverted_method_oid};
+use crate::pg_catalog::{IndexInfo, inverted_method_oid};
 
 impl RingFunctions<'_> {
     /// Evaluates a function that describes an index. Returns `None` for any other function.
@@ -38,10 +39,13 @@ impl RingFunctions<'_> {
 
 fn of_method(method: u32, property: &str) -> Option<bool> {
     let is_inverted = InvertedMethod::ALL.map(inverted_method_oid).contains(&method);
+    let tree = TreeMethod::ALL.into_iter().find(|tree| tree.oid() == method);
     match property {
-        _ if method != BTREE && !is_inverted => None,
-        "can_order" | "can_unique" | "can_exclude" | "can_include" => Some(method == BTREE),
-        "can_multi_col" => Some(true),
+        _ if tree.is_none() && !is_inverted => None,
+        "can_order" | "can_unique" | "can_exclude" | "can_include" => {
+            Some(tree == Some(TreeMethod::Btree))
+        }
+        "can_multi_col" => Some(tree != Some(TreeMethod::Hash)),
         _ => None,
     }
 }
@@ -57,7 +61,7 @@ fn of_index(index: &IndexInfo<'_>, property: &str) -> Option<bool> {
 /// Returns a property of the column `number` of `index`, counting from 1.
 fn of_column(index: &IndexInfo<'_>, number: i32, property: &str) -> Option<bool> {
     let position = usize::try_from(number).ok()?.checked_sub(1)?;
-    let is_tree = index.method == IndexMethod::Tree;
+    let is_tree = index.method == IndexMethod::Tree && index.options.method == TreeMethod::Btree;
     let Some(key) = index.columns.get(position) else {
         index.include.get(position - index.columns.len())?;
         return matches!(property, "orderable" | "distance_orderable" | "returnable")
