@@ -71,9 +71,13 @@ pub struct Limits {
     /// The size of a WAL segment, in bytes.
     pub wal_segment: u64,
     /// The size of a Raft group's log, in bytes, above which a snapshot is taken and the log is
-    /// compacted. Up to twice this size is retained in memory for lagging followers, and up to four
-    /// times for followers that are receiving a snapshot.
+    /// compacted. The ring retains up to twice this size in memory for lagging followers, and up to
+    /// four times for followers that are receiving a snapshot.
     pub log_before_snapshot: u64,
+    /// The maximum size of the log before a replica set's newest snapshot, in bytes, from which a
+    /// returning follower is served. The size of the data also limits it.
+    #[serde(default = "catch_up_log")]
+    pub catch_up_log: u64,
     /// The size of a replica set's data, in bytes, above which the log between two snapshots grows
     /// in proportion to the data. The log in memory does not grow.
     pub data_before_log_growth: u64,
@@ -178,6 +182,10 @@ impl ColdLimits {
     }
 }
 
+fn catch_up_log() -> u64 {
+    1 << 40
+}
+
 fn slice_rows() -> usize {
     SLICE_ROWS
 }
@@ -224,6 +232,7 @@ impl Default for Limits {
             memory: 1 << 30,
             wal_segment: 64 << 20,
             log_before_snapshot: 128 << 20,
+            catch_up_log: catch_up_log(),
             data_before_log_growth: 128 << 20,
             snapshot_chunk: 256 << 10,
             connections: 10_000,

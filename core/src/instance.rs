@@ -415,7 +415,8 @@ impl State {
             install::on_snapshot_offer(shared, self, group, offer, message);
             return;
         }
-        if self.refuses_entries(group) && message.entry_bytes() > 0 {
+        let is_catching_up = message.replicates_through().is_some_and(|at| at <= message.commit());
+        if self.refuses_entries(group, is_catching_up) && message.entry_bytes() > 0 {
             return;
         }
         let now = self.now.mono;

@@ -155,7 +155,8 @@ impl State {
             ring.group.applied(ring.applied);
             self.send_raft(GroupId::RING, responses);
         }
-        if let Some(shard) = &mut self.shard {
+        // A snapshot does not count as installed until its rows are loaded.
+        if let Some(shard) = self.shard.as_mut().filter(|shard| !shard.is_loading()) {
             let responses = shard.group.durable(durable);
             let group = shard.group.id();
             shard.group.applied(shard.applied);

@@ -541,6 +541,7 @@ fn limits(identity: &NodeConfig) -> Limits {
         statements_memory: 2 * statement_memory,
         wal_segment: segment,
         log_before_snapshot,
+        catch_up_log: default.catch_up_log,
         // Let the interval grow more slowly than by default, so that snapshots stay frequent.
         data_before_log_growth: 8 * log_before_snapshot,
         snapshot_chunk: size(Limit::SnapshotChunkBytes, default.snapshot_chunk),

@@ -136,6 +136,9 @@ pub struct ShardReplica {
     /// Whether committed entries wait while this replica is not the leader, because its cold tables
     /// must first be flushed or repaired.
     pub is_apply_paused: bool,
+    /// Whether the rows of the snapshot at `applied` are still being loaded. The store is then
+    /// empty, and no entry is applied.
+    is_loading: bool,
     budget: ApplyBudget,
 }
 
@@ -284,6 +287,7 @@ impl ShardReplica {
             intents_term: applied_term,
             snapshot_is_due: false,
             is_apply_paused: false,
+            is_loading: false,
             budget: ApplyBudget::PER_TURN,
         }
     }
@@ -294,6 +298,7 @@ impl ShardReplica {
         self.leader_term == Some(self.group.term())
             && self.group.may_serve(now.mono)
             && self.rollback_target.is_none()
+            && !self.is_loading
             && self.speculated >= self.group.last_index()
     }
 
@@ -303,6 +308,7 @@ impl ShardReplica {
         self.leader_term.is_none()
             && !self.group.is_leader()
             && self.rollback_target.is_none()
+            && !self.is_loading
             && !self.has_speculative_entries()
     }
 
@@ -704,7 +710,12 @@ impl ShardReplica {
     /// Returns whether all entries that were committed at startup have been applied. Until then, a
     /// large transaction must not wait for a snapshot, because the snapshot waits for the replay.
     pub fn has_replayed(&self) -> bool {
-        self.applied >= self.replay_target
+        self.has_applied(self.replay_target)
+    }
+
+    /// Returns whether the store reflects the log up to `index`.
+    pub fn has_applied(&self, index: LogIndex) -> bool {
+        self.applied >= index && !self.is_loading
     }
 
     /// Starts a snapshot scan of the applied state. Requires [`ShardReplica::can_snapshot`].
@@ -772,16 +783,27 @@ impl ShardReplica {
         self.has_garbage || self.is_listing_keys || is_build_urgent
     }
 
-    /// Replaces the replica's state with a snapshot taken at log `index` and `term`. `store` holds
-    /// the snapshot's rows, and `position` its remaining state, such as the ledger and schema
-    /// version. Panics unless `index` is after the applied index.
-    pub fn restore(
-        &mut self,
-        store: Store,
-        index: LogIndex,
-        term: Term,
-        position: ShardSnapshotState,
-    ) {
+    /// Returns whether the replica has no rows, because a snapshot is replacing them.
+    pub fn is_loading(&self) -> bool {
+        self.is_loading
+    }
+
+    /// Completes a [restore](ShardReplica::restore) with the `store` that has the snapshot's rows.
+    pub fn finish_loading(&mut self, store: Store) {
+        assert!(std::mem::take(&mut self.is_loading), "no snapshot is being loaded");
+        self.replace_store(store);
+    }
+
+    fn replace_store(&mut self, store: Store) {
+        let replaced = std::mem::replace(&mut self.store, store);
+        self.store.free_incrementally(replaced);
+    }
+
+    /// Replaces the replica's state with a snapshot taken at log `index` and `term`, of which
+    /// `position` is everything but the rows. It starts freeing the old rows, so that the new ones
+    /// can take their memory, and waits for [`ShardReplica::finish_loading`]. Panics unless `index`
+    /// is after the applied index.
+    pub fn restore(&mut self, index: LogIndex, term: Term, position: ShardSnapshotState) {
         assert!(
             index > self.applied,
             "snapshot at {index} is not after applied index {}",
@@ -792,8 +814,8 @@ impl ShardReplica {
         self.formats = FormatHistory::new(position.format);
         self.backlog.clear();
         self.rollback_target = None;
-        let replaced = std::mem::replace(&mut self.store, store);
-        self.store.free_incrementally(replaced);
+        self.replace_store(Store::with_cold_tables(self.store.work()));
+        self.is_loading = true;
         self.ledger = position.ledger;
         self.clock.observe(position.applied_at.max(position.feed.clock()));
         (self.feed, self.replaced_rows) = (position.feed, ReplacedRowReads::default());

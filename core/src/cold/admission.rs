@@ -96,19 +96,20 @@ impl State {
         self.cold_buffer_bytes() >= self.config.limits.cold.write_buffer
     }
 
-    /// Returns whether this replica of `group` must ignore new log entries, because it is not applying
-    /// them and they would exhaust its memory. The leader sends them again.
+    /// Returns whether this replica of `group` must ignore new log entries, because they
+    /// would exhaust its memory: it is not applying any, or it `is_catching_up` and receives them
+    /// faster than it applies them. The leader sends them again.
     ///
     /// A [repair](super::repair) cannot end without the entries up to its snapshot, so those are
-    /// accepted. The leader's log in memory bounds their size.
-    pub fn refuses_entries(&self, group: GroupId) -> bool {
+    /// accepted.
+    pub fn refuses_entries(&self, group: GroupId, is_catching_up: bool) -> bool {
         let limit = (2 * self.config.limits.log_before_snapshot).max(PAUSED_LOG_BYTES_MIN);
         let repair =
             || self.replication.snapshots.fetching.get(&group).filter(|_| self.cold.is_repairing);
         self.shard.as_ref().is_some_and(|shard| {
-            shard.is_apply_paused
+            (shard.is_apply_paused || shard.is_loading() || is_catching_up)
                 && shard.group.id() == group
-                && shard.last_queued() > shard.applied
+                && shard.group.committed() > shard.applied
                 && shard.group.node().log_bytes() as u64 > limit
                 && repair().is_none_or(|fetch| fetch.index <= shard.last_queued())
         })

@@ -6,8 +6,8 @@
 //! ```text
 //!   hand over leadership ─► pause applying ─► fetch a later snapshot ─► skip the entries up to it
 //! ```
-//! Its log is intact, so it keeps voting and acknowledging entries, and the replica set keeps its
-//! quorum. If no replica can help, it keeps serving the rows that are readable.
+//! Its log is intact, so it keeps voting and acknowledging entries, except while it loads the
+//! snapshot's rows. If no replica can help, it keeps serving the rows that are readable.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use basalt_consensus::raft;
 use basalt_storage::snapshot::SnapshotError;
 
 use super::message::ColdRequest;
-use crate::replication::snapshot::install::fetch;
+use crate::replication::snapshot::install::{fetch, load_installed};
 use crate::replication::snapshot::state::{SnapshotFetch, StagedSnapshot};
 use crate::rpc::client::call_instance;
 use crate::rpc::message::{RequestKind, ResponseKind};
@@ -107,6 +107,7 @@ async fn repair(
         }
         Err(error) => Err(error),
     };
+    load_installed(instance, group).await;
     // A leader that has offered a snapshot in the meantime offers it again.
     let snapshots = &mut instance.borrow_mut().replication.snapshots;
     snapshots.fetching.remove(&group);
@@ -155,12 +156,12 @@ impl State {
         let (Some(shard), StagedSnapshot::Shard(fetched)) = (&mut self.shard, staged) else {
             return Err(superseded());
         };
-        let (store, position) = *fetched;
+        let (unloaded, position) = *fetched;
         if !may_skip || shard.last_queued() < index {
-            shard.store.free_incrementally(store);
             return Err(superseded());
         }
-        shard.skip_to(store, index, position);
+        shard.skip_to(index, position);
+        self.replication.snapshots.installed = Some(unloaded);
         let (group, term) = (shard.group.id(), shard.applied_term);
         let membership = shard.group.membership().clone();
         self.transactions.close_all();

@@ -62,7 +62,7 @@ impl State {
     /// Frees the files that only an abandoned transfer needs, and requests a snapshot if that would
     /// free enough space or replace a damaged file.
     pub fn release_snapshot_files(&mut self) {
-        let Some(shard) = &self.shard else { return };
+        let Some(shard) = self.shard.as_ref().filter(|shard| !shard.is_loading()) else { return };
         let (group, newest) = (shard.group.id(), shard.group.node().snapshot().index);
         self.cold.fetched.take_if(|(index, _)| *index <= shard.applied);
         let live: BTreeMap<FileName, u64> =

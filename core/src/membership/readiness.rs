@@ -92,7 +92,7 @@ async fn catch_up_with_replica_set(instance: &InstanceHandle) -> bool {
     else {
         return false;
     };
-    let has_applied = |state: &State| state.shard.as_ref().is_some_and(|s| s.applied >= index);
+    let has_applied = |state: &State| state.shard.as_ref().is_some_and(|s| s.has_applied(index));
     while !has_applied(&instance.borrow()) && instance.borrow().now.mono < deadline {
         wait::pause(instance).await;
     }

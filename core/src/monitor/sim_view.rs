@@ -334,7 +334,8 @@ impl Instance {
 
     /// Calls `visit` with the ID, applied index and state hash of each local group for which
     /// `wanted` returns `true`. The shard is skipped while its state does not correspond to its
-    /// applied index, because it has applied uncommitted writes or is building an index.
+    /// applied index, because it has applied uncommitted writes, is building an index or is
+    /// loading a snapshot.
     pub fn state_digests(
         &self,
         wanted: &dyn Fn(GroupId, LogIndex) -> bool,
@@ -349,6 +350,7 @@ impl Instance {
         if let Some(shard) = &state.shard
             && !shard.has_speculative_entries()
             && !shard.is_building_indexes()
+            && !shard.is_loading()
             && wanted(shard.group.id(), shard.applied)
         {
             visit(shard.group.id(), shard.applied, shard.state_hash());
@@ -380,7 +382,8 @@ impl Instance {
     /// Returns a hash of all rows of global tables, or `None` if this replica serves no copy of them.
     pub fn global_digest(&self) -> Option<u64> {
         let state = self.state.borrow();
-        let store = &state.shard.as_ref().filter(|_| state.owns(BucketId::GLOBAL))?.store;
+        let shard = state.shard.as_ref().filter(|shard| !shard.is_loading());
+        let store = &shard.filter(|_| state.owns(BucketId::GLOBAL))?.store;
         let mut hasher = xxhash_rust::xxh3::Xxh3::new();
         for table in store.tables() {
             store.audit_rows(table.id, BucketId::GLOBAL, &mut |_, row| {

@@ -21,7 +21,8 @@ impl State {
     /// # Errors
     /// `57P03` while the instance is starting or replaying its log.
     pub fn recovery_facts(&self) -> SqlResult<InstanceFacts> {
-        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else { return Err(starting()) };
+        let shard = self.shard.as_ref().filter(|shard| !shard.is_loading());
+        let (Some(ring), Some(shard)) = (&self.ring, shard) else { return Err(starting()) };
         let metadata = ring_at_log_end(ring)?;
         let (mut ledger, mut shard_schema) = (shard.ledger.as_of(shard.applied), shard.schema);
         let mut commits = ledger.history.recent();

@@ -5,9 +5,9 @@
 //!
 //!   leader                                   lagging follower
 //!   MsgSnapshot (metadata only) ───────────> pulls chunk 0, 1, …
-//!   send_chunks, from its file  <─── pull ──   each chunk is verified, written and loaded into staging
+//!   send_chunks, from its file  <─── pull ──   each chunk is verified and written
 //!                               ─ 8 chunks ─>  after the last: the file is synced, Raft gets the
-//!                                              message, and the staged state is installed
+//!                                              message, and the file replaces the old rows
 //! ```
 //! A follower acknowledges a snapshot only through Raft, after the file and its WAL mark are
 //! durable. If its pulls stop, the leader restarts the transfer. If the acknowledgment is lost, the
@@ -16,8 +16,8 @@
 //! A group never creates and fetches a snapshot at the same time: a replica that is offered one
 //! abandons its own. If the newest snapshot turns out to be unreadable during a transfer, a new one
 //! is created. A snapshot that a follower was offered stays on disk while newer ones are created,
-//! and the log after it stays in memory up to a limit, because the transfer may take longer than
-//! the leader takes to fill its log.
+//! and [so does the log after it](super::catch_up), because the transfer may take longer than the
+//! leader takes to fill its log.
 //!
 //! # The fallback snapshot
 //!
@@ -36,14 +36,15 @@
 //!
 //! A snapshot writes all data, so the log between two snapshots of a replica set grows with its
 //! data ([`Limits::snapshot_interval`](crate::config::Limits::snapshot_interval)). The log in
-//! memory keeps a fixed limit. Applied entries that no active follower needs are evicted from
-//! memory without a snapshot, and a follower that later turns out to need them causes one. The
+//! memory keeps a fixed limit. Applied entries are evicted from memory without a snapshot, and
+//! a follower that needs them gets them from the WAL. If that is unreadable, it causes a snapshot. The
 //! quorum may depend on that follower, so a snapshot waits for a large transaction only while
 //! entries continue to commit.
 //!
 //! # The bound on the WAL size
 //!
-//! As long as snapshots succeed, the WAL stays below three intervals plus five WAL segments:
+//! As long as snapshots succeed and no follower is catching up, the WAL stays below three intervals
+//! plus five WAL segments:
 //! - Above two of each, the groups whose old entries pin the WAL create a snapshot. An idle group
 //!   first appends an empty entry, so that the snapshot has a new index.
 //! - Above three of each, the fallback snapshot is given up and the WAL is truncated to the newest
@@ -87,12 +88,13 @@ pub fn advance(instance: &InstanceHandle) {
         }
         state.replication.snapshots.next_poll = now + state.config.times.group.tick;
         state.poll_snapshot_transfers();
+        super::catch_up::advance(instance, state);
         state.close_idle_readers();
         let mut pinned = state.groups_pinning_wal();
         state.maintain_witnesses(&pinned);
         state.compact_covered_entries(&pinned);
         state.evict_applied_entries();
-        state.evict_replicated_entries();
+        state.evict_oldest_entries();
         state.enforce_wal_limit(&pinned);
         pinned.extend(state.group_wanting_cold_snapshot());
         state.bump_idle_groups(&pinned);
@@ -179,31 +181,21 @@ impl State {
         }
     }
 
-    /// Evicts applied entries from memory if the replica set has no other members. Only recovery
-    /// needs them, and it reads them from the WAL.
+    /// Evicts applied entries from memory if the replica set has no other members. Recovery and new
+    /// members read them from the WAL.
     fn evict_applied_entries(&mut self) {
         if let Some(shard) = &mut self.shard {
             shard.group.discard_applied(shard.applied);
         }
     }
 
-    /// Evicts the oldest entries that are applied and that all active followers have, if the
-    /// snapshot interval is too long for the log to stay in memory. Half of the limit is retained
-    /// for followers that are briefly unreachable.
-    fn evict_replicated_entries(&mut self) {
-        let Some(shard) = &self.shard else { return };
-        let snapshots = &self.replication.snapshots;
-        // The receiver of a snapshot that is being created will need the entries after it.
-        if self.snapshot_interval() <= self.config.limits.log_before_snapshot
-            || snapshots.creating.contains_key(&shard.group.id())
-        {
-            return;
-        }
-        let needs = snapshots.transfers.retention_needs(&shard.group);
-        let index = needs.iter().map(|need| need.after).fold(shard.applied, LogIndex::min);
+    /// Evicts the oldest applied entries if the snapshot interval is too long for the log to stay
+    /// in memory. Half of the limit is retained, so that a follower that lags briefly needs no read.
+    fn evict_oldest_entries(&mut self) {
+        let is_long = self.snapshot_interval() > self.config.limits.log_before_snapshot;
         let retained_bytes = usize::try_from(self.log_limit() / 2).unwrap_or(usize::MAX);
-        if let Some(shard) = &mut self.shard {
-            shard.group.discard_excess(index, retained_bytes);
+        if let Some(shard) = self.shard.as_mut().filter(|_| is_long) {
+            shard.group.discard_excess(shard.applied, retained_bytes);
         }
     }
 

@@ -2,9 +2,10 @@
 //!
 //! [`ring_replica`] holds the cluster's metadata, and [`local_shard`] gives access to the rows.
 //! Both groups write to one WAL ([`persist`]). [`log_compaction`] decides when a [`snapshot`]
-//! replaces a prefix of a log.
+//! replaces a prefix of a log, and [`catch_up`] serves lagging followers from the WAL.
 
 pub mod arbiter;
+pub mod catch_up;
 pub mod local_shard;
 pub mod log_compaction;
 pub mod persist;

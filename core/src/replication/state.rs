@@ -1,5 +1,6 @@
 //! The state of the replication subsystem, apart from the replicas themselves.
 
+use super::catch_up::CatchUpState;
 use super::persist::RaftPersistence;
 use super::snapshot::state::SnapshotState;
 
@@ -8,4 +9,5 @@ use super::snapshot::state::SnapshotState;
 pub struct ReplicationState {
     pub persistence: RaftPersistence,
     pub snapshots: SnapshotState,
+    pub catch_up: CatchUpState,
 }

@@ -266,7 +266,7 @@ fn damaged_follower_with_a_full_log_is_repaired() {
     world.connect(1, OTHER);
     world.expect(1, OTHER, &[("insert into t values (0, 0, '')", "INSERT 0 1")]);
     world.expect(1, OTHER, &[("insert into m values (repeat('x', 1000000))", "INSERT 0 1"); 7]);
-    assert!(world.state(0, |state| state.refuses_entries(GroupId(1))));
+    assert!(world.state(0, |state| state.refuses_entries(GroupId(1), false)));
     change_damaged(world, |state| state.cold.repair_not_before = Mono::default());
     world.run(Duration::from_secs(10));
     assert_eq!(statistics(world, 0).damaged_files, 0);

@@ -12,6 +12,7 @@ mod backpressure;
 mod backup;
 mod bulk_copy;
 mod catalog_changes;
+mod catch_up;
 mod change_order;
 mod closed_drafts;
 mod cold_edge_cases;
@@ -263,7 +264,8 @@ impl World {
             // Most tests are about distribution, so their plain tables must not stay together.
             parameters: [("default_placement".into(), "sharded".into())].into(),
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
-            limits: Limits { wal_segment: 1 << 16, cold: ColdLimits::tiny(), ..Limits::default() },
+            // A follower that misses a snapshot receives it, so that small tests reach transfers.
+            limits: Limits { wal_segment: 1 << 16, catch_up_log: 0, cold: ColdLimits::tiny(), ..Limits::default() },
             times: Times::default(),
         };
         configure(&mut config);

@@ -1,14 +1,9 @@
 //! Tests of Raft snapshots: failed writes, transfer to followers, fallback to the older snapshot,
 //! and WAL retention.
 
-use basalt_base::Timestamp;
-use basalt_shard::ShardSnapshotState;
-use basalt_storage::Store;
 use basalt_storage::wal::Wal;
-use basalt_types::RowWrite;
 
 use super::*;
-use crate::replication::snapshot::state::StagedSnapshot;
 use crate::rpc::message::{SnapshotChunk, SnapshotPull};
 
 const CONN: ConnId = ConnId(7);
@@ -289,35 +284,6 @@ fn obsolete_snapshots_are_deleted_after_install_and_at_startup() {
 }
 
 #[test]
-fn discarded_staged_snapshot_is_freed_incrementally() {
-    let mut world = one_with_a_row();
-    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    {
-        let state = &mut *instance.borrow_mut();
-        let store = &state.shard.as_ref().unwrap().store;
-        let (before, row) = (store.bytes(), store.writes().next().unwrap());
-        let mut fetched = Store::new();
-        fetched.create_table(store.table(row.table).unwrap().clone());
-        let rows = (0..30_000_u32)
-            .map(|id| RowWrite { key: id.to_be_bytes().to_vec().into(), ..row.clone() });
-        fetched.apply(LogIndex(1), Timestamp(1), &rows.collect::<Vec<_>>());
-        let staged = StagedSnapshot::Shard(Box::new((fetched, ShardSnapshotState::default())));
-        state.replication.snapshots.staged.insert(GroupId(1), (LogIndex(9_999), staged));
-        state.drop_staged();
-        let store = &state.shard.as_ref().unwrap().store;
-        assert!(store.pending_free() == 1 && store.bytes() > before + 30_000 * 10);
-    }
-    world.run(Duration::from_millis(1));
-    assert_eq!(
-        instance.borrow().shard.as_ref().unwrap().store.pending_free(),
-        1,
-        "should be freed incrementally"
-    );
-    world.run(Duration::from_secs(1));
-    assert_eq!(instance.borrow().shard.as_ref().unwrap().store.pending_free(), 0);
-}
-
-#[test]
 fn incoming_snapshot_survives_cleanup_after_local_snapshot() {
     let (mut world, leader, follower) = three_with_lagging_follower();
     let newest = world.state(leader, |s| s.group(GroupId(1)).unwrap().last_index());
@@ -440,9 +406,9 @@ fn log_retained_for_a_receiver_triggers_no_extra_snapshots() {
         |world: &World| world.state(leader, |s| s.monitor.collector.metrics.snapshots_written);
     let before = written(&world);
     (1..4).for_each(|k| insert(&mut world, 2_000 + k * 100));
-    assert!(bytes(&world) as u64 > 3 * one, "the whole log should be retained");
-    let first = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().first_index());
-    assert_eq!((receivers(&world, leader), first.0 <= index.0 + 1), (1, true));
+    assert!(bytes(&world) as u64 <= 5 * one / 2, "the log should be retained only on disk");
+    let start = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().log_start());
+    assert_eq!((receivers(&world, leader), start), (1, index));
     assert_eq!(written(&world) - before, 1, "only the third insert should trigger one");
 }
 

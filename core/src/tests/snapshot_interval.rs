@@ -2,14 +2,14 @@
 
 use super::*;
 
-const CONN: ConnId = ConnId(7);
-const LOG_LIMIT: u64 = 64 << 10;
-const ROWS: usize = 500;
-const ROW_BYTES: usize = 2_000;
+pub(super) const CONN: ConnId = ConnId(7);
+pub(super) const LOG_LIMIT: u64 = 64 << 10;
+pub(super) const ROWS: usize = 500;
+pub(super) const ROW_BYTES: usize = 2_000;
 
 /// Loads about 1 MB into each of the `sets` replica sets of `world`, whose snapshot interval starts
 /// at [`LOG_LIMIT`].
-fn load(world: &mut World, sets: usize) {
+pub(super) fn load(world: &mut World, sets: usize) {
     for node in &mut world.nodes {
         node.config.limits.log_before_snapshot = LOG_LIMIT;
         node.config.limits.data_before_log_growth = LOG_LIMIT;
@@ -26,7 +26,7 @@ fn load(world: &mut World, sets: usize) {
 
 /// Updates the first `rows` rows once, five per statement. Returns the number of snapshots of its
 /// replica set that node 0 took meanwhile, and the largest size of its log in memory.
-fn update(world: &mut World, rows: usize) -> (usize, u64) {
+pub(super) fn update(world: &mut World, rows: usize) -> (usize, u64) {
     let (mut snapshots, mut peak) = (BTreeSet::new(), 0);
     for first in (1..=rows).step_by(5) {
         let ids: Vec<String> = (first..first + 5).map(|id| id.to_string()).collect();
@@ -58,13 +58,14 @@ fn rewriting_the_data_twice_takes_about_two_snapshots() {
 fn evict_entries_of(world: &mut World, follower: usize) {
     let leader = world.leaders(GroupId(1))[0];
     world.kill(follower);
-    // Wait until the follower is offline, because the leader retains entries for active followers.
     world.run(Duration::from_secs(8));
     update(world, ROWS / 5);
-    world.state(leader, |s| {
-        let node = s.shard.as_ref().unwrap().group.node();
-        assert!(node.first_index().0 > node.snapshot().index.0 + 1, "nothing was evicted");
-    });
+    let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
+    let state = &mut *instance.borrow_mut();
+    let group = state.group_mut(GroupId(1)).unwrap();
+    // A leader does the same if its WAL is unreadable.
+    group.retain_in_wal(group.last_index());
+    assert!(group.node().log_start() > group.node().snapshot().index, "nothing was evicted");
 }
 
 #[test]

@@ -44,6 +44,9 @@ fn retry(reason: &str) -> SqlError {
 fn pin(state: &mut State, id: TransactionId) -> SqlResult<Position> {
     let expires = state.leader_wait_deadline();
     let shard = state.shard.as_mut().ok_or_else(starting)?;
+    if shard.is_loading() {
+        return Err(retry("it is loading a snapshot"));
+    }
     let versions = shard.store.pin(AsOf::ts(shard.applied_at));
     state.verify.pins.insert(id, Pin { versions, bucket_changes: shard.ledger.changes(), expires });
     Ok(Position { index: shard.applied, timestamp: shard.applied_at })
@@ -59,7 +62,7 @@ async fn digest(
 ) -> SqlResult<RangeDigest> {
     let pin = instance.borrow_mut().verify.pins.remove(&id);
     let mut pin = pin.ok_or_else(|| retry("its snapshot has expired"))?;
-    while instance.borrow().shard.as_ref().is_none_or(|shard| shard.applied < at.index) {
+    while instance.borrow().shard.as_ref().is_none_or(|shard| !shard.has_applied(at.index)) {
         if instance.borrow().now.mono >= pin.expires {
             return Err(retry("it lags behind the other replicas"));
         }

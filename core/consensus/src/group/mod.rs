@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::{
     Entry, MemberChange, Membership, Message, Node, NodeConfig, Progress, ProposeError, Ready,
-    RecoveredLog, Role, SnapshotMeta,
+    RecoveredLog, Role, SnapshotMeta, WalDemand,
 };
 use lease::{Lease, LeaseGaps};
 use witness::{Replication, WitnessGate};
@@ -618,6 +618,26 @@ impl Group {
 
     pub fn compact(&mut self, index: LogIndex) {
         self.node.compact(index);
+    }
+
+    /// See [`Node::retain_in_wal`].
+    pub fn retain_in_wal(&mut self, index: LogIndex) {
+        self.node.retain_in_wal(index);
+    }
+
+    /// See [`Node::send_read_back`].
+    pub fn send_read_back(&mut self, id: InstanceId) -> Option<WalDemand> {
+        self.node.send_read_back(id)
+    }
+
+    /// See [`Node::add_read_back`].
+    pub fn add_read_back(&mut self, id: InstanceId, entries: Vec<Entry>) {
+        self.node.add_read_back(id, entries);
+    }
+
+    /// See [`Node::drop_read_back`].
+    pub fn drop_read_back(&mut self, id: InstanceId) {
+        self.node.drop_read_back(id);
     }
 
     /// Discards the log entries up to `applied` from memory if the group has no other member that

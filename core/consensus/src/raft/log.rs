@@ -5,15 +5,17 @@
 //! readable before `advance_append_async`. Durability is the job of the write-ahead log.
 //!
 //! ```text
-//!     truncated     first = truncated + 1 … snapshot.index … last
-//!     ─────────────┬──────────────────────────────────────────────
-//!     discarded    │ entries (front … back), contiguous
+//!     start              truncated                        last
+//!   ────┬───────────────────┬───────────────────────────────┬
+//!       │ only in the WAL   │ in memory, contiguous         │
 //! ```
 //!
-//! The only member of a group discards applied entries even if no snapshot covers them. They remain
-//! in the WAL for recovery, and a joining member is sent a new snapshot.
+//! Applied entries may be discarded from memory even if no snapshot covers them. If the caller
+//! [retains them in the WAL](Log::retain_in_wal), raft-rs still sees them as part of the log, and
+//! waits for the caller to read them back instead of sending a snapshot.
 
-use std::collections::VecDeque;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, VecDeque};
 
 use basalt_base::{InstanceId, LogIndex};
 use basalt_runtime::memory::allocation_bytes;
@@ -37,6 +39,15 @@ fn memory_bytes(entry: &Entry) -> usize {
     size_of::<Entry>() + if entry.data.is_empty() { 0 } else { data as usize }
 }
 
+/// Consecutive entries of one term that were discarded from memory. They take about
+/// [`CHUNK_BYTES`] at most, and no earlier snapshot ends among them.
+#[derive(Debug)]
+struct DiscardedChunk {
+    last: u64,
+    term: u64,
+    bytes: usize,
+}
+
 /// The in-memory Raft log.
 #[derive(Debug)]
 pub(super) struct Log {
@@ -51,9 +62,12 @@ pub(super) struct Log {
     bytes: usize,
     /// The bytes of memory used by the entries that the newest snapshot already covers.
     covered_bytes: usize,
-    /// Discarded entries after `snapshot`, which exist only in the WAL, as (last index, bytes) for
-    /// each chunk of about [`CHUNK_BYTES`].
-    on_disk: VecDeque<(u64, usize)>,
+    /// The discarded entries after `snapshot` or after `wal_start`, whichever is earlier.
+    on_disk: VecDeque<DiscardedChunk>,
+    /// The index and term after which discarded entries can be read back, or `None` if none can.
+    wal_start: Option<(u64, u64)>,
+    /// The consecutive entries that were read back for each follower and are not sent yet.
+    pub read_back: BTreeMap<InstanceId, VecDeque<Entry>>,
 }
 
 impl Log {
@@ -68,7 +82,40 @@ impl Log {
             bytes: 0,
             covered_bytes: 0,
             on_disk: VecDeque::new(),
+            wal_start: None,
+            read_back: BTreeMap::new(),
         }
+    }
+
+    /// Returns the index and term of the entry that precedes all that can be sent to a follower.
+    pub fn start(&self) -> (u64, u64) {
+        self.wal_start.unwrap_or(self.truncated)
+    }
+
+    /// Records that the WAL retains the entries after `index`, and no earlier ones. The
+    /// [start](Log::start) of the log never moves back, and never past an entry in memory.
+    pub fn retain_in_wal(&mut self, index: LogIndex) {
+        let index = index.0.clamp(self.start().0, self.truncated.0);
+        let term = self.term(index).expect("the term of every entry from the start on is known");
+        self.wal_start = Some((index, term));
+        self.drop_unneeded_chunks();
+    }
+
+    fn drop_unneeded_chunks(&mut self) {
+        let needed_after = self.start().0.min(self.snapshot.index.0);
+        self.on_disk.drain(..self.on_disk.partition_point(|chunk| chunk.last <= needed_after));
+    }
+
+    /// Returns the lowest index from which the discarded entries up to the newest snapshot take at
+    /// most `bytes`.
+    pub fn covered_suffix(&self, bytes: u64) -> LogIndex {
+        let mut total = 0;
+        let mut covered = self.on_disk.iter().rev().filter(|of| of.last <= self.snapshot.index.0);
+        let excess = covered.find(|chunk| {
+            total += chunk.bytes as u64;
+            total > bytes
+        });
+        LogIndex(excess.map_or(0, |chunk| chunk.last))
     }
 
     pub fn first(&self) -> u64 {
@@ -91,8 +138,8 @@ impl Log {
 
     /// Returns the bytes of all entries after the newest snapshot, including discarded ones.
     pub fn bytes_after_snapshot(&self) -> usize {
-        let on_disk: usize = self.on_disk.iter().map(|(_, bytes)| bytes).sum();
-        self.uncovered_bytes() + on_disk
+        let chunks = self.on_disk.iter().rev().take_while(|of| of.last > self.snapshot.index.0);
+        self.uncovered_bytes() + chunks.map(|chunk| chunk.bytes).sum::<usize>()
     }
 
     pub fn set_hard_state(&mut self, state: HardState) {
@@ -161,6 +208,8 @@ impl Log {
         self.truncated = (snapshot.index.0, snapshot.term.0);
         self.entries = VecDeque::new();
         self.on_disk.clear();
+        self.wal_start = None;
+        self.read_back.clear();
         (self.bytes, self.covered_bytes) = (0, 0);
         self.snapshot = snapshot;
     }
@@ -181,8 +230,8 @@ impl Log {
             .entries
             .range(entries_through(self.snapshot.index)..entries_through(snapshot.index));
         self.covered_bytes += newly_covered.map(memory_bytes).sum::<usize>();
-        self.on_disk.retain(|(last, _)| *last > snapshot.index.0);
         self.snapshot = snapshot;
+        self.drop_unneeded_chunks();
     }
 
     pub fn snapshot(&self) -> &SnapshotMeta {
@@ -208,16 +257,19 @@ impl Log {
             self.truncated = (entry.index.0, entry.term.0);
             if entry.index <= self.snapshot.index {
                 self.covered_bytes -= bytes;
-                continue;
             }
-            match self.on_disk.back_mut() {
-                Some((last, chunk)) if *chunk < CHUNK_BYTES => {
-                    *last = entry.index.0;
-                    *chunk += bytes;
-                }
-                _ => self.on_disk.push_back((entry.index.0, bytes)),
+            let (last, term) = self.truncated;
+            let is_open = |chunk: &&mut DiscardedChunk| {
+                chunk.bytes < CHUNK_BYTES
+                    && chunk.term == term
+                    && chunk.last != self.snapshot.index.0
+            };
+            match self.on_disk.back_mut().filter(is_open) {
+                Some(chunk) => (chunk.last, chunk.bytes) = (last, chunk.bytes + bytes),
+                None => self.on_disk.push_back(DiscardedChunk { last, term, bytes }),
             }
         }
+        self.drop_unneeded_chunks();
         // Empty slots are not accounted for, and can amount to half of the log's peak size.
         let needed = self.entries.len().max(SLOTS_MIN);
         if self.entries.capacity() >= 4 * needed {
@@ -262,27 +314,35 @@ impl Storage for Log {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        if low < self.first() {
-            return Err(raft::Error::Store(StorageError::Compacted));
-        }
         assert!(
             high <= self.last() + 1,
             "requested entries up to {high}, but the log ends at {}",
             self.last()
         );
+        let (source, first) = if low >= self.first() {
+            (&self.entries, self.first())
+        } else if low > self.start().0 && context.can_async() {
+            let found = self.read_back.values().find_map(|entries| {
+                let (first, last) = (entries.front()?.index.0, entries.back()?.index.0);
+                (first..=last).contains(&low).then_some((entries, first))
+            });
+            found.ok_or(raft::Error::Store(StorageError::LogTemporarilyUnavailable))?
+        } else {
+            return Err(raft::Error::Store(StorageError::Compacted));
+        };
         let budget = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0u64;
-        let from = (low - self.first()) as usize;
-        let to = (high - self.first()) as usize;
-        let fit = self.entries.range(from..to).take_while(|entry| {
+        let from = (low - first) as usize;
+        let to = source.len().min((high - first) as usize);
+        let fit = source.range(from..to).take_while(|entry| {
             size += entry.data.len() as u64 + 16;
             size <= budget
         });
         // Return at least one entry, even if it exceeds the size limit.
         let count = fit.count().max(1).min(to - from);
-        Ok(self.entries.range(from..from + count).map(Entry::to_raft).collect())
+        Ok(source.range(from..from + count).map(Entry::to_raft).collect())
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -293,7 +353,14 @@ impl Storage for Log {
             return Ok(self.snapshot.term.0);
         }
         if index < self.truncated.0 {
-            return Err(raft::Error::Store(StorageError::Compacted));
+            let (start, start_term) = self.start();
+            return match index.cmp(&start) {
+                Ordering::Less => Err(raft::Error::Store(StorageError::Compacted)),
+                Ordering::Equal => Ok(start_term),
+                Ordering::Greater => {
+                    Ok(self.on_disk[self.on_disk.partition_point(|of| of.last < index)].term)
+                }
+            };
         }
         match self.get(index) {
             Some(entry) => Ok(entry.term.0),
@@ -302,7 +369,7 @@ impl Storage for Log {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.first())
+        Ok(self.start().0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -316,7 +383,7 @@ impl Storage for Log {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let is_member = self.snapshot.membership.contains(InstanceId(to));
         let index = self.snapshot.index.0;
-        if index == 0 || index < request_index.max(self.truncated.0) || !is_member {
+        if index == 0 || index < request_index.max(self.start().0) || !is_member {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         Ok(self.snapshot.to_raft())
@@ -361,6 +428,32 @@ mod tests {
         log.compact(LogIndex(9));
         assert_eq!((log.first(), log.bytes_after_snapshot()), (10, bytes / 10));
         assert!(Storage::snapshot(&log, 0, 1).is_ok());
+    }
+
+    #[test]
+    fn terms_of_the_entries_in_the_wal_stay_known() {
+        let membership = Membership::single(InstanceId(1));
+        let at = |index: u64| SnapshotMeta {
+            index: LogIndex(index),
+            term: Term(index / 3),
+            membership: membership.clone(),
+        };
+        let mut log = Log::new(at(0), HardState::default());
+        let entry = |index| eraftpb::Entry { index, term: index / 3, ..Default::default() };
+        log.append(&(1..=12).map(entry).collect::<Vec<_>>());
+        let entry_bytes = log.bytes() / 12;
+        log.retain_in_wal(LogIndex(0));
+        log.set_snapshot(at(7));
+        log.discard(LogIndex(10));
+        assert_eq!(log.bytes_after_snapshot(), 5 * entry_bytes);
+        let suffix = |entries: usize| log.covered_suffix((entries * entry_bytes) as u64).0;
+        assert_eq!([0, 2, 5, 7].map(suffix), [7, 5, 2, 0]);
+        for (retained, start) in [(0, 0), (4, 4), (1, 4), (9, 9), (12, 10)] {
+            log.retain_in_wal(LogIndex(retained));
+            assert_eq!(log.first_index(), Ok(start + 1));
+            assert!((start..=12).all(|index| log.term(index) == Ok(index / 3)), "from {start}");
+            assert_eq!(Storage::snapshot(&log, 0, 1).is_ok(), start <= 7);
+        }
     }
 
     #[test]

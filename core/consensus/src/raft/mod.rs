@@ -28,5 +28,5 @@ mod types;
 
 pub use log::RecoveredLog;
 pub use message::Message;
-pub use node::{Node, NodeConfig, Progress, ProposeError, Ready, Role};
+pub use node::{Node, NodeConfig, Progress, ProposeError, Ready, Role, WalDemand};
 pub use types::{Entry, EntryKind, HardState, MemberChange, Membership, SnapshotMeta};

@@ -71,6 +71,15 @@ pub struct Progress {
     pub recent_active: bool,
 }
 
+/// The need of a follower for entries that are only in the WAL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WalDemand {
+    /// The first entry that has not been read back. It may be in memory.
+    pub next: LogIndex,
+    /// The memory of the entries that have been read back and wait for flow control.
+    pub unsent_bytes: usize,
+}
+
 /// The Raft output of one turn. The caller must process the fields in order.
 #[derive(Debug, Default)]
 pub struct Ready {
@@ -219,7 +228,7 @@ impl Node {
     /// data. Others must wait until an installed snapshot is durable and counts as applied.
     pub fn may_campaign(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        !self.config.id.is_witness() && log.applied + 1 >= log.first_index()
+        !self.config.id.is_witness() && log.applied + 1 >= self.first_index().0
     }
 
     pub fn role(&self) -> Role {
@@ -270,8 +279,14 @@ impl Node {
         LogIndex(log.committed.min(log.persisted))
     }
 
+    /// Returns the index of the first entry in memory.
     pub fn first_index(&self) -> LogIndex {
-        LogIndex(self.raw.raft.raft_log.first_index())
+        LogIndex(self.raw.raft.raft_log.first_index().max(self.raw.store().first()))
+    }
+
+    /// Returns the index after which entries can be sent to followers, from memory or the WAL.
+    pub fn log_start(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.first_index() - 1)
     }
 
     pub fn last_index(&self) -> LogIndex {
@@ -747,7 +762,7 @@ impl Node {
     /// snapshot predates the follower's membership or ends before the log begins.
     pub fn needs_newer_snapshot(&self) -> bool {
         let SnapshotMeta { membership: known, index, .. } = self.snapshot();
-        let before = self.first_index().0 - 1;
+        let before = self.log_start().0;
         let is_short = index.0 < before;
         let mut members = self.raw.raft.prs().iter();
         self.is_leader()
@@ -767,6 +782,66 @@ impl Node {
     /// Discards the entries up to `index`, which the newest snapshot must cover.
     pub fn compact(&mut self, index: LogIndex) {
         self.raw.mut_store().compact(index);
+    }
+
+    /// Records that the WAL retains the entries after `index`, so that followers can be served from
+    /// it. An index before [`Node::log_start`] has no effect.
+    pub fn retain_in_wal(&mut self, index: LogIndex) {
+        self.raw.mut_store().retain_in_wal(index);
+    }
+
+    /// Returns the lowest index after which the entries that are only in the WAL, and that the
+    /// newest snapshot covers, take at most `bytes`.
+    pub fn covered_suffix(&self, bytes: u64) -> LogIndex {
+        self.raw.store().covered_suffix(bytes)
+    }
+
+    /// Returns the next entry that this leader must send to `id`, if that is only in the WAL.
+    pub fn next_from_wal(&self, id: InstanceId) -> Option<LogIndex> {
+        let progress = self.raw.raft.prs().get(id.0).filter(|_| self.is_leader())?;
+        let next = LogIndex(progress.next_idx);
+        let is_in_wal = self.log_start() < next && next < self.first_index();
+        (is_in_wal && progress.state != raft::ProgressState::Snapshot).then_some(next)
+    }
+
+    /// Sends `id` the entries that were [read back](Node::add_read_back) for it, as far as flow
+    /// control allows. Returns the next entry to read, or `None` if it needs none from the WAL.
+    pub fn send_read_back(&mut self, id: InstanceId) -> Option<WalDemand> {
+        let mut next = self.next_from_wal(id);
+        while next.is_some() {
+            self.raw.raft.send_append(id.0);
+            let previous = std::mem::replace(&mut next, self.next_from_wal(id));
+            if next == previous {
+                break;
+            }
+        }
+        let next = next?;
+        let unsent = self.raw.mut_store().read_back.entry(id).or_default();
+        if unsent.front().is_some_and(|first| first.index > next) {
+            // Entries were lost on their way, and must be read again.
+            unsent.clear();
+        }
+        unsent.drain(..unsent.partition_point(|entry| entry.index < next));
+        Some(WalDemand {
+            next: LogIndex(next.0 + unsent.len() as u64),
+            unsent_bytes: unsent.iter().map(|entry| size_of::<Entry>() + entry.data.len()).sum(),
+        })
+    }
+
+    /// Queues consecutive `entries` from the WAL for `id`. The first must be the one that
+    /// [`Node::send_read_back`] has last asked for.
+    pub fn add_read_back(&mut self, id: InstanceId, entries: Vec<Entry>) {
+        let unsent = self.raw.mut_store().read_back.entry(id).or_default();
+        for entry in entries {
+            let follows = unsent.back().is_none_or(|last| last.index.0 + 1 == entry.index.0);
+            assert!(follows, "entry {} is read back out of order", entry.index);
+            unsent.push_back(entry);
+        }
+    }
+
+    /// Frees the entries that were read back for `id`.
+    pub fn drop_read_back(&mut self, id: InstanceId) {
+        self.raw.mut_store().read_back.remove(&id);
     }
 
     /// Discards the entries up to `applied` from memory if the group has no other member that could

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use basalt_base::{LogIndex, Timestamp};
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Mono, WorkKind};
-use basalt_storage::Store;
 
 use super::{ShardReplica, ShardSnapshotState, UncommittedEntries};
 use crate::feed::FeedChange;
@@ -25,8 +24,9 @@ impl ShardReplica {
 
     /// Replaces the state of this follower with a snapshot from the leader at `index`, which must be
     /// queued but not applied. The entries up to it are skipped, apart from membership changes. Raft
-    /// is not involved, so the replica keeps its log and its vote.
-    pub fn skip_to(&mut self, store: Store, index: LogIndex, position: ShardSnapshotState) {
+    /// is not involved, so the replica keeps its log and its vote. The rows must then be loaded, as
+    /// after [`ShardReplica::restore`].
+    pub fn skip_to(&mut self, index: LogIndex, position: ShardSnapshotState) {
         assert!(self.is_following() && index <= self.last_queued(), "cannot skip to {index}");
         let later = self.backlog.split_off((index.0 - self.applied.0) as usize);
         let mut term = self.applied_term;
@@ -40,7 +40,7 @@ impl ShardReplica {
             self.commit_waiters.applied(entry.index, entry.term);
             term = entry.term;
         }
-        self.restore(store, index, term, position);
+        self.restore(index, term, position);
         self.backlog = later;
     }
 
@@ -57,7 +57,7 @@ impl ShardReplica {
     /// Applies queued entries within the turn's budget and releases the replies for committed
     /// entries.
     pub fn advance(&mut self) {
-        if !self.continue_rollback() {
+        if self.is_loading || !self.continue_rollback() {
             return;
         }
         while !self.budget.is_spent() && self.resolve_intents() && self.apply_next() {}

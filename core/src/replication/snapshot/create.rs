@@ -253,7 +253,10 @@ impl State {
     /// Returns the index up to which a group's in-memory log may be compacted, given a snapshot at
     /// `covered` and the needs of its followers.
     pub fn compaction_index(&self, member: &Group, covered: LogIndex) -> LogIndex {
-        let needs = match basalt_runtime::buggify!("snapshots: compaction ignores followers") {
+        // The followers of a replica set can be served from the WAL.
+        let ignores_followers = member.id() != GroupId::RING
+            || basalt_runtime::buggify!("snapshots: compaction ignores followers");
+        let needs = match ignores_followers {
             true => Vec::new(),
             false => self.replication.snapshots.transfers.retention_needs(member),
         };

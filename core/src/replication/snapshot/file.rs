@@ -1,4 +1,4 @@
-//! The encoding of a snapshot's state, and loading of snapshot files during recovery.
+//! The encoding of a snapshot's state, and the loading of snapshot files.
 
 use basalt_base::codec::{CodecError, CodecResult};
 use basalt_base::format::{self, FormatVersion};
@@ -11,12 +11,13 @@ use basalt_storage::{DiskHandle, Store};
 use basalt_types::schema::{TableDef, TableRef};
 use bytes::Bytes;
 
+use super::state::UnloadedStore;
 use crate::cold::state::Files;
 use crate::state::{InstanceHandle, State};
 use crate::wait::next_turn;
 
-/// The size of one read from a snapshot file during recovery, in bytes. It is large because there
-/// is no competing disk I/O.
+/// The size of one read from a snapshot file that is being loaded, in bytes. It is large because the
+/// replica set writes nothing to this disk meanwhile.
 const READ_BYTES: usize = 4 << 20;
 /// The size of one read if only the first chunk is needed.
 const META_READ_BYTES: usize = 64 << 10;
@@ -61,7 +62,7 @@ async fn read_shard(
     reader: &mut SnapshotReader,
 ) -> Result<(Store, ShardSnapshotState), SnapshotError> {
     let first = first_chunk(reader).await?;
-    let (mut load, mut store, position) = begin_load(&first, &instance.borrow())?;
+    let (load, store, position) = begin_load(&first, &instance.borrow())?;
     let files: Files = store.cold_files().cloned().collect();
     if !files.is_empty() {
         let space = instance.borrow().cold.space.clone();
@@ -72,15 +73,44 @@ async fn read_shard(
         }
     }
     instance.borrow_mut().retain_snapshot_files(load.meta().index, files);
+    Ok((read_rows(instance, reader, UnloadedStore { store, load }, &|| {}).await?, position))
+}
+
+/// Loads the rows of a snapshot that this instance has fetched. Calls `keep_alive` in each turn.
+pub async fn load_fetched(
+    instance: &InstanceHandle,
+    unloaded: UnloadedStore,
+    keep_alive: &dyn Fn(),
+) -> Result<Store, SnapshotError> {
+    let (disk, meta) = (instance.borrow().disk.clone(), unloaded.load.meta());
+    let mut reader = SnapshotReader::open(disk, meta.group, meta.index, READ_BYTES).await?;
+    let loaded = match first_chunk(&mut reader).await {
+        Ok(_) => read_rows(instance, &mut reader, unloaded, keep_alive).await,
+        Err(error) => Err(error),
+    };
+    let closed = reader.close().await;
+    loaded.and_then(|store| closed.map(|()| store))
+}
+
+/// Loads the chunks that follow the first and builds the indexes, one time slice per turn.
+async fn read_rows(
+    instance: &InstanceHandle,
+    reader: &mut SnapshotReader,
+    UnloadedStore { mut store, mut load }: UnloadedStore,
+    keep_alive: &dyn Fn(),
+) -> Result<Store, SnapshotError> {
     while let Some(chunk) = reader.next_chunk().await? {
         load.chunk(&mut store, &chunk)?;
+        keep_alive();
         next_turn(instance).await;
     }
-    while !build_indexes_slice(instance, &mut load, &mut store) {
+    let rows = instance.borrow().config.limits.slice_rows.max(1);
+    while !load.fill_indexes(&mut store, rows) {
+        keep_alive();
         next_turn(instance).await;
     }
     load.finish(&mut store);
-    Ok((store, position))
+    Ok(store)
 }
 
 /// Returns the cold files that the snapshot of the replica set `group` at `index` refers to.
@@ -95,17 +125,6 @@ pub async fn read_cold_files(
     reader.close().await?;
     let (_, store, _) = begin_load(&first?, &instance.borrow())?;
     Ok(store.cold_files().cloned().collect())
-}
-
-/// Builds one time slice's worth of index entries for the rows that `load` has read from a snapshot
-/// into `store`. Returns `true` when the indexes are complete.
-pub fn build_indexes_slice(
-    instance: &InstanceHandle,
-    load: &mut SnapshotLoad,
-    store: &mut Store,
-) -> bool {
-    let rows = instance.borrow().config.limits.slice_rows;
-    load.fill_indexes(store, rows.max(1))
 }
 
 async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError> {

@@ -1,23 +1,27 @@
 //! The follower side of a snapshot transfer: fetching the snapshot that a leader offers, and
 //! installing it.
 //!
+//! ```text
+//!   pull the file and sync it ─► install ─► free the old rows ─► load the file ─► acknowledge
+//! ```
+//! The follower thus never holds two copies of its rows. From the installation until the rows are
+//! loaded, it withholds its Raft responses, so that the leader cannot choose it as a successor.
+//!
 //! Raft ignores messages from earlier terms, so a fetch is abandoned as soon as a later term is
 //! known.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex};
 use basalt_cluster::RingState;
 use basalt_consensus::raft::{self, Message, Ready};
-use basalt_runtime::{Completion, Lane, PeerAddr, StopReason};
-use basalt_storage::Store;
+use basalt_runtime::{Completion, DiskError, DiskErrorKind, Lane, PeerAddr, StopReason};
 use basalt_storage::snapshot::chunk::decode_state_part;
-use basalt_storage::snapshot::{SnapshotError, SnapshotLoad, SnapshotMeta, SnapshotWriter};
+use basalt_storage::snapshot::{SnapshotError, SnapshotMeta, SnapshotWriter};
 use bytes::Bytes;
 
-use super::file::{begin_load, build_indexes_slice};
-use super::state::{SnapshotFetch, StagedSnapshot};
+use super::file::{begin_load, load_fetched};
+use super::state::{SnapshotFetch, StagedSnapshot, UnloadedStore};
 use crate::cold::transfer::FileSource;
 use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::state::{InstanceHandle, State};
@@ -28,6 +32,8 @@ use crate::wait;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of times that a follower requests one chunk.
 const CHUNK_ATTEMPTS_MAX: usize = 3;
+/// The interval at which a follower checks whether it can start loading a snapshot.
+const INSTALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Handles a leader's snapshot offer: fetches the snapshot in a task, and only then passes the
 /// offer `message` to Raft.
@@ -62,11 +68,9 @@ pub fn on_snapshot_offer(
     state.spawner.spawn(async move {
         match fetch(&instance, group, offer.index, &address).await {
             Ok(staged) => {
-                let state = &mut *instance.borrow_mut();
-                state.replication.snapshots.staged.insert(group, (offer.index, staged));
-                let now = state.now.mono;
-                if let Some(member) = state.group_mut(group) {
-                    member.step(now, message);
+                instance.borrow_mut().pass_offer_to_raft(group, offer.index, staged, message);
+                if group != GroupId::RING {
+                    load_installed(&instance, group).await;
                 }
             }
             Err(newer @ SnapshotError::NewerVersion(_)) => {
@@ -108,19 +112,12 @@ pub async fn fetch(
         Ok(staged) => staged,
         Err(damage) => return writer.abandon().await.and(Err(damage)),
     };
-    match writer.finish().await {
-        Ok(()) => {
-            if let StagedSnapshot::Shard(fetched) = &staged {
-                let files = fetched.0.cold_files().cloned().collect();
-                instance.borrow_mut().retain_snapshot_files(index, files);
-            }
-            Ok(staged)
-        }
-        Err(damage) => {
-            instance.borrow_mut().free_staged(staged);
-            Err(damage)
-        }
+    writer.finish().await?;
+    if let StagedSnapshot::Shard(fetched) = &staged {
+        let files = fetched.0.store.cold_files().cloned().collect();
+        instance.borrow_mut().retain_snapshot_files(index, files);
     }
+    Ok(staged)
 }
 
 async fn fetch_rest(
@@ -140,81 +137,50 @@ async fn fetch_rest(
         }
         return Ok(StagedSnapshot::Ring(Box::new(RingState::decode_snapshot(encoded.into())?)));
     }
-    let (mut load, mut store, position) = begin_load(first, &instance.borrow())?;
-    let fetched = match fetch_rows(instance, writer, meta, &mut load, &mut store, from).await {
-        Ok(end) => complete(instance, &mut load, &mut store, end, from).await,
-        Err(damage) => Err(damage),
-    };
-    if fetched.is_ok() {
-        load.finish(&mut store);
-    }
-    let staged = StagedSnapshot::Shard(Box::new((store, position)));
-    match fetched {
-        Ok(()) => Ok(staged),
-        Err(damage) => {
-            instance.borrow_mut().free_staged(staged);
-            Err(damage)
-        }
-    }
-}
-
-/// Fetches all row chunks of a snapshot from the leader at `from`, loads them into `store` and
-/// appends them to the local snapshot file. Returns a request for zero chunks, which the caller
-/// sends as a keepalive while it builds the indexes.
-async fn fetch_rows(
-    instance: &InstanceHandle,
-    writer: &mut SnapshotWriter,
-    meta: &SnapshotMeta,
-    load: &mut SnapshotLoad,
-    store: &mut Store,
-    from: &PeerAddr,
-) -> Result<SnapshotPull, SnapshotError> {
-    let (group, index) = (meta.group, meta.index);
+    let (load, store, position) = begin_load(first, &instance.borrow())?;
     let mut chunk = 1;
     while let Some(bytes) = pull(instance, group, index, chunk, from).await? {
-        load.chunk(store, &bytes)?;
         writer.append(bytes).await?;
         chunk += 1;
     }
-    Ok(SnapshotPull { group, index, chunk, count: 0 })
-}
-
-/// Fetches the files of the cold tables in `store`, and builds the indexes of the rows that `load` has
-/// read into it. This can take long, so it periodically sends `end`, a request for zero chunks, to the
-/// leader at `from` as a keepalive. Each has a higher chunk number, because the leader would otherwise
-/// consider the transfer stalled.
-async fn complete(
-    instance: &InstanceHandle,
-    load: &mut SnapshotLoad,
-    store: &mut Store,
-    end: SnapshotPull,
-    from: &PeerAddr,
-) -> Result<(), SnapshotError> {
-    let (chunk, last_pull_at) = (Cell::new(end.chunk), Cell::new(instance.borrow().now.mono));
-    let keep_alive = || {
-        let state = &mut *instance.borrow_mut();
-        state.check_fetch_current(end.group)?;
-        if state.now.mono.since(last_pull_at.get()) >= CHUNK_TIMEOUT {
-            last_pull_at.set(state.now.mono);
-            chunk.set(chunk.get().saturating_add(1));
-            let pull = SnapshotPull { chunk: chunk.get(), ..end };
-            state.send(from.clone(), Lane::Bulk, Body::SnapshotPull(pull));
-        }
-        Ok(())
-    };
     let files: Vec<_> = store.cold_files().cloned().collect();
     if !files.is_empty() {
         let leader = instance.borrow().instance_at(from);
         let leader =
             leader.ok_or_else(|| SnapshotError::Corrupt("its sender is unknown".into()))?;
-        let source = FileSource { instance, leader, group: end.group, keep_alive: &keep_alive };
-        source.fetch(end.index, files).await?;
+        let keep_alive = &|| {
+            instance.borrow_mut().keep_fetch_alive(group);
+            instance.borrow().check_fetch_current(group)
+        };
+        FileSource { instance, leader, group, keep_alive }.fetch(index, files).await?;
     }
-    while !build_indexes_slice(instance, load, store) {
-        keep_alive()?;
-        wait::next_turn(instance).await;
+    Ok(StagedSnapshot::Shard(Box::new((UnloadedStore { store, load }, position))))
+}
+
+/// Loads the rows of the snapshot that the replica set `group` installs, if any, once the old rows
+/// are freed. Stops the instance if the file cannot be read, because it has no other state left.
+pub async fn load_installed(instance: &InstanceHandle, group: GroupId) {
+    while instance.borrow().replication.snapshots.staged.contains_key(&group) {
+        wait::pause_for(instance, INSTALL_POLL_INTERVAL).await;
     }
-    Ok(())
+    let Some(unloaded) = instance.borrow_mut().replication.snapshots.installed.take() else {
+        return;
+    };
+    let keep_alive = || instance.borrow_mut().keep_fetch_alive(group);
+    while instance.borrow().shard.as_ref().is_some_and(|shard| shard.store.pending_free() > 0) {
+        keep_alive();
+        wait::pause_for(instance, INSTALL_POLL_INTERVAL).await;
+    }
+    let loaded = load_fetched(instance, unloaded, &keep_alive).await;
+    let state = &mut *instance.borrow_mut();
+    match (loaded, &mut state.shard) {
+        (Ok(store), Some(shard)) => shard.finish_loading(store),
+        (Ok(_), None) => {}
+        (Err(error), _) => {
+            let message = format!("could not load the snapshot from the leader: {error}");
+            state.stop(StopReason::DiskFailed(DiskError { kind: DiskErrorKind::Io, message }));
+        }
+    }
 }
 
 /// Fetches the chunk numbered `chunk` of `group`'s snapshot at `index` from the leader at `from`,
@@ -306,6 +272,34 @@ impl State {
         buffered
     }
 
+    /// Periodically tells the leader that a fetch which needs no more chunks is still progressing.
+    /// Each request has a higher chunk number, because a repeated one would not count.
+    fn keep_fetch_alive(&mut self, group: GroupId) {
+        let now = self.now.mono;
+        let fetch = self.replication.snapshots.fetching.get_mut(&group);
+        if let Some(fetch) = fetch.filter(|fetch| now.since(fetch.last_pull_at) >= CHUNK_TIMEOUT) {
+            let (chunk, to) = (fetch.requested.start.saturating_add(1), fetch.from.clone());
+            (fetch.last_pull_at, fetch.requested) = (now, chunk..chunk);
+            let pull = SnapshotPull { group, index: fetch.index, chunk, count: 0 };
+            self.send(to, Lane::Bulk, Body::SnapshotPull(pull));
+        }
+    }
+
+    /// Steps Raft with the `offer` of the snapshot at `index`, which has been fetched.
+    fn pass_offer_to_raft(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        staged: StagedSnapshot,
+        offer: Message,
+    ) {
+        self.replication.snapshots.staged.insert(group, (index, staged));
+        let now = self.now.mono;
+        if let Some(member) = self.group_mut(group) {
+            member.step(now, offer);
+        }
+    }
+
     /// Fails if the leader that offered the snapshot being fetched is known to have been replaced.
     fn check_fetch_current(&self, group: GroupId) -> Result<(), SnapshotError> {
         let (fetch, member) = (self.replication.snapshots.fetching.get(&group), self.group(group));
@@ -321,17 +315,8 @@ impl State {
     /// Discards fetched snapshots that Raft did not install. Raft installs a snapshot in the round
     /// in which it receives the offer, or never, if a later leader has made it unnecessary.
     pub fn drop_staged(&mut self) {
-        for (group, (_, staged)) in std::mem::take(&mut self.replication.snapshots.staged) {
+        for (group, _) in std::mem::take(&mut self.replication.snapshots.staged) {
             self.replication.snapshots.needs_cleanup.insert(group);
-            self.free_staged(staged);
-        }
-    }
-
-    /// Frees a fetched snapshot's rows incrementally.
-    fn free_staged(&mut self, staged: StagedSnapshot) {
-        if let (StagedSnapshot::Shard(fetched), Some(shard)) = (staged, &mut self.shard) {
-            let (store, _) = *fetched;
-            shard.store.free_incrementally(store);
         }
     }
 
@@ -351,8 +336,9 @@ impl State {
             }
             Some((index, StagedSnapshot::Shard(fetched))) if index == meta.index => {
                 if let Some(shard) = &mut self.shard {
-                    let (store, position) = *fetched;
-                    shard.restore(store, index, meta.term, position);
+                    let (unloaded, position) = *fetched;
+                    shard.restore(index, meta.term, position);
+                    self.replication.snapshots.installed = Some(unloaded);
                     self.transactions.close_all();
                 }
             }

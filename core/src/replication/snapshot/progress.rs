@@ -4,8 +4,8 @@
 //!   Raft offers one ─> pulls chunk 0, 1, … ─> installed ─> caught up with the newest snapshot: untracked
 //!          └──────────── stops pulling ──┴─> failure reported to Raft, which offers the newest snapshot
 //! ```
-//! While a follower is tracked, the in-memory log is retained from the index at which it will
-//! resume, up to twice the size that is retained for ordinary lagging followers.
+//! While a follower is tracked, the log is retained from the index at which it will resume: in the
+//! [WAL](crate::replication::catch_up) for a replica set, and in memory up to a limit for the ring.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -164,10 +164,10 @@ impl SnapshotTransfers {
         let sent: BTreeMap<InstanceId, LogIndex> = known.chain(offered).collect();
         let need = |p: Progress| match sent.get(&p.id) {
             Some(offered) => {
-                Some(RetentionNeed { after: p.matched.max(*offered), is_receiver: true })
+                Some(RetentionNeed { id: p.id, after: p.matched.max(*offered), is_receiver: true })
             }
             None => {
-                p.recent_active.then_some(RetentionNeed { after: p.matched, is_receiver: false })
+                p.recent_active.then_some(RetentionNeed { id: p.id, after: p.matched, is_receiver: false })
             }
         };
         member.progress().into_iter().filter_map(need).collect()
@@ -177,6 +177,7 @@ impl SnapshotTransfers {
 /// A follower's requirement on log retention.
 #[derive(Clone, Copy, Debug)]
 pub struct RetentionNeed {
+    pub id: InstanceId,
     /// The index after which the follower needs entries, or 0 if that is unknown because the leader
     /// or the follower is new.
     pub after: LogIndex,
@@ -184,8 +185,8 @@ pub struct RetentionNeed {
     pub is_receiver: bool,
 }
 
-/// Returns the index up to which an in-memory log may be compacted. The log starts at `first`, has
-/// a size of `bytes`, and is covered by a snapshot up to `covered`.
+/// Returns the index up to which the ring's log in memory may be compacted. The log starts at
+/// `first`, has a size of `bytes`, and is covered by a snapshot up to `covered`.
 ///
 /// Entries are retained for any follower that can still resume from the log while its size is at
 /// most twice `limit`, and for snapshot receivers while it is at most four times `limit`.
@@ -213,7 +214,7 @@ mod tests {
 
     #[test]
     fn log_is_retained_for_followers_within_bounds() {
-        let need = |after, is_receiver| RetentionNeed { after: LogIndex(after), is_receiver };
+        let need = |after, is_receiver| RetentionNeed { id: InstanceId(2), after: LogIndex(after), is_receiver };
         let (near, far, sent) = (need(95, false), need(50, false), need(60, true));
         // The log starts at index 41, and a snapshot covers it up to 90.
         let compact_to = |needs: &[RetentionNeed], bytes| {

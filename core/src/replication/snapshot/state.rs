@@ -9,7 +9,7 @@ use basalt_consensus::raft;
 use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_shard::ShardSnapshotState;
 use basalt_storage::Store;
-use basalt_storage::snapshot::{ChunkPosition, SnapshotReader};
+use basalt_storage::snapshot::{ChunkPosition, SnapshotLoad, SnapshotReader};
 
 use super::progress::SnapshotTransfers;
 use crate::rpc::message::SnapshotChunk;
@@ -34,6 +34,8 @@ pub struct SnapshotState {
     /// a new one must be created.
     pub unreadable: BTreeMap<GroupId, LogIndex>,
     pub staged: BTreeMap<GroupId, (LogIndex, StagedSnapshot)>,
+    /// The replica set's snapshot, between its installation and the loading of its rows.
+    pub installed: Option<UnloadedStore>,
     pub waiting: BTreeMap<GroupId, (LogIndex, u32, Resolver<SnapshotChunk>)>,
     /// The snapshot files that are open for pulling followers.
     pub readers: BTreeMap<ReaderKey, OpenReader>,
@@ -130,7 +132,7 @@ pub struct SnapshotFetch {
     /// The term in which the leader offered the snapshot.
     pub term: Term,
     pub index: LogIndex,
-    from: PeerAddr,
+    pub from: PeerAddr,
     /// When the last pull was sent.
     pub last_pull_at: Mono,
     /// Whether any chunk has arrived since the wait for the next one began.
@@ -161,10 +163,16 @@ impl SnapshotFetch {
     }
 }
 
-/// The state loaded from a fetched snapshot, ready to be installed.
+/// The tables of a fetched snapshot, whose rows are still in its file.
+pub struct UnloadedStore {
+    pub store: Store,
+    pub load: SnapshotLoad,
+}
+
+/// A fetched snapshot that is durable and ready to be installed.
 pub enum StagedSnapshot {
     Ring(Box<RingState>),
-    Shard(Box<(Store, ShardSnapshotState)>),
+    Shard(Box<(UnloadedStore, ShardSnapshotState)>),
 }
 
 /// The group and index of a snapshot, and the address of the follower that is pulling it.

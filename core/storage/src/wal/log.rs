@@ -8,8 +8,9 @@ use basalt_runtime::{DiskError, DiskErrorKind, DiskOp, DiskResult, FileId, OpenM
 use bytes::Bytes;
 
 use super::batch::{HEADER, SECTOR, seal, size_on_disk};
+use super::read_back::WalExtent;
 use super::record::{Record, SnapshotMark, WalOwner, write_segment};
-use super::{HardState, Lsn, WAL_DIR, WalConfig, segment_path};
+use super::{HardState, Lsn, WAL_DIR, WalConfig, WalPosition, segment_path};
 use crate::DiskHandle;
 
 /// The number of batches after which preallocating the next segment is retried when the disk is
@@ -48,6 +49,8 @@ pub struct Wal {
     /// The log's random salt, which is stored in every batch header.
     salt: u64,
     tracker: RetentionTracker,
+    /// The group whose entries after the index stay on disk for followers, even if released.
+    hold: Option<(GroupId, LogIndex)>,
     /// The batches not yet written, oldest first. Only the last one accepts more records.
     pending: VecDeque<PendingBatch>,
     /// The batch being written. At most one write is in flight.
@@ -217,6 +220,7 @@ impl Wal {
             owner,
             salt,
             tracker,
+            hold: None,
             pending: VecDeque::new(),
             writing: None,
             job: None,
@@ -337,6 +341,47 @@ impl Wal {
         } else {
             self.tracker.apply(change);
         }
+    }
+
+    /// Keeps the entries of `group` after `index` on disk even if they are released, so that they
+    /// can be read back. Replaces any earlier hold.
+    pub fn hold(&mut self, group: GroupId, index: LogIndex) {
+        self.hold = Some((group, index));
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &Segment> {
+        self.tracker.sealed.iter().chain(&self.tracker.current)
+    }
+
+    /// Returns the start of the oldest segment that can have the entry of `group` at `index`, or
+    /// `None` if the durable log ends before it.
+    pub fn seek(&self, group: GroupId, index: LogIndex) -> Option<WalPosition> {
+        let has_entry = |segment: &&Segment| segment.highest.get(&group) >= Some(&index);
+        let segment = self.segments().find(has_entry)?;
+        Some(WalPosition { segment_seq: segment.seq, offset: 0 })
+    }
+
+    /// Returns the durable batches from `position` to the end of their segment, or the next segment
+    /// if there are none. Returns `None` at the end of the log, or if the segment was removed.
+    pub fn extent_at(&self, position: WalPosition) -> Option<WalExtent> {
+        let mut segments = self.segments().skip_while(|of| of.seq != position.segment_seq);
+        let own = segments.next()?;
+        let (segment, offset) = match position.offset < own.end {
+            true => (own, position.offset),
+            false => (segments.next().filter(|next| next.end > 0)?, 0),
+        };
+        let start = WalPosition { segment_seq: segment.seq, offset };
+        Some(WalExtent { start, end: segment.end, salt: self.salt })
+    }
+
+    /// Returns the number of oldest segments that are neither needed nor [held](Wal::hold).
+    fn removable(&self) -> usize {
+        let is_held = |segment: &Segment| {
+            self.hold.is_some_and(|(group, index)| segment.highest.get(&group) > Some(&index))
+        };
+        let unheld = self.tracker.sealed.iter().take_while(|segment| !is_held(segment)).count();
+        // This runs in every turn, and a long hold can span thousands of released segments.
+        if unheld == 0 { 0 } else { unheld.min(self.tracker.releasable()) }
     }
 
     /// Returns the bytes that are appended but not yet durable.
@@ -529,7 +574,7 @@ impl Wal {
             let (steps, segment) = self.plan_next(disk);
             self.start_job(steps, JobResult::NextReady(segment), disk);
         } else if self.tracker.sealed.len() > self.config.spare_segments
-            && self.tracker.releasable() > self.config.spare_segments
+            && self.removable() > self.config.spare_segments
         {
             let steps = self.plan_trim();
             self.start_job(steps, JobResult::Trimmed, disk);
@@ -562,7 +607,7 @@ impl Wal {
     /// instead.
     fn oldest_is_reusable(&self) -> bool {
         let same_size = |s: &Segment| s.len == self.config.segment_bytes;
-        self.tracker.releasable() > 0 && self.tracker.sealed.front().is_some_and(same_size)
+        self.removable() > 0 && self.tracker.sealed.front().is_some_and(same_size)
     }
 
     fn plan_trim(&mut self) -> VecDeque<DiskOp> {

@@ -18,7 +18,7 @@
 //! older segments are needed only for their entries. Segments are freed oldest first, once all
 //! their entries are released, truncated or overwritten, and a freed file is recycled as the next
 //! segment. After a restart, the log continues in the segment in which it ended. See [`batch`] and
-//! [`record`] for the formats.
+//! [`record`] for the formats. A [hold](Wal::hold) keeps released entries for lagging followers.
 //!
 //! As long as the entries after an older snapshot mark are not released, recovery also finds that
 //! mark, so the group can fall back to its snapshot. This holds because the segment with the first
@@ -45,12 +45,14 @@ pub mod batch;
 #[cfg(test)]
 mod crash_tests;
 mod log;
+mod read_back;
 pub mod record;
 mod recover;
 
 use std::collections::BTreeMap;
 
 pub use log::{Wal, WalEvent};
+pub use read_back::WalExtent;
 pub use record::{HardState, LogEntry, Record, SnapshotMark, WalOwner};
 pub use recover::{entries_after, recover};
 
@@ -108,7 +110,7 @@ pub struct RecoveredWal {
     pub fresh: bool,
 }
 
-/// A byte position in the WAL, for diagnostics.
+/// A byte position in the WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WalPosition {
     pub segment_seq: u64,
