@@ -68,9 +68,20 @@ impl CatalogChange {
 
     /// Applies the changes to `catalog`, which must be the one that they were committed on.
     pub fn apply_to(&self, catalog: &mut Arc<Catalog>) {
+        self.apply_by_statement(catalog, |_, _| {});
+    }
+
+    /// Like [`CatalogChange::apply_to`], and calls `visit` before each statement with the catalog at
+    /// that point and the statement's schema operations.
+    pub fn apply_by_statement(
+        &self,
+        catalog: &mut Arc<Catalog>,
+        mut visit: impl FnMut(&Catalog, &[SchemaOp]),
+    ) {
         let catalog = Arc::make_mut(catalog);
         catalog.set_scope(self.scope);
         for change in &self.changes {
+            visit(catalog, change.ops());
             apply_change(catalog, change);
         }
         catalog.set_scope(None);

@@ -403,6 +403,17 @@ impl Draft {
         self.steps.len()
     }
 
+    /// Returns the storage that table rewrites have replaced, as opposed to truncations.
+    pub fn rewritten_storage(&self) -> BTreeSet<TableId> {
+        let (mut current, mut rewritten) = (BTreeMap::new(), BTreeSet::new());
+        for op in self.steps.iter().flat_map(|step| step.effect.ops()) {
+            let Some((table, storage)) = op.relation().zip(op.new_storage()) else { continue };
+            let replaced = current.insert(table, storage).unwrap_or(table);
+            rewritten.extend(matches!(op, SchemaOp::Backfill(_)).then_some(replaced));
+        }
+        rewritten
+    }
+
     /// Returns the committed state that the draft is based on.
     pub fn base(&self) -> &RingState {
         &self.base

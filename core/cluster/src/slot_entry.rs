@@ -66,6 +66,10 @@ pub enum SlotEntry {
         until: Timestamp,
     },
     FinishRestore,
+    /// Closes a live copy to clients until `FinishRestore`, unless it is closed already.
+    CloseCopy {
+        source: String,
+    },
 }
 
 wire_struct!(SlotLease { id, pid });
@@ -81,4 +85,5 @@ wire_enum!(SlotEntry {
     8 = RecordBackup { stamp },
     9 = BeginRestore { source, until },
     10 = FinishRestore,
+    11 = CloseCopy { source },
 });

@@ -66,7 +66,8 @@ impl Slot {
     }
 }
 
-/// A restore, or the initial copy of another cluster, during which the tables are incomplete.
+/// A restore, or the initial copy or a large transaction of a live copy, during which the tables are
+/// incomplete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
     /// The ID of the backup, or a description of the other cluster.
@@ -186,7 +187,11 @@ impl SlotRegistry {
                 self.last_backup = self.last_backup.max(Some(*stamp));
                 return Ok(true);
             }
-            SlotEntry::BeginRestore { .. } if self.restore.is_some() => return Ok(false),
+            SlotEntry::BeginRestore { .. } | SlotEntry::CloseCopy { .. } if self.restore.is_some() => return Ok(false),
+            SlotEntry::CloseCopy { source } => {
+                self.restore = Some(Restore { source: source.clone(), until: Timestamp::MAX, began: index });
+                return Ok(true);
+            }
             SlotEntry::BeginRestore { .. } if !catalog.is_empty() => return Err(not_empty()),
             SlotEntry::BeginRestore { source, until } => {
                 self.restore =

@@ -103,8 +103,6 @@ pub struct Transaction {
     clock: Cell<Timestamp>,
     /// The uncommitted catalog changes, from the first statement that makes one.
     pub draft: RefCell<Option<Box<Draft>>>,
-    /// The IDs of the storage that table rewrites have filled, even if they were rolled back.
-    pub rewritten_storage: RefCell<BTreeSet<TableId>>,
     /// The definitions that the transaction has used, if it is serializable.
     pub definitions: RefCell<Option<basalt_plan::definition_reads::TransactionDefinitions>>,
     /// The version of each sequence that the transaction has advanced without a lock, because it
@@ -205,7 +203,6 @@ impl Transaction {
             draft: RefCell::default(),
             definitions: RefCell::default(),
             followers: RefCell::default(),
-            rewritten_storage: RefCell::default(),
             routines: Cell::default(),
             lasting_calls: Cell::new(0),
             deferred_triggers: RefCell::default(),

@@ -31,8 +31,6 @@ pub struct ShardDraft {
     /// The other tables that the transaction has read. No write to them commits until the draft is
     /// decided.
     pub held: BTreeSet<TableId>,
-    /// Whether the transaction has written to storage that the draft replaces or drops.
-    pub has_discarded_writes: bool,
 }
 
 impl ShardDraft {
@@ -92,7 +90,7 @@ impl SchemaChange {
     }
 }
 
-wire_struct!(ShardDraft { opened_at, tables, fenced, held, has_discarded_writes });
+wire_struct!(ShardDraft { opened_at, tables, fenced, held });
 wire_enum!(StorageOp {
     0 = PutTable(table),
     1 = DropTable(id),

@@ -491,8 +491,6 @@ struct DraftView {
     pins_buckets: bool,
     /// The attempt number of the last batch of rewritten rows, by which duplicates are recognized.
     last_fill: u64,
-    /// Whether the commit has discarded buffered writes to storage that the draft replaces.
-    has_discarded_writes: bool,
 }
 
 impl DraftView {

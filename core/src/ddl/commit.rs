@@ -21,10 +21,10 @@ use basalt_runtime::Mono;
 use basalt_session::audit::AuditOutcome;
 use basalt_session::{Interrupt, Transaction};
 
-use super::message::{DraftRequest, DraftStatus};
+use super::deferred_keys;
+use super::message::DraftRequest;
 use super::owners::Owners;
 use super::schema_sync::wait_for_schema;
-use super::{deferred_keys, published_writes};
 use crate::errors::{check_ring_change_size, no_leader, outcome_unknown};
 use crate::membership::readiness;
 use crate::replication::ring_replica::RingReplica;
@@ -110,12 +110,12 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     owners.install([]).await?;
     deferred_fk::check(instance, transaction, interrupt).await?;
     deferred_keys::validate(owners, &[]).await?;
-    let (opened_at, mut groups, tables) = owners.with_draft(|draft, ring| {
+    let (opened_at, mut groups, tables, rewritten) = owners.with_draft(|draft, ring| {
         let storage = |id: &TableId, storage| ring.catalog.databases.table(*id).map(|_| storage);
         let relations = draft.relations().iter();
         let tables: BTreeMap<_, _> =
             relations.map(|(id, r)| (*id, storage(id, r.storage))).collect();
-        (draft.opened_at, draft.groups.clone(), tables)
+        (draft.opened_at, draft.groups.clone(), tables, draft.rewritten_storage())
     })?;
     let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
     groups.extend(writers.map(|(group, _)| group));
@@ -124,15 +124,11 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     let deadline = instance.borrow().leader_wait_deadline();
     let fence = async |group: &GroupId| {
         let transaction = transaction.progress(*group);
-        let request = || DraftRequest::Fence { transaction, opened_at, tables: tables.clone() };
+        let request = || DraftRequest::Fence { transaction, opened_at, tables: tables.clone(), rewritten: rewritten.clone() };
         owners.complete(*group, request, deadline).await
     };
-    let fenced: SqlResult<Vec<DraftStatus>> =
-        wait::join(groups.iter().map(fence)).await.into_iter().collect();
-    if fenced?.iter().any(|status| status.has_discarded_writes) {
-        owners.with_draft(|draft, ring| {
-            published_writes::check_rewrites(transaction, draft, &ring.catalog)
-        })??;
+    for fenced in wait::join(groups.iter().map(fence)).await {
+        fenced?;
     }
     coordinator::prepare(
         instance,

@@ -1,6 +1,6 @@
 //! Requests to a replica set's leader for table locks and uncommitted schema changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{
     CatalogVersion, LogIndex, TableId, TransactionId, TransactionProgress, wire_enum, wire_struct,
@@ -33,11 +33,13 @@ pub enum DraftRequest {
     /// Advances or sets a sequence that the draft has created or altered.
     Sequence { transaction: TransactionId, sequence: TableId, operation: SequenceOperation },
     /// Keeps other statements away from the changed `tables` until the draft is decided. Each maps
-    /// to its final storage, or to `None` if it is dropped.
+    /// to its final storage, or to `None` if it is dropped. `rewritten` is the storage that table
+    /// rewrites have replaced.
     Fence {
         transaction: TransactionProgress,
         opened_at: LogIndex,
         tables: BTreeMap<TableId, Option<TableId>>,
+        rewritten: BTreeSet<TableId>,
     },
     /// Keeps writes to the tables that the prepared transaction has read from committing until the
     /// draft is decided.
@@ -105,8 +107,6 @@ pub struct DraftStatus {
     pub schema: CatalogVersion,
     /// The values taken from a sequence.
     pub values: Vec<i64>,
-    /// Whether [`DraftRequest::Fence`] found writes to storage that the draft replaces or drops.
-    pub has_discarded_writes: bool,
     /// The tables that [`DraftRequest::FindWrites`] found.
     pub written: Vec<TableId>,
 }
@@ -117,7 +117,7 @@ wire_enum!(DraftRequest {
     2 = Install { transaction, opened_at, tables },
     3 = Fill { transaction, writes },
     4 = Sequence { transaction, sequence, operation },
-    5 = Fence { transaction, opened_at, tables },
+    5 = Fence { transaction, opened_at, tables, rewritten },
     6 = CheckDeferredKeys { transaction, selection },
     7 = FindWrites { transaction, tables },
     8 = HoldReads { transaction, opened_at },
@@ -136,6 +136,5 @@ wire_struct!(DraftStatus {
     global_copy,
     schema,
     values,
-    has_discarded_writes,
     written,
 });

@@ -136,8 +136,8 @@ impl State {
                 status.values = self.change_draft_sequence(*transaction, *sequence, *operation)?;
                 true
             }
-            DraftRequest::Fence { transaction, opened_at, tables } => {
-                self.try_fence(*transaction, *opened_at, tables, &mut status)?
+            DraftRequest::Fence { transaction, opened_at, tables, rewritten } => {
+                self.try_fence(*transaction, *opened_at, tables, rewritten)?
             }
             DraftRequest::HoldReads { transaction, opened_at } => {
                 self.try_hold_reads(*transaction, *opened_at)?
@@ -421,10 +421,10 @@ impl State {
         progress: TransactionProgress,
         opened_at: LogIndex,
         tables: &BTreeMap<TableId, Option<TableId>>,
-        status: &mut DraftStatus,
+        rewritten: &BTreeSet<TableId>,
     ) -> SqlResult<bool> {
         let (transactions, shard) = self.transactions_and_shard()?;
-        status.has_discarded_writes = transactions.finish_draft(shard, progress, tables)?;
+        transactions.finish_draft(shard, progress, tables, rewritten)?;
         if shard.has_pending_schema_change()
             || tables.keys().any(|t| shard.is_building_index_of(*t))
         {
@@ -437,7 +437,7 @@ impl State {
         };
         let fenced: BTreeMap<_, _> = tables.iter().map(|(id, to)| storage(id, to)).collect();
         let ops = if state.fenced == fenced { Vec::new() } else { shard.plan_fence(&fenced) };
-        (state.fenced, state.has_discarded_writes) = (fenced, status.has_discarded_writes);
+        state.fenced = fenced;
         self.propose_draft_change(progress.id, state, ops)
     }
 
@@ -497,6 +497,6 @@ impl State {
 /// Returns the replicated state of the draft of the transaction `id`, which is empty at first.
 fn draft_state(shard: &ShardReplica, id: TransactionId, opened_at: LogIndex) -> ShardDraft {
     let (tables, fenced, held) = Default::default();
-    let empty = ShardDraft { opened_at, tables, fenced, held, has_discarded_writes: false };
+    let empty = ShardDraft { opened_at, tables, fenced, held };
     shard.drafts().get(&id).cloned().unwrap_or(empty)
 }

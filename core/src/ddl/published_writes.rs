@@ -19,7 +19,6 @@ use basalt_catalog::ddl::SchemaOp;
 use basalt_catalog::replication::{PublishedActions, PublishedTable};
 use basalt_cluster::RingState;
 use basalt_cluster::draft::Draft;
-use basalt_session::Transaction;
 use basalt_types::replica_identity::ReplicaIdentity;
 
 use super::owners::Owners;
@@ -134,34 +133,4 @@ fn drops_identity_column(before: &Catalog, after: &Catalog, table: TableId) -> b
     let is_dropped = |at| new.columns.get(usize::from(at)).is_some_and(|column| column.is_dropped);
     old.replica_identity != ReplicaIdentity::Full
         && old.identity_columns().is_some_and(|columns| columns.into_iter().any(is_dropped))
-}
-
-/// Checks that the tables which `transaction` has rewritten can be [sent](crate::feed::reader) as a
-/// truncation and all their rows. Fails with `0A000` if a subscriber could lose or duplicate rows.
-pub fn check_rewrites(
-    transaction: &Transaction,
-    draft: &Draft,
-    catalog: &Catalog,
-) -> SqlResult<()> {
-    let rewritten = transaction.rewritten_storage.borrow();
-    let is_rewritten = |id: TableId| {
-        draft.relations().get(&id).is_some_and(|of| !of.is_new && rewritten.contains(&of.storage))
-    };
-    for id in draft.relations().keys() {
-        let Some(table) = catalog.by_id(*id).filter(|_| is_rewritten(*id)) else { continue };
-        for publication in catalog.replication.publications.values() {
-            let Some(coverage) = catalog.coverage(publication, table) else { continue };
-            let actions = publication.actions;
-            let has_all = actions.insert && actions.update && actions.delete && actions.truncate;
-            if !has_all || !is_rewritten(coverage.published_as.id) {
-                let message = format!(
-                    "cannot publish the rewrite of table \"{}\" in publication \"{}\"",
-                    table.name, publication.name
-                );
-                return Err(SqlError::new(SqlState::FeatureNotSupported, message)
-                    .with_hint("Rewrite the table in a transaction of its own."));
-            }
-        }
-    }
-    Ok(())
 }

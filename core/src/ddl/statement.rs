@@ -11,6 +11,7 @@ use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_catalog::ddl::{
     CreateTableRequest, DdlRequest, DistributionRequest, SchemaOp, TableAlteration, descendants,
 };
+use basalt_catalog::roles::ADMIN;
 use basalt_cluster::RingEntry;
 use basalt_cluster::draft::{Change, Draft, Resolution};
 use basalt_cluster::draft_registry::DraftEntry;
@@ -297,13 +298,29 @@ async fn lock_for_refresh(
 /// # Errors
 /// `55000` if the current catalog is not the one that `request` expects, or as [`Owners::lock`].
 pub async fn import(owners: Owners<'_>, request: ImportRequest) -> SqlResult<()> {
+    // The draft's database must survive the import. The first one is a template.
+    let catalog = RingView::new(owners.instance.borrow().ring.as_ref(), None)?.catalog.clone();
+    let database = catalog.databases.iter().next().map_or(DatabaseId::DEFAULT, |def| def.id);
+    apply_without_session(owners, database, Change::Import(request)).await
+}
+
+/// Gives the tables of `database` new versions in a transaction that has no draft yet. Once it has
+/// committed, every statement on them must be planned again.
+pub async fn invalidate_plans(owners: Owners<'_>, database: DatabaseId) -> SqlResult<()> {
+    let request = Box::new(DdlRequest::Replication(Box::new(ReplicationRequest::FenceWrites)));
+    apply_without_session(owners, database, Change::Schema { requester: ADMIN, request }).await
+}
+
+/// Adds `change`, which needs no work on existing rows, to the draft of the transaction. If there is
+/// none, opens one in `database`.
+async fn apply_without_session(
+    owners: Owners<'_>,
+    database: DatabaseId,
+    change: Change,
+) -> SqlResult<()> {
     let Owners { instance, transaction, .. } = owners;
-    let (change, mut held) = (Change::Import(request), BTreeMap::new());
-    let deadline = instance.borrow().leader_wait_deadline();
+    let (mut held, deadline) = (BTreeMap::new(), instance.borrow().leader_wait_deadline());
     if !transaction.has_draft() {
-        // The draft's database must survive the import. The first one is a template.
-        let ring = RingView::new(instance.borrow().ring.as_ref(), None)?.catalog.clone();
-        let database = ring.databases.iter().next().map_or(DatabaseId::DEFAULT, |def| def.id);
         reserve(owners, database, 0, deadline).await?;
     }
     let resolution = loop {
@@ -314,6 +331,12 @@ pub async fn import(owners: Owners<'_>, request: ImportRequest) -> SqlResult<()>
             let shortage = draft.shortage(resolution.oids);
             SqlResult::Ok((resolution, shortage, locks))
         })??;
+        if resolution.effect.is_none() {
+            return Ok(());
+        }
+        if matches!(change, Change::Schema { .. }) {
+            locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::Redefine);
+        }
         locks.retain(|(table, mode)| held.get(&table.id) < Some(mode));
         match shortage {
             Some(count) => reserve(owners, DatabaseId::DEFAULT, count, deadline).await?,
@@ -461,7 +484,6 @@ async fn execute_resolved(
                 let filled = backfill::run(owners, call, old, spec, ops).await?;
                 sequences.extend(filled.sequences.iter().map(|of| (of.sequence.id, of.state)));
                 warnings.extend(filled.warning);
-                transaction.rewritten_storage.borrow_mut().extend(spec.copy);
             }
             // Store the row of a restarted sequence, so that the transaction can read it.
             (SchemaOp::Truncate { table, .. }, _) => {

@@ -6,7 +6,7 @@
 //! appliers run or the outcome of a commit is unknown.
 
 use basalt_base::codec::{FormatVersion, Reader};
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_base::{BucketId, DatabaseId, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_catalog::ddl::import::diverged;
 use basalt_exec::key_encoding;
 use basalt_plan::{TableAccess, layout_of};
@@ -33,6 +33,8 @@ use crate::wait;
 const WAITER: WaitingSession = WaitingSession { pid: 0, timeout_ms: None };
 /// The number of rows that are converted between checks of the time slice.
 const ROWS_PER_STEP: usize = 1_000;
+/// The key of the progress row in its table.
+const PROGRESS_ROW: i32 = 0;
 
 /// One transaction of a restore or of a subscription to a cluster. It must end with
 /// [`Applier::commit`] or [`Applier::roll_back`].
@@ -79,8 +81,13 @@ impl<'a> Applier<'a> {
     /// Returns the position that the owner's last transaction has recorded, if any. This transaction
     /// commits only if that is still current. The instance must have caught up with the ring.
     pub async fn position(&self) -> SqlResult<Option<Bytes>> {
+        self.read_value(PROGRESS_ROW).await
+    }
+
+    /// Returns the value that the owner has stored under `id` in the progress table, if any.
+    pub async fn read_value(&self, id: i32) -> SqlResult<Option<Bytes>> {
         let Some(table) = self.table(TableId::IMPORT_PROGRESS)? else { return Ok(None) };
-        let RowWrite { bucket, key, .. } = self.progress_row(&table, &[])?;
+        let RowWrite { bucket, key, .. } = self.progress_row(&table, id, &[])?;
         let group = self.instance.borrow().bucket_map.owner(bucket);
         let kind = LookupKind::Key { bucket, key: key.to_vec() };
         let lookups = vec![Lookup { table: table.id, version: table.version, kind }];
@@ -113,8 +120,22 @@ impl<'a> Applier<'a> {
         Err(SqlError::new(SqlState::SerializationFailure, message))
     }
 
-    fn progress_row(&self, table: &TableDef, position: &[u8]) -> SqlResult<RowWrite> {
-        let values = [Datum::Int4(0), Datum::text(self.owner), Datum::Bytea(position.into())];
+    /// Stores `value` under `id` in the progress table, or deletes that row for `None`. The IDs above
+    /// 0 are free for the owner's use.
+    pub fn write_value(&mut self, id: i32, value: Option<&[u8]>) -> SqlResult<()> {
+        let table = self.table(TableId::IMPORT_PROGRESS)?.ok_or_else(|| diverged("the catalog"))?;
+        let write = self.progress_row(&table, id, value.unwrap_or_default())?;
+        self.pending.push(RowWrite { row: value.and(write.row), ..write });
+        Ok(())
+    }
+
+    /// See [`ddl::statement::invalidate_plans`].
+    pub async fn invalidate_plans(&self, database: DatabaseId) -> SqlResult<()> {
+        Box::pin(ddl::statement::invalidate_plans(self.owners(), database)).await
+    }
+
+    fn progress_row(&self, table: &TableDef, id: i32, value: &[u8]) -> SqlResult<RowWrite> {
+        let values = [Datum::Int4(id), Datum::text(self.owner), Datum::Bytea(value.into())];
         let mut row = Vec::new();
         layout_of(table).encode(&values, &mut row)?;
         let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
@@ -226,9 +247,7 @@ impl<'a> Applier<'a> {
     /// `08007` if the outcome is unknown. After any other error, the transaction is rolled back.
     pub async fn commit(mut self, position: &[u8]) -> SqlResult<()> {
         let recorded = async {
-            let table =
-                self.table(TableId::IMPORT_PROGRESS)?.ok_or_else(|| diverged("the catalog"))?;
-            self.pending.push(self.progress_row(&table, position)?);
+            self.write_value(PROGRESS_ROW, Some(position))?;
             self.flush().await
         };
         if let Err(error) = recorded.await {

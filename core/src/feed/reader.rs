@@ -10,9 +10,8 @@
 //! others, and their updates and inserts follow them. An update becomes a delete and an insert if
 //! those statements give one of its unique keys to another row in between.
 //!
-//! A table rewrite is omitted, as in PostgreSQL. The exception is a transaction that has written to
-//! a table before rewriting it: those writes are only in the new contents, which are then sent after
-//! a truncation.
+//! A table rewrite is omitted, as in PostgreSQL. The writes that precede it in its transaction are
+//! committed to the storage that it replaces, and are returned with the definitions from before it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -50,8 +49,11 @@ pub enum FeedScope {
 /// The change of one row.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// The table's definition as of the transaction's commit, with which both rows can be read.
+    /// The table's definition, with which both rows can be read. It is that of `earlier_catalog` if
+    /// there is one, and otherwise that of the transaction's commit.
     pub table: TableRef,
+    /// The view of the table's database before a later statement of the transaction rewrote it.
+    pub earlier_catalog: Option<Arc<Catalog>>,
     /// The key and the new row, which is `None` for a delete.
     pub write: RowWrite,
     /// The old row. For a delete, it is missing only if it was in a corrupt block.
@@ -109,6 +111,18 @@ struct Step {
     rows: StepRows,
     /// Whether an update of a unique key is returned as a delete and an insert.
     splits_key_changes: bool,
+    /// If set, only the rows with this number of [later rewrites](RewrittenStorage) are returned.
+    later_rewrites: Option<usize>,
+}
+
+/// Storage that a table rewrite has replaced, and whose changes are returned.
+#[derive(Debug)]
+struct RewrittenStorage {
+    /// The table's definition and the view of its database before the rewrite.
+    table: TableRef,
+    catalog: Arc<Catalog>,
+    /// The number of the table's rewrites in the transaction from that one on.
+    later_rewrites: usize,
 }
 
 /// The interpretation of the rows of one stamp.
@@ -116,13 +130,40 @@ struct Step {
 struct StampContext {
     /// The tables that get new storage, each with the ID under which that storage was written.
     storage_of: BTreeMap<TableId, TableId>,
-    /// The rewritten tables whose new contents are not returned.
+    /// The storage that rewrites have filled, whose initial contents are not returned. This and
+    /// `rewritten` are empty in [`FeedScope::Storage`].
     omitted_fills: BTreeSet<TableId>,
+    rewritten: BTreeMap<TableId, RewrittenStorage>,
     /// The replica set whose changes of global tables are returned. All have the same ones.
     global_source: Option<GroupId>,
     /// The unique keys that rows with a history hold only temporarily. It is empty if all rows have
     /// a history.
     borrowed_keys: BTreeSet<UniqueKey>,
+}
+
+impl StampContext {
+    /// Records the new storage that `op` gives a table, if any. `before` is the catalog before the
+    /// statement of `op`, or `None` if the changes that precede a rewrite are not needed.
+    fn add_storage(&mut self, op: &SchemaOp, before: Option<&Catalog>) {
+        let Some((id, storage)) = op.relation().zip(op.new_storage()) else { return };
+        let replaced = self.storage_of.insert(id, storage).unwrap_or(id);
+        if matches!(op, SchemaOp::Truncate { .. }) {
+            return self.rewritten.retain(|_, earlier| earlier.table.id != id);
+        }
+        let Some(before) = before else { return };
+        let Some((table, database)) = before.databases.table(id).zip(before.databases.database_of(id))
+        else {
+            return;
+        };
+        let earlier = self.rewritten.values_mut().filter(|earlier| earlier.table.id == id);
+        earlier.for_each(|earlier| earlier.later_rewrites += 1);
+        let (table, catalog) = (table.clone(), Arc::new(before.in_database(database)));
+        self.rewritten.insert(replaced, RewrittenStorage { table, catalog, later_rewrites: 1 });
+    }
+
+    fn later_rewrites(&self, change: &RowChange) -> usize {
+        self.rewritten.get(&change.write.table).map_or(0, |storage| storage.later_rewrites)
+    }
 }
 
 type UniqueKey = (TableId, IndexId, Vec<u8>);
@@ -252,22 +293,23 @@ impl FeedReader {
     fn begin_stamp(&mut self, Committed { catalog_changes, records, .. }: Committed) {
         self.context = StampContext::default();
         if !catalog_changes.is_empty() {
-            let has_discarded_writes =
-                records.iter().any(|(_, record)| record.has_discarded_writes);
-            self.change_catalog(&catalog_changes, has_discarded_writes);
+            let has_writes = records.iter().any(|(_, record)| {
+                !record.changes.is_empty() || record.staged.iter().any(|staged| !staged.is_fill)
+            });
+            self.change_catalog(&catalog_changes, has_writes);
         }
         let (mut staged, mut inline) = (Vec::new(), Vec::new());
-        for (group, FeedRecord { staged: sets, changes, .. }) in records {
+        for (group, FeedRecord { staged: sets, changes }) in records {
             staged.extend(sets.into_iter().map(|set| (group, set)));
             inline.extend(changes.into_iter().map(|change| (group, change)));
         }
-        let whole = |rows| Step { pass: Pass::All, rows, splits_key_changes: false };
+        let whole = |rows| Step { pass: Pass::All, rows, splits_key_changes: false, later_rewrites: None };
         let (fills, staged): (Vec<_>, Vec<_>) = staged.into_iter().partition(|(_, of)| of.is_fill);
         if self.scope == FeedScope::Storage || self.has_wanted_fills() {
             self.steps.extend(fills.iter().map(StepRows::of_staged).map(whole));
         }
         if self.scope == FeedScope::Tables {
-            return self.plan_passes(&staged, inline);
+            return self.plan_tables(&staged, inline);
         }
         inline.retain(|(_, change)| !change.is_superseded);
         let rows = staged.iter().map(StepRows::of_staged).chain([StepRows::Inline(inline.into())]);
@@ -275,10 +317,24 @@ impl FeedReader {
     }
 
     /// Queues the steps that return the `staged` and `inline` changes of one stamp in order.
+    fn plan_tables(&mut self, staged: &[(GroupId, StagedChanges)], inline: Vec<(GroupId, RowChange)>) {
+        let has_history = staged.is_empty() && inline.iter().all(|(_, of)| of.statement != 0);
+        let rewrites = self.context.rewritten.values().map(|storage| storage.later_rewrites).max();
+        let Some(rewrites) = rewrites.filter(|_| !has_history) else {
+            return self.plan_passes(staged, inline, None);
+        };
+        // A row has one net effect in each storage of its table, and they must stay in order.
+        for count in (0..=rewrites).rev() {
+            let own = inline.iter().filter(|(_, of)| self.context.later_rewrites(of) == count);
+            self.plan_passes(staged, own.cloned().collect(), Some(count));
+        }
+    }
+
     fn plan_passes(
         &mut self,
         staged: &[(GroupId, StagedChanges)],
         mut inline: Vec<(GroupId, RowChange)>,
+        later_rewrites: Option<usize>,
     ) {
         fn order((_, of): &(GroupId, RowChange)) -> (u64, TableId, &[u8]) {
             (of.statement, of.write.table, &of.write.key)
@@ -291,7 +347,8 @@ impl FeedReader {
             });
             let keys = borrowing
                 .filter_map(|(_, of)| self.unique_keys(of.write.table, of.write.row.as_ref()?));
-            self.context.borrowed_keys = keys.flatten().collect();
+            let keys: Vec<UniqueKey> = keys.flatten().collect();
+            self.context.borrowed_keys.extend(keys);
         }
         let staged_keys: u64 = staged.iter().map(|(_, of)| of.unique_key_changes).sum();
         let net_keys = net.iter().filter(|(_, of)| of.changes_unique_key).count() as u64;
@@ -304,14 +361,14 @@ impl FeedReader {
             let may_lend = !self.context.borrowed_keys.is_empty();
             let matching = staged.iter().filter(|(_, staged)| may_lend || pass.may_match(staged));
             let rows = matching.map(StepRows::of_staged).chain([net.clone()]);
-            self.steps.extend(rows.map(|rows| Step { pass, rows, splits_key_changes }));
+            self.steps.extend(rows.map(|rows| Step { pass, rows, splits_key_changes, later_rewrites }));
             if pass != Pass::Deletes {
                 continue;
             }
             for statement in history.chunk_by(|a, b| a.1.statement == b.1.statement) {
                 let splits_key_changes = self.exchanges_keys(statement);
                 let rows = StepRows::Inline(statement.into());
-                let step = |pass| Step { pass, rows: rows.clone(), splits_key_changes };
+                let step = |pass| Step { pass, rows: rows.clone(), splits_key_changes, later_rewrites };
                 self.steps.extend(Pass::IN_ORDER.map(step));
             }
         }
@@ -361,28 +418,28 @@ impl FeedReader {
 
     fn has_wanted_fills(&self) -> bool {
         let StampContext { storage_of, omitted_fills, .. } = &self.context;
-        storage_of.keys().any(|id| !omitted_fills.contains(id) && self.table(*id).is_some())
+        storage_of.iter().any(|(id, at)| !omitted_fills.contains(at) && self.table(*id).is_some())
     }
 
-    fn change_catalog(&mut self, changes: &[Arc<CatalogChange>], has_discarded_writes: bool) {
-        let (mut truncated, mut rewritten) = (BTreeSet::new(), BTreeSet::new());
+    /// Applies the catalog `changes` of a stamp. `has_writes` tells whether it also changes rows.
+    fn change_catalog(&mut self, changes: &[Arc<CatalogChange>], has_writes: bool) {
+        let (mut truncated, is_of_tables) = (BTreeSet::new(), self.scope == FeedScope::Tables);
         for op in changes.iter().flat_map(|change| change.ops()) {
-            let Some((table, storage)) = op.relation().zip(op.new_storage()) else { continue };
-            self.context.storage_of.insert(table, storage);
-            if self.merge.catalog.by_id(table).is_some() {
-                let is_truncation = has_discarded_writes || matches!(op, SchemaOp::Truncate { .. });
-                if is_truncation {
-                    truncated.insert(table)
-                } else {
-                    rewritten.insert(table)
-                };
+            match op {
+                SchemaOp::Truncate { table, .. } if self.merge.catalog.by_id(table.id).is_some() => {
+                    truncated.insert(table.id);
+                }
+                SchemaOp::Backfill(spec) if is_of_tables => self.context.omitted_fills.extend(spec.copy),
+                _ => {}
             }
         }
-        self.context.omitted_fills = &rewritten - &truncated;
         let mut is_permanent = false;
         for change in changes {
             is_permanent |= !change.has_only(|op| is_temporary_change(&self.merge.catalog, op));
-            change.apply_to(&mut self.merge.catalog);
+            change.apply_by_statement(&mut self.merge.catalog, |before, ops| {
+                let before = (is_of_tables && has_writes).then_some(before);
+                ops.iter().for_each(|op| self.context.add_storage(op, before));
+            });
         }
         let truncated: Vec<TableRef> =
             truncated.iter().filter_map(|id| self.table(*id)).cloned().collect();
@@ -404,8 +461,11 @@ impl FeedReader {
             .filter(|table| self.scope == FeedScope::Storage || table.kind == RelationKind::Table)
     }
 
-    /// Returns the table that has the rows which were written to `storage`, if they survive.
+    /// Returns the definition for the rows that were written to `storage`, if they are returned.
     fn table_stored_in(&self, storage: TableId) -> Option<&TableRef> {
+        if let Some(RewrittenStorage { table, .. }) = self.context.rewritten.get(&storage) {
+            return self.table(table.id).and(Some(table));
+        }
         let storage_of = &self.context.storage_of;
         match storage_of.iter().find(|(_, of)| **of == storage) {
             Some((table, _)) => self.table(*table),
@@ -415,10 +475,10 @@ impl FeedReader {
 
     /// Executes the first step, or its next page.
     async fn run_step(&mut self, instance: &InstanceHandle) -> SqlResult<()> {
-        let Some(Step { pass, rows, splits_key_changes }) = self.steps.front_mut() else {
+        let Some(Step { pass, rows, splits_key_changes, later_rewrites }) = self.steps.front_mut() else {
             return Ok(());
         };
-        let (pass, splits) = (*pass, *splits_key_changes);
+        let (pass, splits, later_rewrites) = (*pass, *splits_key_changes, *later_rewrites);
         let (rows, is_fill, is_done): (InlineRows, _, _) = match rows {
             StepRows::Inline(rows) => (rows.clone(), false, true),
             StepRows::Staged { group, staged, after } => {
@@ -440,6 +500,9 @@ impl FeedReader {
         instance.borrow().charge_rows(rows.len());
         let mut changes = Vec::new();
         for (group, row) in rows.iter() {
+            if later_rewrites.is_some_and(|count| count != self.context.later_rewrites(row)) {
+                continue;
+            }
             let is_global = row.write.bucket == BucketId::GLOBAL;
             if !is_global || *self.context.global_source.get_or_insert(*group) == *group {
                 changes.extend(self.select(row, pass, splits, is_fill));
@@ -466,8 +529,13 @@ impl FeedReader {
             _ => return None,
         };
         let table = self.table_stored_in(row.write.table)?;
-        let is_omitted =
-            self.scope == FeedScope::Tables && self.context.omitted_fills.contains(&table.id);
+        if is_fill && self.context.omitted_fills.contains(&row.write.table) {
+            return None;
+        }
+        let earlier_catalog = self.context.rewritten.get(&row.write.table).map(|storage| {
+            basalt_runtime::sometimes!("feed: a change precedes a rewrite of its table");
+            storage.catalog.clone()
+        });
         let RowWrite { bucket, ref key, .. } = row.write;
         let write = RowWrite { table: table.id, bucket, key: key.clone(), row: new.cloned() };
         let previous = match (previous, &row.write.row) {
@@ -475,8 +543,7 @@ impl FeedReader {
             (Previous::Present, Some(kept)) if new.is_none() => Previous::Row(kept.clone()),
             _ => previous.clone(),
         };
-        let change = Change { table: table.clone(), write, previous, is_fill };
-        (!(is_fill && is_omitted)).then_some(change)
+        Some(Change { table: table.clone(), earlier_catalog, write, previous, is_fill })
     }
 }
 

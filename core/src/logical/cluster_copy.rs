@@ -3,9 +3,18 @@
 //! It passes the source's [stream](crate::feed::stream) to an [`Applier`], and commits at each
 //! boundary between the source's transactions. Readers therefore always see a state that the source
 //! has had. Until the existing rows are copied, the cluster is closed to clients, as during a restore.
+//!
+//! A transaction can be too large for the memory of the copy, which may have fewer replica sets than
+//! its source. The worker then applies it in parts:
+//!
+//! ```text
+//!   store its batches in the progress table ─► close the cluster ─► apply each batch ─► open it
+//! ```
+//! Every step commits together with the [`Progress`], so another worker can continue. The cluster
+//! closes only once it has the whole transaction on disk, so it can open again without its source.
 
 use basalt_backup::protocol::{self, Batch, Boundary, Read, Request, RestorePoint, Start};
-use basalt_base::{SqlError, SqlResult, Timestamp, Wire};
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_struct};
 use basalt_catalog::replication::SubscriptionDef;
 use basalt_cluster::slots::SlotEntry;
 use basalt_pgwire::connection_string::ConnectionString;
@@ -23,6 +32,8 @@ use crate::wait::{unless_interrupted, with_timeout};
 
 /// How long the source may take to respond, which is PostgreSQL's `wal_receiver_timeout`.
 const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+/// The maximum size of a [`Chunk`] in bytes. A whole batch may exceed the size limit of a value.
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// Opens an ordinary connection to the source of `def`.
 pub async fn connect(instance: &InstanceHandle, def: &SubscriptionDef) -> SqlResult<Upstream> {
@@ -36,14 +47,48 @@ pub async fn call<T: Wire>(source: &mut Upstream, request: &Request) -> SqlResul
     protocol::decode(reply.rows().flatten().flatten().next().cloned().unwrap_or_default())
 }
 
-/// The state of a connected worker.
+/// The contents of the progress row.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Progress {
+    /// The cursor of the last boundary that the tables have reached, if any.
+    cursor: Option<Bytes>,
+    /// The batches after `cursor` that are stored in the progress table.
+    stored: Option<StoredBatches>,
+}
+
+/// Batches that are stored as consecutive rows of [`Chunk`]s.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct StoredBatches {
+    /// A random number, so that the rows of two workers cannot be mixed.
+    attempt: u64,
+    /// The IDs of the first row that remains, and of the row after the last.
+    next_row: i32,
+    end_row: i32,
+    /// The end of the last batch, once that is stored.
+    boundary: Option<Boundary>,
+}
+
+/// A part of a stored batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Chunk {
+    bytes: Bytes,
+    is_last: bool,
+}
+
+/// The state of a running worker.
 struct Follower<'a> {
     client: SlotClient<'a>,
     worker: &'a Worker,
-    source: Upstream,
-    /// The position in the progress row.
+    /// The owner of the progress row.
+    owner: &'a str,
+    /// The progress row as it is stored.
     recorded: Option<Bytes>,
-    /// The next request.
+    progress: Progress,
+}
+
+/// The connection to the source, and the next request.
+struct Source {
+    upstream: Upstream,
     read: Read,
 }
 
@@ -52,12 +97,15 @@ pub async fn run(instance: &InstanceHandle, worker: &Worker, copies_data: bool) 
     let def = &worker.subscription;
     let pid = pid::without_session(instance.borrow().instance_id()).cast_signed();
     let client = SlotClient { instance, pid, interrupt: &worker.interrupt };
+    let owner = &format!("subscription {}", def.oid);
+    let recorded = recorded_position(client, owner).await?;
+    let progress = recorded.clone().map(protocol::decode).transpose()?.unwrap_or_default();
+    let mut follower = Follower { client, worker, owner, recorded, progress };
+    follower.finish_stored().await?;
     let connected = unless_interrupted(&worker.interrupt, connect(instance, def)).await;
-    let Some(source) = connected.transpose()? else { return Ok(()) };
+    let Some(upstream) = connected.transpose()? else { return Ok(()) };
     worker.activity.borrow_mut().pid = Some(pid);
-    let owner = format!("subscription {}", def.oid);
-    let recorded = recorded_position(client, &owner).await?;
-    let from = match recorded.clone() {
+    let from = match follower.progress.cursor.clone() {
         Some(cursor) => Start::After(cursor),
         None if copies_data => {
             let point =
@@ -68,38 +116,154 @@ pub async fn run(instance: &InstanceHandle, worker: &Worker, copies_data: bool) 
     };
     let read =
         Read { slot: def.slot.clone().unwrap_or_default(), from, part: 0, confirmed: Timestamp(0) };
-    let mut follower = Follower { client, worker, source, recorded, read };
+    let source = &mut Source { upstream, read };
     loop {
-        let batch = follower.next_batch().await?;
-        let mut applier = Applier::begin(instance, &worker.interrupt, &owner);
-        match follower.apply_to_boundary(&mut applier, batch).await {
-            Ok(end) => {
-                applier.commit(&end.cursor).await?;
-                follower.advance(end).await?;
-            }
-            Err(error) => {
-                applier.roll_back();
-                return Err(error);
-            }
-        }
+        let end = follower.apply_next(source).await?;
+        let read = &mut source.read;
+        (read.from, read.part, read.confirmed) = (Start::After(end.cursor), 0, end.stamp);
     }
 }
 
-impl Follower<'_> {
-    async fn next_batch(&mut self) -> SqlResult<Batch> {
+impl<'a> Follower<'a> {
+    /// Applies the stream up to its next boundary, and returns that.
+    async fn apply_next(&mut self, source: &mut Source) -> SqlResult<Boundary> {
+        let first = self.next_batch(source).await?;
+        let is_large = first.end.is_none();
+        if is_large && basalt_runtime::buggify!("live copy: a transaction is applied in parts") {
+            return self.apply_in_parts(source, first).await;
+        }
+        let mut applier = self.begin();
+        let applied = self.apply_to_boundary(&mut applier, source, first).await;
+        let cursor = applied.as_ref().ok().map(|end| end.cursor.clone());
+        match self.commit(applier, applied, Progress { cursor, stored: None }).await {
+            Ok(end) => self.report(&end).await.map(|()| end),
+            Err(error) if is_large && error.state == SqlState::OutOfMemory => {
+                source.read.part = 0;
+                let first = self.next_batch(source).await?;
+                self.apply_in_parts(source, first).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn begin(&self) -> Applier<'a> {
+        Applier::begin(self.client.instance, self.client.interrupt, self.owner)
+    }
+
+    /// Commits `applier` together with `progress` if its work was `done`, and rolls it back otherwise.
+    async fn commit<T>(
+        &mut self,
+        applier: Applier<'_>,
+        done: SqlResult<T>,
+        progress: Progress,
+    ) -> SqlResult<T> {
+        if done.is_err() {
+            applier.roll_back();
+            return done;
+        }
+        let encoded = protocol::encode(&progress);
+        applier.commit(&encoded).await?;
+        (self.recorded, self.progress) = (Some(encoded), progress);
+        done
+    }
+
+    /// Runs `work` in a transaction of its own, which also records what `work` leaves in the progress.
+    async fn transact(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Applier<'a>, &mut Progress) -> SqlResult<()>,
+    ) -> SqlResult<()> {
+        let (mut applier, mut progress) = (self.begin(), self.progress.clone());
+        let done = match applier.expect(self.recorded.as_ref()).await {
+            Ok(()) => work(&mut applier, &mut progress).await,
+            Err(error) => Err(error),
+        };
+        self.commit(applier, done, progress).await
+    }
+
+    /// Stores the stream from `batch` to the next boundary, applies it, and returns the boundary.
+    async fn apply_in_parts(&mut self, source: &mut Source, mut batch: Batch) -> SqlResult<Boundary> {
+        let attempt = u64::from_be_bytes(self.client.instance.borrow_mut().random::<8>());
+        let mut stored = StoredBatches { attempt, next_row: 1, end_row: 1, boundary: None };
+        loop {
+            self.transact(async |applier, progress| {
+                let mut rest = batch.changes.clone();
+                while !rest.is_empty() {
+                    let bytes = rest.split_to(rest.len().min(CHUNK_BYTES));
+                    let chunk = protocol::encode(&Chunk { bytes, is_last: rest.is_empty() });
+                    applier.write_value(stored.end_row, Some(&chunk))?;
+                    stored.end_row += 1;
+                }
+                stored.boundary.clone_from(&batch.end);
+                progress.stored = Some(stored.clone());
+                Ok(())
+            })
+            .await?;
+            if let Some(end) = batch.end {
+                return self.finish_stored().await.map(|()| end);
+            }
+            source.read.part += 1;
+            batch = self.next_batch(source).await?;
+        }
+    }
+
+    /// Applies the stored batches if they reach a boundary, and deletes them in any case.
+    async fn finish_stored(&mut self) -> SqlResult<()> {
+        let Some(mut stored) = self.progress.stored.clone() else { return Ok(()) };
+        if stored.boundary.is_some() {
+            basalt_runtime::sometimes!("live copy: stored batches are applied");
+            self.close_cluster().await?;
+        }
+        while stored.next_row < stored.end_row {
+            self.transact(async |applier, progress| {
+                let changes = take_batch(applier, &mut stored).await?;
+                progress.stored = Some(stored.clone());
+                match stored.boundary {
+                    Some(_) => applier.apply(changes, Timestamp::MAX).await,
+                    None => Ok(()),
+                }
+            })
+            .await?;
+        }
+        // Open the cluster first, so that a worker that starts in between would do so too.
+        if let Some(end) = &stored.boundary {
+            self.report(end).await?;
+        }
+        self.transact(async |_, progress| {
+            let cursor = stored.boundary.map(|end| end.cursor).or(progress.cursor.take());
+            *progress = Progress { cursor, stored: None };
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes statements on the tables fail until the next [report](Follower::report).
+    async fn close_cluster(&mut self) -> SqlResult<()> {
+        let subscription = &self.worker.subscription.name;
+        tracing::warn!(subscription, "applying a large transaction in parts: tables are unavailable");
+        let source = format!("a large transaction of subscription {subscription}");
+        self.client.propose(SlotEntry::CloseCopy { source }).await?;
+        // Only planning checks that the cluster is open, and other instances may not know yet.
+        let databases = with_ring(self.client.instance, |ring| ring.catalog.databases.clone())?;
+        for def in databases.iter().filter(|def| !databases.objects(def.id).tables.is_empty()) {
+            self.transact(async |applier, _| applier.invalidate_plans(def.id).await).await?;
+        }
+        Ok(())
+    }
+
+    async fn next_batch(&self, source: &mut Source) -> SqlResult<Batch> {
         let SlotClient { instance, interrupt, .. } = self.client;
         let timer = {
             let state = &mut *instance.borrow_mut();
             state.deadline(state.now.mono + RESPONSE_TIMEOUT)
         };
-        let request = Request::Read(self.read.clone());
+        let request = Request::Read(source.read.clone());
         let response =
-            with_timeout(unless_interrupted(interrupt, call(&mut self.source, &request)), timer);
+            with_timeout(unless_interrupted(interrupt, call(&mut source.upstream, &request)), timer);
         let batch: Option<SqlResult<Batch>> = response.await;
         interrupt.check()?;
         let timeout = || {
             SqlError::new(
-                basalt_base::SqlState::ConnectionFailure,
+                SqlState::ConnectionFailure,
                 "the publisher does not respond",
             )
         };
@@ -109,8 +273,9 @@ impl Follower<'_> {
 
     /// Applies `batch` and, if it ends within a transaction, the batches that complete that.
     async fn apply_to_boundary(
-        &mut self,
+        &self,
         applier: &mut Applier<'_>,
+        source: &mut Source,
         mut batch: Batch,
     ) -> SqlResult<Boundary> {
         applier.expect(self.recorded.as_ref()).await?;
@@ -120,21 +285,18 @@ impl Follower<'_> {
                 return Ok(end);
             }
             applier.flush().await?;
-            self.read.part += 1;
-            batch = self.next_batch().await?;
+            source.read.part += 1;
+            batch = self.next_batch(source).await?;
         }
     }
 
-    /// Takes note that everything up to `end` is committed.
-    async fn advance(&mut self, end: Boundary) -> SqlResult<()> {
+    /// Takes note that everything up to `end` is committed, and opens the cluster if it is complete.
+    async fn report(&self, end: &Boundary) -> SqlResult<()> {
         let instance = self.client.instance;
         if end.is_consistent && with_ring(instance, |ring| ring.slots.restore.is_some())? {
             self.client.propose(SlotEntry::FinishRestore).await?;
-            tracing::info!(subscription = self.worker.subscription.name, "initial copy finished");
+            tracing::info!(subscription = self.worker.subscription.name, "the copy is open to clients");
         }
-        self.recorded = Some(end.cursor.clone());
-        (self.read.from, self.read.part, self.read.confirmed) =
-            (Start::After(end.cursor), 0, end.stamp);
         let (position, activity) =
             (Position::after_group(end.stamp), &mut *self.worker.activity.borrow_mut());
         (activity.received_lsn, activity.sent_at) = (position.0, position.time());
@@ -144,3 +306,23 @@ impl Follower<'_> {
         Ok(())
     }
 }
+
+/// Deletes the rows of the first batch in `stored`, and returns its changes.
+async fn take_batch(applier: &mut Applier<'_>, stored: &mut StoredBatches) -> SqlResult<Bytes> {
+    let mut changes = Vec::new();
+    loop {
+        let missing = || SqlError::new(SqlState::DataCorrupted, "a stored batch is incomplete");
+        let value = applier.read_value(stored.next_row).await?.ok_or_else(missing)?;
+        let Chunk { bytes, is_last } = protocol::decode(value)?;
+        applier.write_value(stored.next_row, None)?;
+        stored.next_row += 1;
+        changes.extend_from_slice(&bytes);
+        if is_last {
+            return Ok(changes.into());
+        }
+    }
+}
+
+wire_struct!(Progress { cursor, stored });
+wire_struct!(StoredBatches { attempt, next_row, end_row, boundary });
+wire_struct!(Chunk { bytes, is_last });

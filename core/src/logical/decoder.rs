@@ -94,7 +94,8 @@ impl Decoder {
     pub fn changes(&mut self, changes: &[Change], sink: MessageSink<'_>) -> SqlResult<()> {
         for change in changes {
             if self.is_decoded(&change.table) {
-                self.plugin.change(&self.catalog, change, &mut self.messages)?;
+                let catalog = change.earlier_catalog.as_ref().unwrap_or(&self.catalog);
+                self.plugin.change(catalog, change, &mut self.messages)?;
                 self.send(sink);
             }
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::replication::{PublicationDef, PublishedActions};
 use basalt_cluster::ring::RingState;
@@ -41,8 +41,9 @@ const FILTER_STEPS_MAX: u64 = 10_000_000;
 pub struct PgOutput {
     publications: Vec<String>,
     format: ValueFormat,
-    /// The catalog version that `tables` is derived from.
-    version: CatalogVersion,
+    /// The catalog that `tables` is derived from. One from within a transaction has no version of its
+    /// own, so they are compared by address.
+    catalog: Weak<Catalog>,
     tables: BTreeMap<TableId, TableOutput>,
     /// The messages that last described each relation to the client.
     described: BTreeMap<u32, Rc<[Message]>>,
@@ -106,12 +107,13 @@ impl PgOutput {
         // Only the text format can be converted for every type, and each value names its format.
         let format = ValueFormat { is_binary: is_binary && !encoding.converts(), style, encoding };
         let (tables, described) = Default::default();
-        Ok(PgOutput { publications, format, version: CatalogVersion(0), tables, described })
+        Ok(PgOutput { publications, format, catalog: Weak::new(), tables, described })
     }
 
-    /// Adds `table` to `self.tables` unless it is there for this version of `catalog`.
-    fn load(&mut self, catalog: &Catalog, table: &TableDef) -> SqlResult<()> {
-        if std::mem::replace(&mut self.version, catalog.version) != catalog.version {
+    /// Adds `table` to `self.tables` unless it is there for `catalog`.
+    fn load(&mut self, catalog: &Arc<Catalog>, table: &TableDef) -> SqlResult<()> {
+        if self.catalog.as_ptr() != Arc::as_ptr(catalog) {
+            self.catalog = Arc::downgrade(catalog);
             self.tables.clear();
             self.described.retain(|id, _| catalog.by_id(TableId(*id)).is_some());
         }

@@ -48,6 +48,7 @@ mod isolation;
 mod isolation_under_load;
 mod job_queue;
 mod large_commit;
+mod live_copy;
 mod locks_on_demand;
 mod long_statements;
 mod lost_responses;
@@ -106,7 +107,7 @@ use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft::Message;
 use basalt_runtime::{
     ConnKind, DiskError, DiskErrorKind, DiskOp, DiskResult, Effect, Event, Mono, Now, OpenMode,
-    PeerAddr, StopReason, Wall,
+    PeerAddr, PluginExchange, StopReason, Wall,
 };
 use basalt_storage::lsm::Archive;
 use basalt_storage::model_disk::ModelDisk;
@@ -174,6 +175,8 @@ struct Node {
     inspect_response: String,
     /// The encoded responses to HTTP requests, in order.
     http_responses: Vec<Bytes>,
+    /// The encoded requests for connections to other servers, each with its number.
+    network_requests: Vec<(u64, Bytes)>,
     /// The clients that have stopped reading, with the number of unread bytes of each.
     unread: BTreeMap<ConnId, usize>,
 }
@@ -292,6 +295,7 @@ impl World {
             ring_reached_requests: BTreeMap::new(),
             inspect_response: String::new(),
             http_responses: Vec::new(),
+            network_requests: Vec::new(),
             unread: BTreeMap::new(),
         });
         self.start(number - 1);
@@ -441,6 +445,9 @@ impl World {
             }
             Effect::Stop(reason) => self.nodes[from].stopped = Some(reason),
             Effect::Inspected { body, .. } => self.nodes[from].inspect_response = body,
+            Effect::Plugin { exchange: PluginExchange::Outbound(number), message } => {
+                self.nodes[from].network_requests.push((number, message));
+            }
             Effect::Plugin { message, .. } => self.nodes[from].http_responses.push(message),
             _ => {}
         }

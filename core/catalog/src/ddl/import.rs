@@ -13,7 +13,7 @@ use basalt_base::{
 };
 use basalt_types::SqlType;
 use basalt_types::global_index::GlobalIndex;
-use basalt_types::schema::{ColumnDef, Distribution, TableDef, TableRef, TierRef};
+use basalt_types::schema::{ColumnDef, Distribution, Engine, TableDef, TableRef, TierRef};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::namespaces::TEMPORARY_PREFIX;
@@ -206,9 +206,10 @@ impl Resolver<'_> {
         catalog.copy_admin(&self.catalog.users);
         self.keep_subscriptions(&mut catalog)?;
         catalog.change_tables(|table| self.localized(table, request))?;
+        let is_live_copy = catalog.databases.subscriptions().next().is_some();
         catalog.databases.import_progress = match &self.catalog.databases.import_progress {
-            Some(table) => Some(table.clone()),
-            None => Some(self.progress_table()?),
+            Some(table) if table.is_cold() || !is_live_copy => Some(table.clone()),
+            _ => Some(self.progress_table(is_live_copy)?),
         };
         let ops = self.storage_changes(&catalog, request);
         Ok(Import { catalog: Arc::new(catalog), ops })
@@ -273,8 +274,9 @@ impl Resolver<'_> {
         })
     }
 
-    /// Returns the table whose one row records how far the source's stream has been applied.
-    fn progress_table(&self) -> SqlResult<TableRef> {
+    /// Returns the table whose first row records how far the source's stream has been applied. A live
+    /// copy also stores large transactions in it until they are applied, so its table is cold.
+    fn progress_table(&self, is_live_copy: bool) -> SqlResult<TableRef> {
         let columns =
             [("id", SqlType::Int4), ("owner", SqlType::Text), ("position", SqlType::Bytea)];
         let columns = columns.map(|(name, ty)| ColumnDef::plain(name, ty, -1)).into();
@@ -282,6 +284,7 @@ impl Resolver<'_> {
             schema: PROGRESS_SCHEMA.to_owned(),
             distribution: Distribution::Sharded { columns: vec![0], tier: self.tier(None)? },
             version: self.version,
+            engine: if is_live_copy { Engine::Vinyl } else { Engine::Memtx },
             ..TableDef::internal(TableId::IMPORT_PROGRESS, "import".to_owned(), columns)
         }))
     }

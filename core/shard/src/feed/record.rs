@@ -57,9 +57,6 @@ pub struct StagedChanges {
 pub struct FeedRecord {
     pub staged: Vec<StagedChanges>,
     pub changes: Vec<RowChange>,
-    /// Whether the transaction wrote to a table and then rewrote it. Those writes are only in the
-    /// table's new contents.
-    pub has_discarded_writes: bool,
 }
 
 /// The position of a record within a replica set's feed. Different transactions can have the same
@@ -133,7 +130,7 @@ wire_struct!(StagedChanges {
     deletes,
     unique_key_changes,
 });
-wire_struct!(FeedRecord { staged, changes, has_discarded_writes });
+wire_struct!(FeedRecord { staged, changes });
 wire_struct!(RecordKey { stamp, index });
 
 #[cfg(test)]

@@ -194,12 +194,9 @@ impl ShardReplica {
 
     /// Records that a prepared transaction has committed under `key`, or aborted for `None`.
     fn record_end(&mut self, transaction: TransactionId, key: Option<RecordKey>) {
-        let Some((mut record, key)) = self.feed.take_undecided(transaction).zip(key) else {
-            return;
-        };
-        let draft = self.drafts.get(&transaction);
-        record.has_discarded_writes = draft.is_some_and(|draft| draft.has_discarded_writes);
-        self.feed.commit(&mut self.store, key, &record);
+        if let Some((record, key)) = self.feed.take_undecided(transaction).zip(key) {
+            self.feed.commit(&mut self.store, key, &record);
+        }
     }
 
     /// Compares `writes`, and the other versions in their `history`, with the rows that they

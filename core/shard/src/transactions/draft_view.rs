@@ -95,7 +95,9 @@ impl Transactions {
     /// Discards the transaction's writes to storage that will be dropped, and the deferred checks
     /// that were run before their tables changed.
     /// `tables` maps each changed relation to its final storage, or to `None` if it is dropped.
-    /// Returns whether this or an earlier call has discarded any write.
+    ///
+    /// While the feed is recording, the writes to `rewritten` storage are committed instead. A
+    /// rewrite is not published, so subscribers would otherwise miss them.
     ///
     /// # Errors
     /// `40001` if the transaction cannot commit.
@@ -104,21 +106,24 @@ impl Transactions {
         shard: &mut ShardReplica,
         progress: TransactionProgress,
         tables: &BTreeMap<TableId, Option<TableId>>,
-    ) -> SqlResult<bool> {
+        rewritten: &BTreeSet<TableId>,
+    ) -> SqlResult<()> {
         let open = self.resume(shard, progress)?;
         if open.validity(shard) != ReadValidity::Valid {
             return Err(open.explain_conflict(shard, progress.id));
         }
-        let live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
+        let mut live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
+        live.extend(rewritten.iter().filter(|id| {
+            shard.feed.is_recording() && open.writes.table_keys(**id) > 0
+        }));
         for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
-            open.draft.has_discarded_writes |= open.writes.table_keys(*table) > 0;
             open.writes.store_mut().drop_table(*table);
             open.spill.forget_table(*table);
         }
         let is_current =
             |check: &DeferredFkCheck| check.tables().all(|t| !tables.contains_key(&t.id));
         open.deferred_checks.retain(|(_, check)| is_current(check));
-        Ok(open.draft.has_discarded_writes)
+        Ok(())
     }
 
     /// Records that the statement of `progress` holds `ROW EXCLUSIVE` on `tables`, although it
