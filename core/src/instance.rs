@@ -267,6 +267,7 @@ impl Instance {
                 | Body::Status { .. }
                 | Body::Expel { .. }
                 | Body::ExpelReplicaset { .. }
+                | Body::Control { .. }
                 | Body::Recover { .. }
                 | Body::FinalizeUpgrade { .. }
                 | Body::Verify { .. }
@@ -344,6 +345,11 @@ impl Instance {
                     request,
                     name,
                 ));
+            }
+            Body::Control { request, command } => {
+                let task =
+                    crate::membership::controls::handle(shared.clone(), from, request, command);
+                state.spawner.spawn(task);
             }
             Body::Recover { request, plan } => {
                 let task =

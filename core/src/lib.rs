@@ -114,4 +114,5 @@ pub use config::{ColdLimits, Config, Limits, Times};
 pub use feed::stream::Message as StreamMessage;
 pub use instance::Instance;
 pub use membership::identity::FILE as IDENTITY_FILE;
+pub use membership::message::Control;
 pub use rpc::message::Msg;

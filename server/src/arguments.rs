@@ -38,6 +38,10 @@ pub enum Command {
     Status(StatusArguments),
     /// Permanently remove an instance or a replica set from a cluster
     Expel(ExpelArguments),
+    /// Make an instance the leader of its replica set
+    Promote(PromoteArguments),
+    /// Set the weight that determines a replica set's share of the buckets
+    SetWeight(SetWeightArguments),
     /// Recover a cluster after a replica set or the ring has permanently lost its quorum
     Recover(RecoverArguments),
     /// Compare the rows of all replicas, and check their indexes and files
@@ -335,6 +339,24 @@ pub struct ExpelArguments {
     /// Remove the instance even if it is online
     #[arg(long)]
     pub force: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct PromoteArguments {
+    /// Name of the instance, as shown by `basalt status`
+    pub instance: String,
+    #[command(flatten)]
+    pub cluster: ClusterArguments,
+}
+
+#[derive(Args, Debug)]
+pub struct SetWeightArguments {
+    /// Name of the replica set, as shown by `basalt status`
+    pub replicaset: String,
+    /// Weight from 1 to 1000. A new replica set has the weight 1
+    pub weight: u32,
+    #[command(flatten)]
+    pub cluster: ClusterArguments,
 }
 
 #[derive(Args, Debug)]

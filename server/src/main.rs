@@ -70,6 +70,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Admin(arguments) => shell::run_admin(&arguments),
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => membership::expel(&arguments),
+        Command::Promote(arguments) => membership::promote(arguments),
+        Command::SetWeight(arguments) => membership::set_weight(arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
         Command::Verify(cluster) => membership::verify(&cluster),
         Command::Upgrade(command) => upgrade::run(&command),

@@ -1,13 +1,17 @@
-//! The commands that maintain a cluster's members: `basalt expel`, `recover` and `verify`.
+//! The commands that maintain a cluster's members: `basalt expel`, `promote`, `set-weight`,
+//! `recover` and `verify`.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use basalt_core::Control;
 use basalt_core::rpc::message::{Body, Msg};
 use basalt_net::peer_client::PeerClient;
 
-use crate::arguments::{ClusterArguments, ExpelArguments, RecoverArguments};
+use crate::arguments::{
+    ClusterArguments, ExpelArguments, PromoteArguments, RecoverArguments, SetWeightArguments,
+};
 use crate::{peer_failover, print_stdout, secret, tls};
 
 /// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
@@ -25,6 +29,18 @@ pub fn expel(arguments: &ExpelArguments) -> Result<ExitCode> {
         (None, None) => bail!("an instance UUID or --replicaset is required"),
     };
     send_command(&arguments.cluster, body)
+}
+
+/// Runs `basalt promote`, which transfers the leadership of a replica set.
+pub fn promote(PromoteArguments { instance, cluster }: PromoteArguments) -> Result<ExitCode> {
+    send_command(&cluster, Body::Control { request: 1, command: Control::Promote { instance } })
+}
+
+/// Runs `basalt set-weight`, after which the governor moves buckets.
+pub fn set_weight(arguments: SetWeightArguments) -> Result<ExitCode> {
+    let SetWeightArguments { replicaset, weight, cluster } = arguments;
+    let command = Control::SetWeight { replicaset, weight };
+    send_command(&cluster, Body::Control { request: 1, command })
 }
 
 /// Runs `basalt recover`, which prints or applies a plan for the groups that have lost their quorum.

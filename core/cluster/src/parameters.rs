@@ -46,6 +46,8 @@ pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
 pub const LEADER_DOMAIN: &str = "leader_domain";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
+/// The megabytes per second at which an instance receives a snapshot or sends buckets. 0 is no limit.
+pub const COPY_RATE_LIMIT: &str = "copy_rate_limit";
 /// The placement of new tables that declare none: `sharded`, or in their database's `home`.
 pub const DEFAULT_PLACEMENT: &str = "default_placement";
 /// Whether a replica set with a witness accepts writes while it cannot store them twice.
@@ -79,7 +81,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 20] = [
+pub static PARAMETERS: [Parameter; 21] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -121,6 +123,12 @@ pub static PARAMETERS: [Parameter; 20] = [
         ValueKind::Number(0, 1_000),
         "8",
         "Minimum length of a new password, in characters.",
+    ),
+    parameter(
+        COPY_RATE_LIMIT,
+        ValueKind::Number(0, 1_000_000),
+        "0",
+        "Megabytes per second at which an instance receives a snapshot or sends buckets; 0 disables the limit.",
     ),
     parameter(
         DEFAULT_PLACEMENT,
@@ -222,8 +230,15 @@ pub fn find(name: &str) -> SqlResult<&'static Parameter> {
 impl Parameter {
     /// Returns whether `ALTER SYSTEM … FOR TIER` can give a tier its own value.
     pub fn is_per_tier(&self) -> bool {
-        [BUCKETS_AT_ONCE, DEGRADED_WRITES, HANDOVER_TIMEOUT, LEADER_DOMAIN, MOVE_BUCKETS]
-            .contains(&self.name)
+        [
+            BUCKETS_AT_ONCE,
+            COPY_RATE_LIMIT,
+            DEGRADED_WRITES,
+            HANDOVER_TIMEOUT,
+            LEADER_DOMAIN,
+            MOVE_BUCKETS,
+        ]
+        .contains(&self.name)
     }
 
     /// Validates `value` and returns its canonical form for storage. Fails with 22023 if it is

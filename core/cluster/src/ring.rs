@@ -348,6 +348,7 @@ impl RingState {
                 }
                 Ok(done_if(before != (*state, *weight)))
             }
+            RingEntry::SetReplicasetWeight { id, weight } => self.set_weight(*id, *weight),
             RingEntry::AddNotifier { id } => {
                 self.instance_mut(*id)?;
                 self.notifiers.insert(*id, self.applied);
@@ -702,6 +703,23 @@ impl RingState {
         }
         self.replicaset_mut(id)?.weight = 0;
         Ok(done_if(true))
+    }
+
+    /// Sets the weight of a replica set that is ready and not being drained.
+    fn set_weight(&mut self, id: GroupId, weight: u32) -> ApplyOutcome {
+        const WEIGHT_MAX: u32 = 1_000;
+        if !(1..=WEIGHT_MAX).contains(&weight) {
+            let message = format!("a weight must be between 1 and {WEIGHT_MAX}");
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Use `basalt expel --replicaset` to drain a replica set."));
+        }
+        let set = self.replicaset_mut(id)?;
+        if set.state != ReplicasetState::Ready || set.is_leaving() {
+            let message = format!("replica set {} is {}", set.name, set.display_state());
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_hint("Only a ready replica set has a weight."));
+        }
+        Ok(done_if(std::mem::replace(&mut set.weight, weight) != weight))
     }
 
     /// Returns whether a replica set has lost its quorum: at most half of its voters that have

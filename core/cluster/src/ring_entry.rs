@@ -103,6 +103,11 @@ pub enum RingEntry {
         state: ReplicasetState,
         weight: u32,
     },
+    /// Changes the share of its tier's buckets that a ready replica set gets.
+    SetReplicasetWeight {
+        id: GroupId,
+        weight: u32,
+    },
     /// Opens, commits or aborts the catalog changes of a transaction.
     Draft(DraftEntry),
     /// Creates, advances or drops a replication slot.
@@ -181,6 +186,7 @@ mod tag {
     pub const SET_BUCKET_OWNER: u8 = 20;
     pub const SET_MIGRATION_DESTINATIONS: u8 = 21;
     pub const EXPEL_REPLICASET: u8 = 23;
+    pub const SET_REPLICASET_WEIGHT: u8 = 24;
     pub const ADD_GLOBAL_COPY: u8 = 10;
     pub const REMOVE_GLOBAL_COPY: u8 = 11;
     pub const DEFINE_TIERS: u8 = 80;
@@ -250,6 +256,9 @@ impl Wire for RingEntry {
             RingEntry::SetReplicasetState { id, state, weight } => {
                 put!(w, tag::SET_REPLICASET_STATE, id, state, weight);
             }
+            RingEntry::SetReplicasetWeight { id, weight } => {
+                put!(w, tag::SET_REPLICASET_WEIGHT, id, weight);
+            }
             RingEntry::AddNotifier { id } => put!(w, tag::ADD_NOTIFIER, id),
             RingEntry::RemoveNotifier { id, since } => put!(w, tag::REMOVE_NOTIFIER, id, since),
             RingEntry::SetFailingServices { instance, plugin, services } => {
@@ -318,6 +327,9 @@ impl Wire for RingEntry {
                 state: Wire::read(r)?,
                 weight: Wire::read(r)?,
             },
+            tag::SET_REPLICASET_WEIGHT => {
+                RingEntry::SetReplicasetWeight { id: Wire::read(r)?, weight: Wire::read(r)? }
+            }
             tag::ADD_NOTIFIER => RingEntry::AddNotifier { id: Wire::read(r)? },
             tag::REMOVE_NOTIFIER => {
                 RingEntry::RemoveNotifier { id: Wire::read(r)?, since: Wire::read(r)? }

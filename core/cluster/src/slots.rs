@@ -133,6 +133,18 @@ impl SlotRegistry {
         self.by_name.values().filter(|slot| !slot.is_lost).map(|slot| slot.confirmed).min()
     }
 
+    /// Returns a sentence fragment that names the slots which a drained replica set waits for, or
+    /// `None` if there is no valid slot.
+    pub fn describe_drain_wait(&self) -> Option<String> {
+        let valid = self.by_name.iter().filter(|(_, slot)| !slot.is_lost);
+        let names: Vec<&str> = valid.map(|(name, _)| name.as_str()).collect();
+        let wait = format!(
+            "its changes have been read through these replication slots: {}",
+            names.join(", ")
+        );
+        (!names.is_empty()).then_some(wait)
+    }
+
     /// Fails with `57P03` if a restore is in progress.
     pub fn check_not_restoring(&self) -> SqlResult<()> {
         let Some(Restore { source, .. }) = &self.restore else { return Ok(()) };
@@ -187,9 +199,14 @@ impl SlotRegistry {
                 self.last_backup = self.last_backup.max(Some(*stamp));
                 return Ok(true);
             }
-            SlotEntry::BeginRestore { .. } | SlotEntry::CloseCopy { .. } if self.restore.is_some() => return Ok(false),
+            SlotEntry::BeginRestore { .. } | SlotEntry::CloseCopy { .. }
+                if self.restore.is_some() =>
+            {
+                return Ok(false);
+            }
             SlotEntry::CloseCopy { source } => {
-                self.restore = Some(Restore { source: source.clone(), until: Timestamp::MAX, began: index });
+                self.restore =
+                    Some(Restore { source: source.clone(), until: Timestamp::MAX, began: index });
                 return Ok(true);
             }
             SlotEntry::BeginRestore { .. } if !catalog.is_empty() => return Err(not_empty()),

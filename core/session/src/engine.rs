@@ -278,6 +278,15 @@ pub trait Engine: Authenticator + 'static {
         async { Ok(Vec::new()) }
     }
 
+    /// Makes all replicas write snapshots. Returns a warning if some did not respond.
+    ///
+    /// # Errors
+    /// Fails if a snapshot cannot be written, or if `interrupt` is raised.
+    fn checkpoint(&self, interrupt: &Interrupt) -> impl Future<Output = SqlResult<Vec<Notice>>> {
+        let _ = interrupt;
+        async { Ok(Vec::new()) }
+    }
+
     /// Releases the advisory locks of session `pid` that `end` selects. The end of the session also
     /// drops its temporary replication slots.
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {

@@ -13,6 +13,7 @@ use basalt_storage::snapshot::SnapshotError;
 use super::message::ColdRequest;
 use super::read::read_error;
 use super::state::Files;
+use crate::replication::copy_rate;
 use crate::rpc::client::call_instance;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -106,6 +107,7 @@ impl FileSource<'_> {
             match call_instance(instance, leader, group, request, deadline).await {
                 RpcOutcome::Response(ResponseKind::FileChunk(chunk)) => {
                     failures = 0;
+                    copy_rate::pace(instance, chunk.len()).await;
                     receiver.append(chunk).await.map_err(convert)?;
                 }
                 RpcOutcome::Response(ResponseKind::Failed(error)) => {

@@ -124,7 +124,12 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     let deadline = instance.borrow().leader_wait_deadline();
     let fence = async |group: &GroupId| {
         let transaction = transaction.progress(*group);
-        let request = || DraftRequest::Fence { transaction, opened_at, tables: tables.clone(), rewritten: rewritten.clone() };
+        let request = || DraftRequest::Fence {
+            transaction,
+            opened_at,
+            tables: tables.clone(),
+            rewritten: rewritten.clone(),
+        };
         owners.complete(*group, request, deadline).await
     };
     for fenced in wait::join(groups.iter().map(fence)).await {

@@ -151,7 +151,8 @@ impl StampContext {
             return self.rewritten.retain(|_, earlier| earlier.table.id != id);
         }
         let Some(before) = before else { return };
-        let Some((table, database)) = before.databases.table(id).zip(before.databases.database_of(id))
+        let Some((table, database)) =
+            before.databases.table(id).zip(before.databases.database_of(id))
         else {
             return;
         };
@@ -303,7 +304,8 @@ impl FeedReader {
             staged.extend(sets.into_iter().map(|set| (group, set)));
             inline.extend(changes.into_iter().map(|change| (group, change)));
         }
-        let whole = |rows| Step { pass: Pass::All, rows, splits_key_changes: false, later_rewrites: None };
+        let whole =
+            |rows| Step { pass: Pass::All, rows, splits_key_changes: false, later_rewrites: None };
         let (fills, staged): (Vec<_>, Vec<_>) = staged.into_iter().partition(|(_, of)| of.is_fill);
         if self.scope == FeedScope::Storage || self.has_wanted_fills() {
             self.steps.extend(fills.iter().map(StepRows::of_staged).map(whole));
@@ -317,7 +319,11 @@ impl FeedReader {
     }
 
     /// Queues the steps that return the `staged` and `inline` changes of one stamp in order.
-    fn plan_tables(&mut self, staged: &[(GroupId, StagedChanges)], inline: Vec<(GroupId, RowChange)>) {
+    fn plan_tables(
+        &mut self,
+        staged: &[(GroupId, StagedChanges)],
+        inline: Vec<(GroupId, RowChange)>,
+    ) {
         let has_history = staged.is_empty() && inline.iter().all(|(_, of)| of.statement != 0);
         let rewrites = self.context.rewritten.values().map(|storage| storage.later_rewrites).max();
         let Some(rewrites) = rewrites.filter(|_| !has_history) else {
@@ -361,14 +367,20 @@ impl FeedReader {
             let may_lend = !self.context.borrowed_keys.is_empty();
             let matching = staged.iter().filter(|(_, staged)| may_lend || pass.may_match(staged));
             let rows = matching.map(StepRows::of_staged).chain([net.clone()]);
-            self.steps.extend(rows.map(|rows| Step { pass, rows, splits_key_changes, later_rewrites }));
+            self.steps.extend(rows.map(|rows| Step {
+                pass,
+                rows,
+                splits_key_changes,
+                later_rewrites,
+            }));
             if pass != Pass::Deletes {
                 continue;
             }
             for statement in history.chunk_by(|a, b| a.1.statement == b.1.statement) {
                 let splits_key_changes = self.exchanges_keys(statement);
                 let rows = StepRows::Inline(statement.into());
-                let step = |pass| Step { pass, rows: rows.clone(), splits_key_changes, later_rewrites };
+                let step =
+                    |pass| Step { pass, rows: rows.clone(), splits_key_changes, later_rewrites };
                 self.steps.extend(Pass::IN_ORDER.map(step));
             }
         }
@@ -426,10 +438,14 @@ impl FeedReader {
         let (mut truncated, is_of_tables) = (BTreeSet::new(), self.scope == FeedScope::Tables);
         for op in changes.iter().flat_map(|change| change.ops()) {
             match op {
-                SchemaOp::Truncate { table, .. } if self.merge.catalog.by_id(table.id).is_some() => {
+                SchemaOp::Truncate { table, .. }
+                    if self.merge.catalog.by_id(table.id).is_some() =>
+                {
                     truncated.insert(table.id);
                 }
-                SchemaOp::Backfill(spec) if is_of_tables => self.context.omitted_fills.extend(spec.copy),
+                SchemaOp::Backfill(spec) if is_of_tables => {
+                    self.context.omitted_fills.extend(spec.copy)
+                }
                 _ => {}
             }
         }
@@ -475,7 +491,8 @@ impl FeedReader {
 
     /// Executes the first step, or its next page.
     async fn run_step(&mut self, instance: &InstanceHandle) -> SqlResult<()> {
-        let Some(Step { pass, rows, splits_key_changes, later_rewrites }) = self.steps.front_mut() else {
+        let Some(Step { pass, rows, splits_key_changes, later_rewrites }) = self.steps.front_mut()
+        else {
             return Ok(());
         };
         let (pass, splits, later_rewrites) = (*pass, *splits_key_changes, *later_rewrites);

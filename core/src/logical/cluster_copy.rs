@@ -181,7 +181,11 @@ impl<'a> Follower<'a> {
     }
 
     /// Stores the stream from `batch` to the next boundary, applies it, and returns the boundary.
-    async fn apply_in_parts(&mut self, source: &mut Source, mut batch: Batch) -> SqlResult<Boundary> {
+    async fn apply_in_parts(
+        &mut self,
+        source: &mut Source,
+        mut batch: Batch,
+    ) -> SqlResult<Boundary> {
         let attempt = u64::from_be_bytes(self.client.instance.borrow_mut().random::<8>());
         let mut stored = StoredBatches { attempt, next_row: 1, end_row: 1, boundary: None };
         loop {
@@ -239,7 +243,10 @@ impl<'a> Follower<'a> {
     /// Makes statements on the tables fail until the next [report](Follower::report).
     async fn close_cluster(&mut self) -> SqlResult<()> {
         let subscription = &self.worker.subscription.name;
-        tracing::warn!(subscription, "applying a large transaction in parts: tables are unavailable");
+        tracing::warn!(
+            subscription,
+            "applying a large transaction in parts: tables are unavailable"
+        );
         let source = format!("a large transaction of subscription {subscription}");
         self.client.propose(SlotEntry::CloseCopy { source }).await?;
         // Only planning checks that the cluster is open, and other instances may not know yet.
@@ -257,16 +264,14 @@ impl<'a> Follower<'a> {
             state.deadline(state.now.mono + RESPONSE_TIMEOUT)
         };
         let request = Request::Read(source.read.clone());
-        let response =
-            with_timeout(unless_interrupted(interrupt, call(&mut source.upstream, &request)), timer);
+        let response = with_timeout(
+            unless_interrupted(interrupt, call(&mut source.upstream, &request)),
+            timer,
+        );
         let batch: Option<SqlResult<Batch>> = response.await;
         interrupt.check()?;
-        let timeout = || {
-            SqlError::new(
-                SqlState::ConnectionFailure,
-                "the publisher does not respond",
-            )
-        };
+        let timeout =
+            || SqlError::new(SqlState::ConnectionFailure, "the publisher does not respond");
         self.worker.activity.borrow_mut().received_at = instance.borrow().now.wall.since_2000();
         batch.ok_or_else(timeout)?
     }
@@ -295,7 +300,10 @@ impl<'a> Follower<'a> {
         let instance = self.client.instance;
         if end.is_consistent && with_ring(instance, |ring| ring.slots.restore.is_some())? {
             self.client.propose(SlotEntry::FinishRestore).await?;
-            tracing::info!(subscription = self.worker.subscription.name, "the copy is open to clients");
+            tracing::info!(
+                subscription = self.worker.subscription.name,
+                "the copy is open to clients"
+            );
         }
         let (position, activity) =
             (Position::after_group(end.stamp), &mut *self.worker.activity.borrow_mut());

@@ -1,8 +1,11 @@
-//! Membership messages: join requests, status reports, reachability gossip and relay envelopes.
+//! Membership messages: join requests, status reports, reachability gossip, relay envelopes and
+//! the operator's controls.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::format::FormatRange;
-use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_struct};
+use basalt_base::{
+    CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_enum, wire_struct,
+};
 use basalt_cluster::governor::DiskUse;
 use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::raft;
@@ -321,3 +324,17 @@ pub fn write_pair(w: &mut Writer, pair: &(String, String)) {
 pub fn read_pair(r: &mut Reader) -> CodecResult<(String, String)> {
     Ok((r.string()?, r.string()?))
 }
+
+/// A change that an operator requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Control {
+    /// Gives the named replica set a share of its tier's buckets in proportion to `weight`.
+    SetWeight { replicaset: String, weight: u32 },
+    /// Makes the named instance the leader of its replica set.
+    Promote { instance: String },
+}
+
+wire_enum!(Control {
+    0 = SetWeight { replicaset, weight },
+    1 = Promote { instance },
+});

@@ -9,6 +9,7 @@ pub mod admit;
 pub mod atomic_file;
 pub mod boot_error;
 pub mod catalog_lag;
+pub mod controls;
 pub mod discovery;
 pub mod discovery_state;
 pub mod heartbeat;

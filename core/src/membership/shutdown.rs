@@ -128,8 +128,11 @@ async fn drain(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
         return Ok(format!("replica set {name} is expelled"));
     }
     apply_in_ring(instance, RingEntry::ExpelReplicaset { id }).await?;
+    let wait =
+        instance.borrow().ring.as_ref().and_then(|ring| ring.state.slots.describe_drain_wait());
+    let slots = wait.map(|wait| format!(" and {wait}")).unwrap_or_default();
     Ok(format!(
-        "replica set {name} is being drained; its instances stop about 20 s after its buckets have moved"
+        "replica set {name} is being drained; its instances stop about 20 s after its buckets have moved{slots}"
     ))
 }
 

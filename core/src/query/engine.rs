@@ -401,6 +401,10 @@ impl Engine for InstanceEngine {
         boxed(|| crate::analyze::refresh::analyze(&self.instance, context, tables, interrupt)).await
     }
 
+    async fn checkpoint(&self, interrupt: &Interrupt) -> SqlResult<Vec<Notice>> {
+        boxed(|| crate::replication::checkpoint::execute(&self.instance, interrupt)).await
+    }
+
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
         if end == LockReleaseScope::Session {
             self.instance.borrow_mut().logical.temporary_slots.remove(&pid);

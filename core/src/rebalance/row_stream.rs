@@ -11,10 +11,12 @@ use basalt_runtime::Mono;
 use basalt_shard::bucket_copy::{BucketCopy, RowBatch};
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::MigrationPart;
+use basalt_shard::write_buffer::size_of_write;
 use basalt_shard::{ShardReplica, TURN_BYTES};
 use basalt_storage::lsm::Pins;
 
 use super::handover::{STEP_TIMEOUT, migration_error};
+use crate::replication::copy_rate;
 use crate::rpc::client;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -109,10 +111,13 @@ impl<'a> RowStream<'a> {
     /// # Errors
     /// `40001` if the term has ended, or the reason that the destination did not accept the rows.
     pub async fn send_round(&mut self) -> SqlResult<bool> {
-        let mut parts = Vec::with_capacity(PARTS_PER_ROUND);
+        let (mut parts, mut bytes) = (Vec::with_capacity(PARTS_PER_ROUND), 0);
+        // The rounds that catch up with writers have no rate limit, because they must outrun them.
+        let is_scanning = self.copy.can_scan();
         for _ in 0..PARTS_PER_ROUND {
             wait::next_turn(self.instance).await;
             let batch = self.next_batch().await?;
+            bytes += batch.rows.iter().map(size_of_write).sum::<usize>();
             let state = &mut *self.instance.borrow_mut();
             let is_keepalive = parts.is_empty() && !self.is_confirmed(state.now.mono);
             if !batch.is_empty() || is_keepalive {
@@ -126,7 +131,11 @@ impl<'a> RowStream<'a> {
             return Ok(false);
         }
         let deadline = self.instance.borrow().now.mono + STEP_TIMEOUT;
-        self.deliver(parts, deadline).await.map(|()| true)
+        self.deliver(parts, deadline).await?;
+        if is_scanning {
+            copy_rate::pace(self.instance, bytes).await;
+        }
+        Ok(true)
     }
 
     /// Sends all remaining rows of the frozen buckets, and marks the destination's copy as

@@ -14,13 +14,13 @@
 //! of a segment, and remembers the positions of unacknowledged entries in case they are lost. The
 //! ring does not take part, because its snapshots are small and its entries are sparse in the WAL.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::Entry;
-use basalt_runtime::{Mono, WorkKind};
+use basalt_runtime::WorkKind;
 use basalt_storage::wal::{LogEntry, WalPosition};
 
 use super::persist::from_log;
@@ -33,18 +33,6 @@ const READ_BYTES: usize = 512 << 10;
 const FLOW_CONTROL_PAUSE: Duration = Duration::from_millis(2);
 /// How long the WAL stays held for a follower that falls silent while it catches up.
 const HOLD_GRACE: Duration = Duration::from_secs(10);
-
-/// A leader's work for the followers that need its WAL.
-#[derive(Default)]
-pub struct CatchUpState {
-    /// The followers for which a task is reading.
-    readers: BTreeSet<InstanceId>,
-    /// For each follower that is catching up, the index after which it needs entries, and the time
-    /// at which that was last known.
-    holds: BTreeMap<InstanceId, (LogIndex, Mono)>,
-    /// The size of the entries that have been read for followers since the instance started.
-    pub bytes_read: u64,
-}
 
 /// Decides which entries the WAL must keep for followers, and starts the tasks that read them.
 pub fn advance(instance: &InstanceHandle, state: &mut State) {
@@ -106,13 +94,19 @@ impl State {
         if demand.unsent_bytes >= READ_BYTES || demand.next >= member.node().first_index() {
             return Step::Wait;
         }
-        Step::Read { next: demand.next, matched: member.node().matched(follower).unwrap_or_default() }
+        Step::Read {
+            next: demand.next,
+            matched: member.node().matched(follower).unwrap_or_default(),
+        }
     }
 }
 
 enum Step {
     /// Reads the entries from `next` on, for a follower that has acknowledged `matched`.
-    Read { next: LogIndex, matched: LogIndex },
+    Read {
+        next: LogIndex,
+        matched: LogIndex,
+    },
     Wait,
     Stop,
 }
@@ -181,7 +175,8 @@ impl Cursor {
             let state = instance.borrow();
             let wal = state.replication.persistence.wal().ok_or("the WAL is closed")?;
             let marked = self.marks.range(..=next).next_back().map(|(_, position)| *position);
-            let extent = marked.or_else(|| wal.seek(group, next)).and_then(|at| wal.extent_at(at));
+            // The segment of a mark may have been recycled, if the entry is in a later one.
+            let extent = marked.max(wal.seek(group, next)).and_then(|at| wal.extent_at(at));
             (state.disk.clone(), extent.ok_or_else(|| format!("entry {next} is missing"))?)
         };
         let bytes = if basalt_runtime::buggify!("catch-up: small reads") { 0 } else { READ_BYTES };

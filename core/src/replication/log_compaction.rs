@@ -219,7 +219,12 @@ impl State {
             let damaged = self.replication.snapshots.unreadable.get(&group)
                 == Some(&member.node().snapshot().index);
             let reclaims = group != GroupId::RING && self.must_reclaim_disk_space();
+            let checkpoint = self.replication.snapshots.checkpoint_index;
+            let is_requested = group != GroupId::RING
+                && member.node().snapshot().index < checkpoint
+                && checkpoint <= applied;
             let needed = long
+                || is_requested
                 || reclaims
                 || damaged
                 || pinned.contains(&group)

@@ -6,6 +6,8 @@
 
 pub mod arbiter;
 pub mod catch_up;
+pub mod checkpoint;
+pub mod copy_rate;
 pub mod local_shard;
 pub mod log_compaction;
 pub mod persist;

@@ -1,6 +1,10 @@
 //! The state of the replication subsystem, apart from the replicas themselves.
 
-use super::catch_up::CatchUpState;
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{InstanceId, LogIndex};
+use basalt_runtime::Mono;
+
 use super::persist::RaftPersistence;
 use super::snapshot::state::SnapshotState;
 
@@ -10,4 +14,18 @@ pub struct ReplicationState {
     pub persistence: RaftPersistence,
     pub snapshots: SnapshotState,
     pub catch_up: CatchUpState,
+    /// The time at which the bytes copied so far conform to the [rate limit](super::copy_rate).
+    pub copy_due_at: Mono,
+}
+
+/// A leader's work for the followers that need its WAL.
+#[derive(Default)]
+pub struct CatchUpState {
+    /// The followers for which a task is reading.
+    pub readers: BTreeSet<InstanceId>,
+    /// For each follower that is catching up, the index after which it needs entries, and the time
+    /// at which that was last known.
+    pub holds: BTreeMap<InstanceId, (LogIndex, Mono)>,
+    /// The size of the entries that have been read for followers since the instance started.
+    pub bytes_read: u64,
 }

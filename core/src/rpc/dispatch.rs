@@ -193,6 +193,11 @@ pub async fn dispatch(
             Box::pin(crate::analyze::refresh::analyze_locally(instance, &tables)).await;
             ResponseKind::Done
         }
+        RequestKind::Checkpoint => {
+            let written =
+                Box::pin(crate::replication::checkpoint::write_locally(instance, interrupt)).await;
+            written.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
+        }
         RequestKind::ResetStatements(filter) => {
             instance.borrow_mut().reset_statements(filter);
             ResponseKind::Done
@@ -311,7 +316,10 @@ fn transfer_leadership(instance: &InstanceHandle, group: GroupId, to: InstanceId
     if !member.is_leader() {
         return ResponseKind::NotLeader(member.leader());
     }
-    member.transfer_leader(to);
+    // A transfer that fails costs this leader its term.
+    if member.transfer_candidates().any(|candidate| candidate.id == to) {
+        member.transfer_leader(to);
+    }
     ResponseKind::Done
 }
 

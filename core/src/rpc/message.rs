@@ -80,6 +80,11 @@ pub enum Body {
         request: u64,
         name: String,
     },
+    /// An operator's request to change the weight or the leader of a replica set.
+    Control {
+        request: u64,
+        command: crate::membership::message::Control,
+    },
     /// An operator's request to plan a recovery from the loss of a quorum, or to apply the plan with
     /// the given ID.
     Recover {
@@ -268,6 +273,11 @@ impl Msg {
                 w.varint(*request);
                 name.write(w);
             }
+            Body::Control { request, command } => {
+                w.u8(92);
+                w.varint(*request);
+                command.write(w);
+            }
             Body::CommandReply { request, outcome } => {
                 w.u8(14);
                 w.varint(*request);
@@ -367,6 +377,7 @@ impl Msg {
             }
             90 => Body::Recover { request: r.varint()?, plan: Wire::read(&mut r)? },
             91 => Body::Verify { request: r.varint()? },
+            92 => Body::Control { request: r.varint()?, command: Wire::read(&mut r)? },
             19 => Body::FinalizeUpgrade { request: r.varint()? },
             20 => Body::Unsupported { request: Wire::read(&mut r)? },
             15 => Body::Expelled(InstanceId(r.varint()?)),
@@ -652,7 +663,9 @@ mod tests {
         round_trip(Body::Request(Request { id: 6, boot: None, kind: RequestKind::Activity }));
         let filter = RequestKind::ResetStatements(Default::default());
         let analyze = RequestKind::Analyze(vec![basalt_base::TableId(16_384)]);
-        for kind in [RequestKind::Statistics { statements: 50 }, filter, analyze] {
+        for kind in
+            [RequestKind::Statistics { statements: 50 }, filter, analyze, RequestKind::Checkpoint]
+        {
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         }
         crate::advisory::message::examples().into_iter().for_each(|kind| {
@@ -709,6 +722,8 @@ mod tests {
         round_trip(Body::CommandReply { request: 9, outcome: Ok("i2".into()) });
         round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
         round_trip(Body::Recover { request: 9, plan: Some("0a1b2c3d".into()) });
+        let command = crate::membership::message::Control::Promote { instance: "i2".into() };
+        round_trip(Body::Control { request: 9, command });
         round_trip(Body::Expelled(InstanceId(4)));
         round_trip(Body::CancelRequest { request: 9 });
         round_trip(Body::Response(Response { id: 9, kind: ResponseKind::WrongBootId(BootId(3)) }));

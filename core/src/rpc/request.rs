@@ -163,6 +163,8 @@ pub enum RequestKind {
     ResetStatements(basalt_cluster::statistics::StatementFilter),
     /// Has the recipient sample these tables for the optimizer's statistics.
     Analyze(Vec<basalt_base::TableId>),
+    /// Has the recipient write a snapshot of its replica set.
+    Checkpoint,
 }
 
 impl RequestKind {
@@ -301,6 +303,7 @@ impl RequestKind {
                 w.u8(152);
                 tables.write(w);
             }
+            RequestKind::Checkpoint => w.u8(154),
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Call { group, statement, arguments } => {
                 w.u8(50);
@@ -370,6 +373,7 @@ impl RequestKind {
             150 => RequestKind::Statistics { statements: Wire::read(r)? },
             151 => RequestKind::ResetStatements(Wire::read(r)?),
             152 => RequestKind::Analyze(Wire::read(r)?),
+            154 => RequestKind::Checkpoint,
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {
                 group: Wire::read(r)?,

@@ -107,7 +107,8 @@ fn follower_frees_its_rows_before_it_loads_a_snapshot() {
     world.start(FOLLOWER);
     // The rows are loaded by reading the file, which happens only once the old ones are gone.
     let path = format!("snap/{:016x}/{:016x}", 1, newest_snapshot(&world, LEADER).0);
-    let row_bytes = |world: &World| world.state(FOLLOWER, |s| s.shard.as_ref().unwrap().store.bytes());
+    let row_bytes =
+        |world: &World| world.state(FOLLOWER, |s| s.shard.as_ref().unwrap().store.bytes());
     while !world.nodes[FOLLOWER].disk.paths().contains(&path) {
         world.step();
     }

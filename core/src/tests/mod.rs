@@ -23,6 +23,7 @@ mod cold_tiers;
 mod commit_cost;
 mod concurrent_ddl;
 mod constraints;
+mod controls;
 mod copy_header;
 mod databases;
 mod definition_reads;
@@ -268,7 +269,12 @@ impl World {
             parameters: [("default_placement".into(), "sharded".into())].into(),
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
             // A follower that misses a snapshot receives it, so that small tests reach transfers.
-            limits: Limits { wal_segment: 1 << 16, catch_up_log: 0, cold: ColdLimits::tiny(), ..Limits::default() },
+            limits: Limits {
+                wal_segment: 1 << 16,
+                catch_up_log: 0,
+                cold: ColdLimits::tiny(),
+                ..Limits::default()
+            },
             times: Times::default(),
         };
         configure(&mut config);

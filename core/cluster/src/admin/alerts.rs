@@ -189,7 +189,14 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
             ));
         }
     }
-    if view.ring.is_retiring(set.id) || buckets == 0 && set.is_leaving() {
+    let slots = &view.ring.slots;
+    if set.is_leaving()
+        && slots.drained.contains(&set.id)
+        && let Some(wait) = slots.describe_drain_wait()
+    {
+        let text = format!("replica set {name} has no buckets, but must keep running until {wait}");
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
+    } else if view.ring.is_retiring(set.id) || buckets == 0 && set.is_leaving() {
         let text = format!(
             "replica set {name} may hold commit decisions that other replica sets need: keep its instances running until they exit on their own"
         );

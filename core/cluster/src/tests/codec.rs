@@ -42,6 +42,7 @@ fn entry_encodings_match_golden_bytes() {
         ),
         (RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }, "02060301ac02"),
         (RingEntry::ExpelReplicaset { id: GroupId(2) }, "021702"),
+        (RingEntry::SetReplicasetWeight { id: GroupId(2), weight: 3 }, "02180203"),
         (
             RingEntry::SetReplicasetMaster {
                 id: GroupId(1),

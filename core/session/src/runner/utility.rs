@@ -91,6 +91,12 @@ pub async fn run_utility(
             analyzed.await?.into_iter().for_each(|warning| frontend.notice(warning));
             change_session(frontend.context(), stmt)?
         }
+        SessionStmt::Maintenance(Maintenance::Checkpoint, _) => {
+            let written =
+                frontend.wait(async |engine, _, interrupt| engine.checkpoint(interrupt).await);
+            written.await?.into_iter().for_each(|warning| frontend.notice(warning));
+            change_session(frontend.context(), stmt)?
+        }
         // There is nothing to rebuild, but a transaction may rely on the lock.
         SessionStmt::Maintenance(kind @ (Maintenance::Reindex | Maintenance::Cluster), targets) => {
             let keywords = if *kind == Maintenance::Reindex { "SHARE" } else { "ACCESS EXCLUSIVE" };

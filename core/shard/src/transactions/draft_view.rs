@@ -113,9 +113,11 @@ impl Transactions {
             return Err(open.explain_conflict(shard, progress.id));
         }
         let mut live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
-        live.extend(rewritten.iter().filter(|id| {
-            shard.feed.is_recording() && open.writes.table_keys(**id) > 0
-        }));
+        live.extend(
+            rewritten
+                .iter()
+                .filter(|id| shard.feed.is_recording() && open.writes.table_keys(**id) > 0),
+        );
         for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
             open.writes.store_mut().drop_table(*table);
             open.spill.forget_table(*table);

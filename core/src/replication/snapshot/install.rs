@@ -23,6 +23,7 @@ use bytes::Bytes;
 use super::file::{begin_load, load_fetched};
 use super::state::{SnapshotFetch, StagedSnapshot, UnloadedStore};
 use crate::cold::transfer::FileSource;
+use crate::replication::copy_rate;
 use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -140,6 +141,7 @@ async fn fetch_rest(
     let (load, store, position) = begin_load(first, &instance.borrow())?;
     let mut chunk = 1;
     while let Some(bytes) = pull(instance, group, index, chunk, from).await? {
+        copy_rate::pace(instance, bytes.len()).await;
         writer.append(bytes).await?;
         chunk += 1;
     }

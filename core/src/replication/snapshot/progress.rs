@@ -166,9 +166,11 @@ impl SnapshotTransfers {
             Some(offered) => {
                 Some(RetentionNeed { id: p.id, after: p.matched.max(*offered), is_receiver: true })
             }
-            None => {
-                p.recent_active.then_some(RetentionNeed { id: p.id, after: p.matched, is_receiver: false })
-            }
+            None => p.recent_active.then_some(RetentionNeed {
+                id: p.id,
+                after: p.matched,
+                is_receiver: false,
+            }),
         };
         member.progress().into_iter().filter_map(need).collect()
     }
@@ -214,7 +216,11 @@ mod tests {
 
     #[test]
     fn log_is_retained_for_followers_within_bounds() {
-        let need = |after, is_receiver| RetentionNeed { id: InstanceId(2), after: LogIndex(after), is_receiver };
+        let need = |after, is_receiver| RetentionNeed {
+            id: InstanceId(2),
+            after: LogIndex(after),
+            is_receiver,
+        };
         let (near, far, sent) = (need(95, false), need(50, false), need(60, true));
         // The log starts at index 41, and a snapshot covers it up to 90.
         let compact_to = |needs: &[RetentionNeed], bytes| {

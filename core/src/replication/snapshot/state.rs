@@ -24,6 +24,8 @@ pub struct SnapshotState {
     /// The replica set's applied index when a snapshot was last due, and the time at which one was
     /// first due at that index.
     pub due_since: Option<(LogIndex, Mono)>,
+    /// The index that a snapshot of the replica set must reach for a `CHECKPOINT`.
+    pub checkpoint_index: LogIndex,
     /// The number of consecutive failed snapshot attempts.
     pub failures: BTreeMap<GroupId, u32>,
     pub fetching: BTreeMap<GroupId, SnapshotFetch>,

@@ -111,7 +111,7 @@ pub struct RecoveredWal {
 }
 
 /// A byte position in the WAL.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WalPosition {
     pub segment_seq: u64,
     pub offset: u64,

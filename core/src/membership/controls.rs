@@ -1,0 +1,73 @@
+//! The operator's commands that tune a running cluster: `basalt set-weight` and `basalt promote`.
+
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_cluster::RingEntry;
+use basalt_runtime::{Lane, PeerAddr};
+
+use super::message::Control;
+use super::shutdown::apply_in_ring;
+use crate::feed::slots::{sync_with_ring, with_ring};
+use crate::rpc::client;
+use crate::rpc::message::{Body, RequestKind};
+use crate::state::InstanceHandle;
+use crate::wait;
+
+/// The interval at which a leadership transfer is requested again. It exceeds an election timeout,
+/// so that a transfer in progress can end.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Executes `command`, and sends the outcome to `from` under the request ID `request`.
+pub async fn handle(instance: InstanceHandle, from: PeerAddr, request: u64, command: Control) {
+    let outcome = match command {
+        Control::SetWeight { replicaset, weight } => {
+            set_weight(&instance, &replicaset, weight).await
+        }
+        Control::Promote { instance: name } => promote(&instance, &name).await,
+    };
+    instance.borrow_mut().send(from, Lane::Fast, Body::CommandReply { request, outcome });
+}
+
+fn unknown_name(kind: &str, name: &str) -> SqlError {
+    SqlError::new(SqlState::UndefinedObject, format!("no {kind} has the name \"{name}\""))
+        .with_hint("Run `basalt status` to list the names.")
+}
+
+async fn set_weight(instance: &InstanceHandle, name: &str, weight: u32) -> SqlResult<String> {
+    sync_with_ring(instance).await?;
+    let id = with_ring(instance, |ring| {
+        ring.replicasets.values().find(|set| set.name == name).map(|set| set.id)
+    })?;
+    let id = id.ok_or_else(|| unknown_name("replica set", name))?;
+    apply_in_ring(instance, RingEntry::SetReplicasetWeight { id, weight }).await?;
+    Ok(format!("replica set {name} has the weight {weight}"))
+}
+
+async fn promote(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
+    sync_with_ring(instance).await?;
+    let found = with_ring(instance, |ring| {
+        let mut members = ring.instances.values().filter(|member| member.is_member());
+        let member = members.find(|member| member.name == name)?;
+        Some((member.id, member.replicaset, member.is_online()))
+    })?;
+    let (to, group, is_online) = found.ok_or_else(|| unknown_name("instance", name))?;
+    let refuse = |problem: &str| {
+        SqlError::new(SqlState::ObjectNotInPrerequisiteState, format!("instance {name} {problem}"))
+    };
+    if !is_online {
+        return Err(refuse("is not online"));
+    }
+    let deadline = instance.borrow().leader_wait_deadline();
+    while instance.borrow().leader_of(group) != Some(to) {
+        if instance.borrow().now.mono >= deadline {
+            return Err(refuse("has not become the leader").with_hint(
+                "Retry once it has caught up, and the leader has no schema change or large write.",
+            ));
+        }
+        let request = RequestKind::TransferLeadership { group, to };
+        client::call_leader(instance, group, request, deadline).await;
+        wait::pause_for(instance, TRANSFER_INTERVAL).await;
+    }
+    Ok(format!("instance {name} leads its replica set"))
+}
