@@ -46,7 +46,7 @@ const WRITES: [&str; 12] = [
 ];
 
 /// The additional statements of the plans with schema changes.
-const SCHEMA_CHANGES: [&str; 8] = [
+const SCHEMA_CHANGES: [&str; 9] = [
     "TRUNCATE sheet; INSERT INTO sheet SELECT id, 0, $0 FROM generate_series($2, $2 + 4) id",
     "CREATE TABLE IF NOT EXISTS extra_$2 (id bigint PRIMARY KEY, version bigint, value bigint)",
     "INSERT INTO extra_$2 VALUES ($0, 0, 0)",
@@ -54,6 +54,8 @@ const SCHEMA_CHANGES: [&str; 8] = [
     "UPDATE extra_$2 SET version = version + 1",
     "ALTER TABLE IF EXISTS extra_1 ADD IF NOT EXISTS note float8 DEFAULT random()",
     "ALTER TABLE IF EXISTS extra_1 DROP IF EXISTS note",
+    "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2; \
+     ALTER TABLE counter ALTER value TYPE bigint USING value + 0",
     "ALTER PUBLICATION everything SET TABLES IN SCHEMA feed; \
      ALTER PUBLICATION mirrored SET (publish_via_partition_root = true)",
 ];
