@@ -58,3 +58,10 @@ impl Counters {
         self.stall_detector.borrow().render(out);
     }
 }
+
+/// Appends the gauge for the certificate chain that expires at `expiry`, in Unix seconds.
+pub(crate) fn render_certificate_expiry(out: &mut String, expiry: Option<i64>) {
+    let (name, value) = ("basalt_tls_certificate_expiry_seconds", expiry.unwrap_or(0));
+    let help = "Unix time at which the certificate chain expires, or 0 without TLS.";
+    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
+}

@@ -85,6 +85,11 @@ pub trait Platform: Clone + 'static {
         TlsRequired::default()
     }
 
+    /// Returns the Unix time in seconds at which the instance's certificate chain expires.
+    fn certificate_expiry(&self) -> Option<i64> {
+        None
+    }
+
     /// Upgrades an accepted connection to TLS if the client requests it, and otherwise returns it
     /// unchanged. Refuses a PostgreSQL session that lacks [required](Platform::tls_required) TLS,
     /// and then fails with `PermissionDenied`.

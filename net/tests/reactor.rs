@@ -711,6 +711,7 @@ fn http_serves_metrics_health_and_pages() {
     let (status, body) = get(&http, "/metrics");
     assert_eq!(status, "HTTP/1.1 200 OK");
     assert!(body.contains("basalt_net_turns_total"), "{body}");
+    assert!(body.contains("\nbasalt_tls_certificate_expiry_seconds 0\n"), "{body}");
     assert_eq!(get(&http, "/health/live").0, "HTTP/1.1 200 OK");
     assert_eq!(get(&http, "/health/ready").0, "HTTP/1.1 503 Service Unavailable");
     assert!(get(&http, "/api/v1/cluster").1.contains("turns"));

@@ -24,6 +24,7 @@ ALERTS = {
         "basalt_raft_committed_index": ("0+90000x30", "0+90000x30"),
         "basalt_raft_applied_index": ("0+89999x30", "0x30"),
     },
+    "CertificateExpiring": {"basalt_tls_certificate_expiry_seconds": ("9000000x30", "90000x30")},
     "MemoryHigh": {
         "basalt_memory_allocated_bytes": ("70x30", "90x30"),
         "basalt_memory_limit_bytes": ("100x30", "100x30"),

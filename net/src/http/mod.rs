@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 
 use crate::clients::accept_each;
 use crate::inbox::{Inbox, ReactorInput};
+use crate::metrics::render_certificate_expiry;
 use crate::platform::{Listener, Platform, Reader, TlsNegotiation, with_timeout};
 pub use access::HttpAuth;
 use access::{Decision, Policy};
@@ -87,7 +88,7 @@ impl<P: Platform, M> Connection<P, M> {
                     to_response(match read_request(request, self.peer.clone()).await {
                         Ok(request) => {
                             let decision = self.policy.decide(&request, is_encrypted);
-                            respond(&self.inbox, request, decision).await
+                            respond(&self.platform, &self.inbox, request, decision).await
                         }
                         Err(refusal) => refusal,
                     });
@@ -112,12 +113,13 @@ impl<P: Platform, M> Connection<P, M> {
 
 /// Returns the response to `request`, for which the port's policy has made `decision`.
 async fn respond<P: Platform, M>(
+    platform: &P,
     inbox: &Inbox<P, M>,
     request: HttpRequest,
     decision: Decision,
 ) -> HttpResponse {
     let credentials = match decision {
-        Decision::Serve => return route(inbox, request).await,
+        Decision::Serve => return route(platform, inbox, request).await,
         Decision::Refuse(response) => return response,
         Decision::Check(credentials) => credentials,
     };
@@ -125,12 +127,16 @@ async fn respond<P: Platform, M>(
     let message = encode(&access_request(credentials, request.peer.clone())).into();
     inbox.push(ReactorInput::HttpAccess { message, reply });
     match verdict.await.ok().and_then(|message| decode::<HttpResponse>(&message)) {
-        Some(verdict) if verdict.status == GRANTED => route(inbox, request).await,
+        Some(verdict) if verdict.status == GRANTED => route(platform, inbox, request).await,
         refusal => refusal.unwrap_or_else(stopping),
     }
 }
 
-async fn route<P: Platform, M>(inbox: &Inbox<P, M>, request: HttpRequest) -> HttpResponse {
+async fn route<P: Platform, M>(
+    platform: &P,
+    inbox: &Inbox<P, M>,
+    request: HttpRequest,
+) -> HttpResponse {
     let is_get = request.method == "GET";
     let only_get = || HttpResponse::text(405, "only GET is supported\n");
     let path = access::path(&request);
@@ -145,6 +151,7 @@ async fn route<P: Platform, M>(inbox: &Inbox<P, M>, request: HttpRequest) -> Htt
         "/" => page(200, "text/html; charset=utf-8", PAGE.to_owned()),
         "/metrics" => inspect(inbox, Inspect::Metrics).await.map_or_else(stopping, |mut body| {
             inbox.counters.render(&mut body);
+            render_certificate_expiry(&mut body, platform.certificate_expiry());
             page(200, "text/plain; version=0.0.4", body)
         }),
         "/health/live" => health(inspect(inbox, Inspect::Health).await, "live"),

@@ -1,5 +1,6 @@
 //! The production [`Platform`]: a current-thread tokio runtime and disk threads for each instance.
 
+mod certificate;
 mod postgres_client;
 mod socket;
 mod tls;
@@ -123,6 +124,10 @@ impl Platform for TokioPlatform {
 
     fn tls_required(&self) -> TlsRequired {
         self.tls.as_ref().map(|tls| tls.borrow().required).unwrap_or_default()
+    }
+
+    fn certificate_expiry(&self) -> Option<i64> {
+        self.tls.as_ref()?.borrow().expiry
     }
 
     async fn negotiate_tls(

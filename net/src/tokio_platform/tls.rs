@@ -28,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use super::certificate;
 use crate::platform::{TlsNegotiation, TlsRequired};
 
 /// PostgreSQL's SSLRequest and GSSENCRequest messages.
@@ -50,6 +51,8 @@ pub struct Tls {
     acceptor: TlsAcceptor,
     peers: Option<PeerTls>,
     pub required: TlsRequired,
+    /// The earliest expiry in the certificate chain, in Unix seconds.
+    pub(super) expiry: Option<i64>,
 }
 
 /// The configuration for connecting to a peer port over TLS: the trusted CAs.
@@ -106,6 +109,7 @@ impl Tls {
         if chain.is_empty() {
             return Err(TlsError::NoCertificate);
         }
+        let expiry = chain.iter().filter_map(|der| certificate::expiry(der)).min();
         let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
         let server = ServerConfig::builder_with_provider(crate::tls_provider())
             .with_safe_default_protocol_versions()?
@@ -115,6 +119,7 @@ impl Tls {
             acceptor: TlsAcceptor::from(Arc::new(server)),
             peers: authorities.map(PeerTls::new).transpose()?,
             required: TlsRequired::default(),
+            expiry,
         })
     }
 

@@ -53,6 +53,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lags behind Raft group {{ $labels.group }}"
           description: Check its disk, its network and its CPU.
+      - alert: BasaltCertificateExpiring
+        expr: (basalt_tls_certificate_expiry_seconds > 0) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The TLS certificate of {{ $labels.instance }} expires within 14 days"
+          description: Replace its files. The instance reloads them without a restart.
 
   - name: basalt-resources
     rules:
