@@ -24,6 +24,8 @@ pub struct InstanceOptions {
     /// The position among the instances of the process, from 0.
     pub number: usize,
     pub data_dir: PathBuf,
+    /// The directory of the WAL, if it should not be inside the data directory.
+    pub wal_dir: Option<PathBuf>,
     /// The directory that holds the files of plugins.
     pub share_dir: PathBuf,
     /// The address advertised to other instances.
@@ -84,10 +86,11 @@ fn instance_options(
         None => client_address(&pg_listen, &address),
     };
     let http_listen = options.http_listen.with_port_offset(k)?;
-    let data_dir = match several {
-        true => options.data_dir.join(k.to_string()),
-        false => options.data_dir.clone(),
+    let own_directory = |shared: &PathBuf| match several {
+        true => shared.join(k.to_string()),
+        false => shared.clone(),
     };
+    let data_dir = own_directory(&options.data_dir);
     let admin_socket = match &options.admin_sock {
         Some(path) if several => PathBuf::from(format!("{}.{k}", path.display())),
         Some(path) => path.clone(),
@@ -144,6 +147,7 @@ fn instance_options(
     Ok(InstanceOptions {
         number: k,
         data_dir,
+        wal_dir: options.wal_dir.as_ref().map(own_directory),
         address,
         core: options.cores.get(k).copied(),
         share_dir: options.share_dir.clone(),

@@ -57,7 +57,8 @@ impl Process {
         let (sender, mut outcomes) = channel::unbounded_channel();
         let mut starting = Vec::new();
         for (mut options, neighbors) in all.into_iter().zip(Neighbors::connect(&addresses)) {
-            let data_dir = DataDir::lock(&options.data_dir)?;
+            let data_dir =
+                DataDir::lock(&options.data_dir)?.with_wal_in(options.wal_dir.as_deref())?;
             allocator::raise_limit(options.instance.limits.memory);
             options.reactor.memory = Some(MEMORY.clone());
             let name = format!("basalt-{}", options.number);

@@ -4,12 +4,16 @@
 //!
 //! The directory contains all rows and password verifiers, so it is created with access for its
 //! owner only. An existing directory keeps its permissions.
+//!
+//! A separate WAL directory is a symbolic link, so the data directory records where its WAL is.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+use basalt_core::storage::wal::WAL_DIR;
 
 /// The name of the lock file. Dot files are hidden from the instance.
 const LOCK: &str = ".lock";
@@ -26,6 +30,8 @@ pub(super) const FILE_MODE: u32 = 0o600;
 pub struct DataDir {
     path: PathBuf,
     _lock: File,
+    /// The directory of the WAL, if it is a separate one.
+    _wal: Option<Box<DataDir>>,
 }
 
 /// An error opening or locking a data directory.
@@ -35,6 +41,8 @@ pub enum DataDirError {
     InUse(PathBuf),
     #[error("cannot use data directory {}: {source}", .path.display())]
     Io { path: PathBuf, source: io::Error },
+    #[error("cannot use WAL directory {}: {problem}", .path.display())]
+    Wal { path: PathBuf, problem: String },
 }
 
 impl DataDir {
@@ -42,6 +50,45 @@ impl DataDir {
     /// waits up to `LOCK_TIMEOUT` and then fails with `InUse`.
     pub fn lock(path: &Path) -> Result<DataDir, DataDirError> {
         DataDir::lock_within(path, LOCK_TIMEOUT)
+    }
+
+    /// Locks the WAL's directory too, if it is separate. If there is no WAL yet, it will be in
+    /// `wanted`, which is created if it is missing.
+    ///
+    /// # Errors
+    /// The WAL is somewhere other than `wanted`, `wanted` holds other files, or the separate
+    /// directory has vanished. An instance that started without its WAL would discard its data.
+    pub fn with_wal_in(self, wanted: Option<&Path>) -> Result<DataDir, DataDirError> {
+        let link = self.path.join(WAL_DIR);
+        let refuse = |path: &Path, problem| Err(DataDirError::Wal { path: path.into(), problem });
+        let names = |directory: &Path| {
+            fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name())
+        };
+        let current = fs::read_link(&link).map(|target| self.path.join(target)).ok();
+        if let Some(current) = &current
+            && names(current).next().is_none()
+        {
+            return refuse(current, "it is missing or empty: is its disk mounted?".into());
+        }
+        let wal = match (wanted, link.canonicalize()) {
+            (Some(wanted), Err(_)) => {
+                if names(wanted).any(|name| name != LOCK) {
+                    return refuse(wanted, "it is not empty".into());
+                }
+                let wal = DataDir::lock(wanted)?;
+                // The lock file must be durable before the link, or the directory could be empty.
+                DataDir::sync_parent(&wal.path.join(LOCK))
+                    .and_then(|()| symlink(&wal.path, &link))
+                    .and_then(|()| DataDir::sync_parent(&link))
+                    .map_err(|source| DataDirError::Io { path: self.path.clone(), source })?;
+                Some(wal)
+            }
+            (Some(wanted), Ok(actual)) if wanted.canonicalize().ok().as_ref() != Some(&actual) => {
+                return refuse(wanted, format!("the WAL is in {}", actual.display()));
+            }
+            _ => current.map(|current| DataDir::lock(&current)).transpose()?,
+        };
+        Ok(DataDir { _wal: wal.map(Box::new), ..self })
     }
 
     fn lock_within(path: &Path, timeout: Duration) -> Result<DataDir, DataDirError> {
@@ -59,7 +106,7 @@ impl DataDir {
         let deadline = Instant::now() + timeout;
         loop {
             match lock.try_lock() {
-                Ok(()) => return Ok(DataDir { path, _lock: lock }),
+                Ok(()) => return Ok(DataDir { path, _lock: lock, _wal: None }),
                 Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
                     std::thread::sleep(LOCK_RETRY_INTERVAL);
                 }
@@ -147,6 +194,32 @@ mod tests {
         let next = std::thread::spawn(move || DataDir::lock(&path).is_ok());
         drop(first);
         assert!(next.join().unwrap());
+    }
+
+    #[test]
+    fn separate_wal_directory_is_remembered_locked_and_required() {
+        let temporary = tempfile::tempdir().unwrap();
+        let at = |name: &str| temporary.path().join(name);
+        let open = |data: &str, wal: Option<&str>| {
+            let locked = DataDir::lock(&at(data)).unwrap();
+            locked.with_wal_in(wal.map(at).as_deref()).map_err(|error| error.to_string())
+        };
+        drop(open("data", Some("log")).unwrap());
+        fs::write(at("data/wal/1"), "").unwrap();
+        assert!(at("log/1").exists());
+        for wal in [None, Some("log")] {
+            let _held = open("data", wal).unwrap();
+            let second = DataDir::lock_within(&at("log"), Duration::ZERO);
+            assert!(matches!(second, Err(DataDirError::InUse(_))));
+        }
+        assert!(open("data", Some("other")).unwrap_err().contains("the WAL is in"));
+        assert!(open("new", Some("log")).unwrap_err().contains("not empty"));
+        fs::create_dir_all(at("plain/wal")).unwrap();
+        assert!(open("plain", Some("other")).unwrap_err().contains("the WAL is in"));
+        fs::remove_dir_all(at("log")).unwrap();
+        assert!(open("data", Some("log")).unwrap_err().contains("mounted"));
+        fs::create_dir(at("log")).unwrap();
+        assert!(open("data", None).unwrap_err().contains("mounted"));
     }
 
     #[test]

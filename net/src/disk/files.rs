@@ -9,10 +9,11 @@ use std::path::{Component, Path, PathBuf};
 use basalt_core::runtime::{
     DiskError, DiskErrorKind, DiskOk, DiskOp, DiskResult, FileId, OpenMode, Sync,
 };
+use basalt_core::storage::wal::WAL_DIR;
 use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 
-use super::data_dir::{DIRECTORY_MODE, FILE_MODE};
+use super::data_dir::{DIRECTORY_MODE, DataDir, FILE_MODE};
 use crate::fd_limit::retry_on_fd_exhaustion;
 
 /// The block of zeros that one write appends when a file is preallocated.
@@ -60,7 +61,7 @@ impl Files {
             DiskOp::Sync { file } => self.sync(*file),
             DiskOp::Allocate { file, len, reserve } => self.allocate(*file, *len, *reserve),
             DiskOp::Rename { from, to } => {
-                let outcome = fs::rename(self.path(from)?, self.path(to)?);
+                let outcome = rename(&self.path(from)?, &self.path(to)?);
                 outcome.map_err(|error| failed("rename", from, &error))?;
                 Ok(DiskOk::Done)
             }
@@ -80,10 +81,13 @@ impl Files {
                 let (file, full_path) = (self.open_sealed(path)?, self.path(path)?);
                 read_at(&file, *offset, *len).map_err(|e| failed("read", full_path.display(), &e))
             }
-            DiskOp::FreeSpace => match rustix::fs::statvfs(&self.root) {
-                Ok(space) => Ok(DiskOk::FreeSpace(space.f_bavail.saturating_mul(space.f_frsize))),
-                Err(error) => Err(failed("measure", self.root.display(), &error.into())),
-            },
+            DiskOp::FreeSpace => {
+                let data = free_space(&self.root);
+                let data = data.map_err(|error| failed("measure", self.root.display(), &error))?;
+                // The WAL can be on another disk, and does not exist before the first start.
+                let wal = free_space(&self.root.join(WAL_DIR)).unwrap_or(data);
+                Ok(DiskOk::FreeSpace(data.min(wal)))
+            }
             DiskOp::SyncDir { dir } => {
                 let path = self.path(dir)?;
                 let outcome =
@@ -208,6 +212,25 @@ impl Files {
         } else {
             Err(invalid_request(format!("path {path:?} is outside the data directory")))
         }
+    }
+}
+
+fn free_space(path: &Path) -> io::Result<u64> {
+    let space = rustix::fs::statvfs(path)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+/// Renames a file. One that leaves a separate WAL directory for the quarantine is copied, which is
+/// not atomic, but a crash leaves at least one complete copy.
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            fs::copy(from, to)?;
+            File::open(to)?.sync_all()?;
+            DataDir::sync_parent(to)?;
+            fs::remove_file(from)
+        }
+        outcome => outcome,
     }
 }
 
@@ -354,5 +377,17 @@ mod tests {
         let mut files = Files::new(root.path());
         let error = open(&mut files, "none", OpenMode::Existing).unwrap_err();
         assert_eq!(error.kind, DiskErrorKind::NotFound);
+    }
+
+    #[test]
+    fn file_can_leave_a_wal_directory_on_another_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let wal = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        std::os::unix::fs::symlink(wal.path(), root.path().join(WAL_DIR)).unwrap();
+        fs::write(wal.path().join("1"), "segment").unwrap();
+        let mut files = Files::new(root.path());
+        files.run(&DiskOp::Rename { from: "wal/1".into(), to: "moved".into() }).unwrap();
+        assert_eq!(fs::read(root.path().join("moved")).unwrap(), b"segment");
+        assert_eq!(files.run(&DiskOp::List { dir: "wal".into() }), Ok(DiskOk::Names(vec![])));
     }
 }

@@ -112,6 +112,7 @@ pub fn instances(
             InstanceOptions {
                 number: k,
                 data_dir,
+                wal_dir: None,
                 share_dir: share_dir.to_owned(),
                 address: listen,
                 core: None,

@@ -45,6 +45,7 @@ const fn setting(name: &'static str, value: &'static str, help: &'static str) ->
 #[rustfmt::skip]
 pub const SETTINGS: &[Setting] = &[
     Setting { alias: Some("instance-dir"), default: Some("./data"), ..setting("data-dir", "DIR", "Directory for the write-ahead log, snapshots and cluster secret; created if it does not exist") },
+    setting("wal-dir", "DIR", "Directory for the write-ahead log, usually on a disk of its own. It must be empty or missing at the first start, and is remembered. With several cores, instance k uses subdirectory k. Defaults to wal in --data-dir"),
     Setting { alias: Some("iproto-listen"), default: Some("127.0.0.1:3301"), ..setting("listen", "HOST:PORT", "Address to listen on for other instances, `basalt status` and `basalt expel`. :PORT means 127.0.0.1:PORT. A wildcard host such as 0.0.0.0 requires --advertise") },
     setting("advertise", "HOST:PORT", "Address that other instances use to connect to this one. Defaults to the --listen address"),
     setting("peer", "HOST:PORT[,...]", "Comma-separated addresses of instances through which to join a cluster. If this is omitted or lists only this server, an instance with an empty data directory bootstraps a new cluster. So does the first in a list that all listed instances share, once all of them are running without data"),

@@ -17,6 +17,7 @@ const MEMORY_MIN: u64 = 64 << 20;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerOptions {
     pub data_dir: PathBuf,
+    pub wal_dir: Option<PathBuf>,
     pub listen: HostPort,
     pub advertise: Option<HostPort>,
     pub peers: Vec<HostPort>,
@@ -73,6 +74,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
     let path = |name| read(values, name, |text| Ok(PathBuf::from(text)));
     let options = ServerOptions {
         data_dir: path("data-dir")?.ok_or_else(|| missing("data-dir"))?,
+        wal_dir: path("wal-dir")?,
         listen: required("listen")?,
         advertise: read(values, "advertise", HostPort::parse)?,
         peers: read(values, "peer", parse::peers)?.unwrap_or_default(),
