@@ -6,8 +6,8 @@
 //!        │ held in the WAL │ retained in the WAL for recovery │ in memory │
 //! ```
 //! Every replica keeps the entries after its fallback snapshot available, unless sending its newest
-//! snapshot would be cheaper. A leader also holds all entries that an active follower or the
-//! receiver of a snapshot will need, for as long as the disk has space. A transfer therefore never
+//! snapshot would be cheaper. A leader also holds all entries that a follower that is catching up
+//! or receiving a snapshot will need, for as long as the disk has space. A transfer therefore never
 //! starts over because of the writes that were made while it ran.
 //!
 //! One task per follower reads the WAL. The WAL has no index, so the task starts at the beginning
@@ -69,10 +69,12 @@ impl State {
         let mut start = fallback.max(cheaper);
         let holds = &mut self.replication.catch_up.holds;
         for need in snapshots.transfers.retention_needs(&shard.group) {
+            // A follower that has just fallen too far behind is better served by a snapshot.
+            let is_served = need.after >= fallback.max(cheaper) || holds.contains_key(&need.id);
             if need.after == LogIndex(0) {
                 // The follower's position will be known after one round trip.
                 start = LogIndex(0);
-            } else if need.is_receiver || need.after.0 + 1 < node.first_index().0 {
+            } else if need.is_receiver || is_served && need.after.0 + 1 < node.first_index().0 {
                 holds.insert(need.id, (need.after, now));
             } else {
                 holds.remove(&need.id);

@@ -103,14 +103,17 @@ fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_th
     pair.wait_for(total, "ERROR", "total=0.");
 
     let change = "update m set v = 1; alter table m add note text; update m set v = 2 where id = 1";
+    pair.copy.nodes[0].write_time = 20 * MS;
     pair.source.expect(0, CONN, &[(change, "UPDATE 1Z")]);
     pair.wait_for(total, "total=0.", "57P03");
     let stored_version = |pair: &Pair| pair.copy.state(0, |s| s.shard.as_ref().unwrap().applied.0);
     let closed_at = stored_version(&pair);
-    while stored_version(&pair) < closed_at + 25 {
+    while stored_version(&pair) < closed_at + 8 {
         pair.step();
     }
-    assert!(pair.ask_copy(total).contains("57P03"), "the copy should not have finished");
+    let response = pair.ask_copy(total);
+    assert!(response.contains("57P03"), "the copy should not have finished: {response}");
+    pair.copy.nodes[0].write_time = MS / 5;
     (pair.is_source_lost, pair.waiting_read) = (true, None);
     pair.copy.kill(0);
     pair.copy.start(0);
