@@ -270,6 +270,7 @@ impl Instance {
                 | Body::Status { .. }
                 | Body::Expel { .. }
                 | Body::ExpelReplicaset { .. }
+                | Body::Control { .. }
                 | Body::Recover { .. }
                 | Body::FinalizeUpgrade { .. }
                 | Body::Verify { .. }
@@ -348,6 +349,11 @@ impl Instance {
                     name,
                 ));
             }
+            Body::Control { request, command } => {
+                let task =
+                    crate::membership::controls::handle(shared.clone(), from, request, command);
+                state.spawner.spawn(task);
+            }
             Body::Recover { request, plan } => {
                 let task =
                     crate::quorum_loss::command::recover(shared.clone(), from, request, plan);
@@ -418,7 +424,8 @@ impl State {
             install::on_snapshot_offer(shared, self, group, offer, message);
             return;
         }
-        if self.refuses_entries(group) && message.entry_bytes() > 0 {
+        let is_catching_up = message.replicates_through().is_some_and(|at| at <= message.commit());
+        if self.refuses_entries(group, is_catching_up) && message.entry_bytes() > 0 {
             return;
         }
         let now = self.now.mono;

@@ -12,6 +12,7 @@ mod backpressure;
 mod backup;
 mod bulk_copy;
 mod catalog_changes;
+mod catch_up;
 mod change_order;
 mod closed_drafts;
 mod cold_edge_cases;
@@ -22,6 +23,7 @@ mod cold_tiers;
 mod commit_cost;
 mod concurrent_ddl;
 mod constraints;
+mod controls;
 mod copy_header;
 mod databases;
 mod definition_reads;
@@ -47,6 +49,7 @@ mod isolation;
 mod isolation_under_load;
 mod job_queue;
 mod large_commit;
+mod live_copy;
 mod locks_on_demand;
 mod long_statements;
 mod lost_responses;
@@ -105,7 +108,7 @@ use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft::Message;
 use basalt_runtime::{
     ConnKind, DiskError, DiskErrorKind, DiskOp, DiskResult, Effect, Event, Mono, Now, OpenMode,
-    PeerAddr, StopReason, Wall,
+    PeerAddr, PluginExchange, StopReason, Wall,
 };
 use basalt_storage::lsm::Archive;
 use basalt_storage::model_disk::ModelDisk;
@@ -173,6 +176,8 @@ struct Node {
     inspect_response: String,
     /// The encoded responses to HTTP requests, in order.
     http_responses: Vec<Bytes>,
+    /// The encoded requests for connections to other servers, each with its number.
+    network_requests: Vec<(u64, Bytes)>,
     /// The clients that have stopped reading, with the number of unread bytes of each.
     unread: BTreeMap<ConnId, usize>,
 }
@@ -263,7 +268,13 @@ impl World {
             // Most tests are about distribution, so their plain tables must not stay together.
             parameters: [("default_placement".into(), "sharded".into())].into(),
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
-            limits: Limits { wal_segment: 1 << 16, cold: ColdLimits::tiny(), ..Limits::default() },
+            // A follower that misses a snapshot receives it, so that small tests reach transfers.
+            limits: Limits {
+                wal_segment: 1 << 16,
+                catch_up_log: 0,
+                cold: ColdLimits::tiny(),
+                ..Limits::default()
+            },
             times: Times::default(),
         };
         configure(&mut config);
@@ -290,6 +301,7 @@ impl World {
             ring_reached_requests: BTreeMap::new(),
             inspect_response: String::new(),
             http_responses: Vec::new(),
+            network_requests: Vec::new(),
             unread: BTreeMap::new(),
         });
         self.start(number - 1);
@@ -439,6 +451,9 @@ impl World {
             }
             Effect::Stop(reason) => self.nodes[from].stopped = Some(reason),
             Effect::Inspected { body, .. } => self.nodes[from].inspect_response = body,
+            Effect::Plugin { exchange: PluginExchange::Outbound(number), message } => {
+                self.nodes[from].network_requests.push((number, message));
+            }
             Effect::Plugin { message, .. } => self.nodes[from].http_responses.push(message),
             _ => {}
         }
