@@ -254,6 +254,9 @@ impl Statement<'_> {
         upstream: &mut Upstream,
         def: &SubscriptionDef,
     ) -> SqlResult<bool> {
+        // This brings the catalog of a Basalt instance up to date. An instance that is cut off from
+        // the ring would otherwise miss a new publication.
+        self.wait(upstream.query("IDENTIFY_SYSTEM")).await?;
         let listed =
             def.publications.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ");
         let sql = format!(
