@@ -63,12 +63,20 @@ pub type ScansByPath = BTreeMap<(TableId, Option<IndexId>), ScanCounters>;
 pub struct ScanCounters {
     pub scans: u64,
     pub rows: u64,
+    /// The keys for which an index-only scan has fetched no row.
+    pub unfetched: u64,
 }
 
 impl ScanCounters {
+    /// Returns the number of keys whose rows were fetched.
+    pub fn fetched(self) -> u64 {
+        self.rows.saturating_sub(self.unfetched)
+    }
+
     pub fn add(&mut self, other: ScanCounters) {
         self.scans = self.scans.saturating_add(other.scans);
         self.rows = self.rows.saturating_add(other.rows);
+        self.unfetched = self.unfetched.saturating_add(other.unfetched);
     }
 }
 
@@ -441,7 +449,7 @@ wire_struct!(RoutingCounters {
 });
 wire_struct!(AdvisoryLockStatus { pid, lock, waits_since, blockers });
 wire_struct!(TableLockStatus { transaction, pid, table, mode, waits_since, blockers });
-wire_struct!(ScanCounters { scans, rows });
+wire_struct!(ScanCounters { scans, rows, unfetched });
 wire_struct!(LoadSample { statements, mean_us, p99_us });
 wire_struct!(ActivityCounters { commits, rollbacks, deadlocks, sessions, sessions_terminated });
 wire_struct!(Backend {

@@ -53,6 +53,9 @@ pub struct TableScanExec<'p> {
     first_rows: Option<FirstRows>,
     /// The number of keys to read in the next step. It doubles each time.
     step_rows: usize,
+    /// Whether the next step is expected to satisfy the consumer. If it does not, usually only a few
+    /// rows are missing, so the doubling starts again from a smaller step.
+    is_first_step: bool,
 }
 
 enum ScanState<'p> {
@@ -146,6 +149,7 @@ impl<'p> TableScanExec<'p> {
             top_n: None,
             first_rows: None,
             step_rows: BATCH_ROWS,
+            is_first_step: false,
         }
     }
 
@@ -319,11 +323,11 @@ impl<'p> TableScanExec<'p> {
                     let Some(next) = others.next() else { return Ok(false) };
                     (request.source, *prefix, request.range) =
                         (next.source, next.prefix, next.range);
-                    let backwards = position.backwards;
-                    *position = ScanPosition { backwards, ..ScanPosition::default() };
+                    let ScanPosition { backwards, index_only, .. } = *position;
+                    *position = ScanPosition { backwards, index_only, ..ScanPosition::default() };
                     if let Some(top) = &self.top_n {
                         top.narrow(prefix, &mut request.range);
-                        self.step_rows = top.first_step_rows;
+                        (self.step_rows, self.is_first_step) = (top.first_step_rows, true);
                     }
                 }
                 // The reader must count only rows that pass the filter, and read them in key order.
@@ -339,7 +343,9 @@ impl<'p> TableScanExec<'p> {
                     self.step_rows = self.step_rows.max(COSTLY_STEP_ROWS_MIN);
                 }
                 let limit = context.slice.batch_rows().min(self.step_rows);
-                self.step_rows = limit * 2;
+                let is_nearly_done =
+                    std::mem::take(&mut self.is_first_step) && !context.reader.is_remote();
+                self.step_rows = if is_nearly_done { limit.div_ceil(4) } else { limit * 2 };
                 position.is_paged = self.plan.is_paged && self.top_n.is_some();
                 if position.is_paged {
                     let (count, backwards) = (limit as u32, position.backwards);
@@ -407,7 +413,7 @@ impl Operator for TableScanExec<'_> {
     }
 
     fn start_small(&mut self, count: usize) {
-        self.step_rows = count.clamp(1, BATCH_ROWS);
+        (self.step_rows, self.is_first_step) = (count.clamp(1, BATCH_ROWS), count < BATCH_ROWS);
     }
 
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
@@ -526,7 +532,9 @@ fn start<'p>(
         skips_validation: plan.claim_mode.is_some(),
         filter,
     };
-    Ok(ScanState::Range { request, prefix, position: ScanPosition::default(), others })
+    let index_only = plan.is_index_only.then(|| plan.columns_used());
+    let position = ScanPosition { index_only, ..ScanPosition::default() };
+    Ok(ScanState::Range { request, prefix, position, others })
 }
 
 /// Returns the scan of the inverted `index` for `conditions`, or a scan of the table if their values

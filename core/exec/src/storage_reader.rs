@@ -11,7 +11,7 @@
 
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::{Physical, RowLock, RowLocking, TableAccess};
+use basalt_plan::{ColumnSet, Physical, RowLock, RowLocking, TableAccess};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -41,6 +41,11 @@ pub trait ScanSink<'s> {
 
     /// Adds a reference-counted row that does not live for `'s`.
     fn add_shared(&mut self, row: &Bytes);
+
+    /// Adds a copy of a temporary row.
+    fn add_copy(&mut self, row: &[u8]) {
+        self.add_shared(&Bytes::copy_from_slice(row));
+    }
 }
 
 impl ScanSink<'_> for Vec<Bytes> {
@@ -342,6 +347,9 @@ pub struct ScanPosition {
     /// Whether `first_rows` only ends a page, after which the scan continues.
     pub is_paged: bool,
     pub index_use: IndexUse,
+    /// The only columns that will be read, in an index-only scan. A reader may then return rows that
+    /// it has built from index keys, and whose other columns have arbitrary values.
+    pub index_only: Option<ColumnSet>,
     /// The mode in which the rows will be claimed with `SKIP LOCKED`. A reader may omit the rows on
     /// which other transactions hold conflicting locks.
     pub claim_mode: Option<RowLock>,

@@ -7,12 +7,14 @@
 //! cheap then, but a key keeps the read set narrow and stays cheap when the table grows.
 
 use basalt_catalog::ddl::generation_expr;
+use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
-use basalt_types::{FormatSettings, KeyOrder, SqlType};
+use basalt_types::{FormatSettings, KeyOrder, SqlType, key_decoder};
 
 use super::physical::{Access, Buckets};
+use crate::ColumnSet;
 use crate::cost::{self, Estimate, PlannerSettings};
 use crate::inverted_search::Searchable;
 use crate::selectivity::{
@@ -49,6 +51,7 @@ pub struct ScanChoice {
     /// Whether the key provides the order of a top-N sort, which is expected to stop the scan
     /// early.
     pub stops_early: bool,
+    pub is_index_only: bool,
     pub estimate: Estimate,
     /// The estimated number of rows in the whole table.
     pub table_rows: f64,
@@ -60,6 +63,22 @@ pub struct AccessPath {
     /// The indexes, in the scan's list of conditions, of the conditions that every row found by
     /// this path satisfies. They need not be rechecked by a filter.
     pub enforced: Vec<usize>,
+}
+
+impl AccessPath {
+    /// Returns whether the keys of this path have the values of the `output` columns of `table`, and
+    /// of those that the `conditions` it does not enforce need.
+    pub fn covers(&self, table: &TableDef, conditions: &[Expr], output: &[usize]) -> bool {
+        let indexed = match &self.access {
+            Access::Index { index, .. } => &table.indexes[*index].columns[..],
+            Access::KeyRange { buckets: Buckets::InKeyOrder, .. } => &[],
+            _ => return false,
+        };
+        let rechecked = conditions.iter().enumerate().filter(|(at, _)| !self.enforced.contains(at));
+        let needed = rechecked.flat_map(|(_, of)| of.columns()).chain(output.iter().copied());
+        let needed = ColumnSet::new(needed.map(|at| at as ColumnIndex));
+        key_decoder::covers(table, indexed, |at| needed.contains(at))
+    }
 }
 
 /// Replaces indexed expressions in `conditions` with the hidden columns that store them, so that
@@ -270,6 +289,8 @@ pub struct PathChooser<'a> {
     pub order: &'a [(ColumnIndex, KeyOrder)],
     /// The fraction of the rows that the consumer needs.
     pub fraction: f64,
+    /// The columns that the scan outputs, or `None` if it must fetch its rows.
+    pub output: Option<&'a [usize]>,
 }
 
 /// A path with its estimate.
@@ -279,6 +300,7 @@ pub struct CostedPath {
     pub estimate: Estimate,
     /// Whether the path provides the [wanted order](PathChooser::order), or none is wanted.
     pub is_ordered: bool,
+    pub is_index_only: bool,
     /// The cost by which the path was chosen.
     pub rank: f64,
     /// Whether other statistics or settings could lead to another path.
@@ -296,6 +318,7 @@ impl<'a> PathChooser<'a> {
             settings: PlannerSettings::default(),
             order: &[],
             fraction: 1.0,
+            output: None,
         }
     }
 
@@ -324,7 +347,10 @@ impl<'a> PathChooser<'a> {
                 continue;
             }
             let Some(path) = path_through(self.table, key, self.conditions) else { continue };
-            let (estimate, is_ordered) = costing.estimate(&path.access);
+            let output = self.output.filter(|_| self.settings.enable_indexonlyscan);
+            let is_index_only =
+                output.is_some_and(|of| path.covers(self.table, self.conditions, of));
+            let (estimate, is_ordered) = costing.estimate(&path.access, is_index_only);
             let is_whole_index = key != ScanKey::Sequential
                 && matches!(&path.access, Access::Index { spans, .. } | Access::KeyRange { spans, .. }
                     if spans.iter().any(Span::is_unbounded));
@@ -341,7 +367,15 @@ impl<'a> PathChooser<'a> {
             count += 1;
             if best.as_ref().is_none_or(|best| rank < best.rank) {
                 let has_alternatives = false;
-                best = Some(CostedPath { key, path, estimate, is_ordered, rank, has_alternatives });
+                best = Some(CostedPath {
+                    key,
+                    path,
+                    estimate,
+                    is_ordered,
+                    is_index_only,
+                    rank,
+                    has_alternatives,
+                });
             }
             if is_point {
                 break;
@@ -349,8 +383,8 @@ impl<'a> PathChooser<'a> {
         }
         let best = best.expect("a sequential scan is always possible");
         let column = |at: usize| self.profile.column(self.table, at);
-        let (estimate, _) =
-            Costing::new(self, self.profile.rows, &column).estimate(&best.path.access);
+        let (estimate, _) = Costing::new(self, self.profile.rows, &column)
+            .estimate(&best.path.access, best.is_index_only);
         CostedPath { estimate, has_alternatives: count > 1, ..best }
     }
 }
@@ -376,26 +410,35 @@ impl<'a> Costing<'a> {
     }
 
     /// Returns the estimate of a scan through `access`, and whether it provides the wanted order.
-    fn estimate(&self, access: &Access) -> (Estimate, bool) {
+    fn estimate(&self, access: &Access, is_index_only: bool) -> (Estimate, bool) {
         let PathChooser { table, order, settings, .. } = self.scan;
         let (ranges, examined) = (self.ranges(access), self.rows_examined(access));
         let block = if table.is_cold() { cost::BLOCK_READ } else { 0.0 };
         let in_all_buckets = !table.is_global()
             && matches!(access, Access::Full | Access::KeyRange { buckets: Buckets::All, .. });
-        let per_range = if in_all_buckets { self.all_buckets_cost() } else { cost::SEEK + block };
+        let provided = matching_key_order(table, access, order);
+        // Unless a scan reads on from one bucket into the next, it searches the files for each.
+        let per_bucket = if access.is_sequential() && provided.is_none() { 0.0 } else { block };
+        let per_range =
+            if in_all_buckets { self.all_buckets_cost(per_bucket) } else { cost::SEEK + block };
         let is_index = matches!(
             access,
             Access::Index { .. }
                 | Access::Inverted { .. }
                 | Access::KeyRange { buckets: Buckets::InKeyOrder, .. }
         );
-        let per_row = if is_index { cost::INDEX_ROW + block } else { 1.0 };
+        let per_row = match (is_index, is_index_only) {
+            (false, _) => 1.0,
+            (true, false) => cost::INDEX_ROW + block,
+            (true, true) => cost::INDEX_ONLY_ROW,
+        };
         let (mut startup, mut run) = (ranges * per_range, examined * per_row);
-        if is_index && table.is_cold() && order.is_empty() {
+        let is_replaceable =
+            is_index && !is_index_only && !matches!(access, Access::KeyRange { .. });
+        if is_replaceable && table.is_cold() && order.is_empty() {
             // The reader itself replaces an unselective range of a cold index with a table scan.
             run = run.min(self.table_rows / 2.0);
         }
-        let provided = matching_key_order(table, access, order);
         if let Some(provided) = &provided {
             // The sort needs all rows that tie with its last one in the provided columns.
             let columns = order.iter().take(provided.columns.len());
@@ -417,13 +460,14 @@ impl<'a> Costing<'a> {
         (estimate.penalized_unless(is_enabled), order.is_empty() || provided.is_some())
     }
 
-    /// Returns the cost of finding one range in every bucket that has rows.
-    fn all_buckets_cost(&self) -> f64 {
+    /// Returns the cost of finding one range in every bucket that has rows. `block` is the cost of
+    /// the disk read for one bucket, although no more is read than the whole table.
+    fn all_buckets_cost(&self, block: f64) -> f64 {
         let table = self.scan.table;
         let distinct = |at: &ColumnIndex| (self.selectivity.column)(usize::from(*at)).distinct;
         let keys: f64 = table.distribution_columns().iter().map(distinct).product();
         let used = keys.min(self.table_rows).min(f64::from(table.buckets().count()));
-        cost::ALL_BUCKETS + used * cost::BUCKET
+        cost::ALL_BUCKETS + used * cost::BUCKET + (used * block).min(self.table_rows)
     }
 
     /// Returns the number of keys or key ranges that `access` reads.
@@ -506,17 +550,13 @@ pub fn implied_by(
     };
     let mut enforced = Vec::new();
     for part in parts {
-        // A comparison implies that its operands are not NULL.
         let given = match &part {
             Expr::IsNull { input, negated: true } => {
                 substitute_index_exprs(table, vec![Expr::clone(input)]).pop()
             }
             _ => None,
         };
-        let is_given = |condition: &Expr| {
-            let Expr::Compare { left, right, .. } = condition else { return false };
-            [left, right].into_iter().any(|side| Some(&**side) == given.as_ref())
-        };
+        let is_given = |of: &Expr| given.as_ref().is_some_and(|value| excludes_null(of, value));
         let indexed = substitute_index_exprs(table, vec![part.clone()]).pop()?;
         match conditions.iter().position(|condition| condition.is_identical(&indexed)) {
             Some(same) => enforced.push(same),
@@ -525,6 +565,22 @@ pub fn implied_by(
         }
     }
     Some(enforced)
+}
+
+/// Returns whether `condition` compares `value`, and so cannot be true if that is NULL.
+fn excludes_null(condition: &Expr, value: &Expr) -> bool {
+    // A row value with a NULL field can equal another, although `IS NOT NULL` is false for it.
+    let is_row = matches!(value.ty(), SqlType::Composite(_) | SqlType::Record);
+    match condition {
+        _ if is_row => false,
+        Expr::Or(branches) => branches.iter().all(|branch| excludes_null(branch, value)),
+        Expr::Compare { left, right, .. } => **left == *value || **right == *value,
+        Expr::InList { input, negated: false, .. }
+        | Expr::AnyArray { left: input, op: OperatorAction::Compare(_), all: false, .. } => {
+            **input == *value
+        }
+        _ => false,
+    }
 }
 
 /// Returns whether `condition` implies `predicate`, if both compare one column with constants.

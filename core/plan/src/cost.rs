@@ -8,6 +8,8 @@ pub const BUCKET: f64 = 3.0;
 pub const ALL_BUCKETS: f64 = 100.0;
 /// The cost of fetching a row through a secondary index or the key directory.
 pub const INDEX_ROW: f64 = 10.0;
+/// The cost of building a row from the key of such an entry instead.
+pub const INDEX_ONLY_ROW: f64 = 4.0;
 /// The additional cost of a random read in a cold table, which reads and decompresses a block.
 pub const BLOCK_READ: f64 = 72.0;
 /// The cost of evaluating an operator's expressions for one row.
@@ -37,6 +39,7 @@ const ESTIMATE_MAX: f64 = 1e100;
 pub struct PlannerSettings {
     pub enable_seqscan: bool,
     pub enable_indexscan: bool,
+    pub enable_indexonlyscan: bool,
     pub enable_hashjoin: bool,
     pub enable_nestloop: bool,
 }
@@ -46,6 +49,7 @@ impl Default for PlannerSettings {
         PlannerSettings {
             enable_seqscan: true,
             enable_indexscan: true,
+            enable_indexonlyscan: true,
             enable_hashjoin: true,
             enable_nestloop: true,
         }

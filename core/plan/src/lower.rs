@@ -127,6 +127,8 @@ fn lower_scan(scan: Scan) -> Physical {
         let best = PathChooser::without_statistics(&table, &conditions).choose();
         (best.path, best.estimate)
     });
+    let is_index_only = choice.is_some_and(|choice| choice.is_index_only)
+        && path.covers(&table, &conditions, &columns);
     let mut enforced = Vec::new();
     let mut left = Vec::new();
     for (at, condition) in conditions.into_iter().enumerate() {
@@ -139,6 +141,7 @@ fn lower_scan(scan: Scan) -> Physical {
         filter: conjunction(left),
         columns: columns.into_iter().map(|at| at as ColumnIndex).collect(),
         enforced,
+        is_index_only,
         estimate,
         table_rows: choice.map_or(SMALL_TABLE_ROWS, |choice| choice.table_rows),
         stops_early: choice.is_some_and(|choice| choice.stops_early),

@@ -109,6 +109,8 @@ pub struct TableScan {
     pub columns: Vec<ColumnIndex>,
     /// The conditions that `access` enforces, over all columns of the table.
     pub enforced: Vec<Expr>,
+    /// Whether the keys of `access` supply `columns` and `filter`, so that rows need not be fetched.
+    pub is_index_only: bool,
     /// The mode in which a [`Physical::LockRows`] above claims the rows with `SKIP LOCKED`, if one
     /// does. The result then depends only on the claimed rows, so the scan is not validated.
     pub claim_mode: Option<crate::RowLock>,
@@ -565,6 +567,12 @@ impl TopN {
 }
 
 impl TableScan {
+    /// Returns the columns that the scan outputs or filters by.
+    pub fn columns_used(&self) -> crate::ColumnSet {
+        let filtered = self.filter.iter().flat_map(Expr::columns).map(|at| at as ColumnIndex);
+        crate::ColumnSet::new(self.columns.iter().copied().chain(filtered))
+    }
+
     /// Returns all expressions that are evaluated, omitting those kept only for EXPLAIN.
     fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let of_access = match &mut self.access {

@@ -769,6 +769,7 @@ impl Settings {
         let planner = PlannerSettings {
             enable_seqscan: is_on("enable_seqscan"),
             enable_indexscan: is_on("enable_indexscan"),
+            enable_indexonlyscan: is_on("enable_indexonlyscan"),
             enable_hashjoin: is_on("enable_hashjoin"),
             enable_nestloop: is_on("enable_nestloop"),
         };

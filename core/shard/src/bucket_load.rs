@@ -75,13 +75,27 @@ impl BucketLoad {
     /// scan began with it.
     pub fn count_scan(&self, request: &ScanRequest<'_>, is_first: bool, keys: usize) {
         self.count_examined(keys);
+        self.add_to_path(
+            request,
+            ScanCounters { scans: is_first.into(), rows: keys as u64, unfetched: 0 },
+        );
+    }
+
+    /// Counts `keys` among the examined ones for which the scan `request` has fetched no row.
+    pub fn count_unfetched(&self, request: &ScanRequest<'_>, keys: usize) {
+        self.add_to_path(
+            request,
+            ScanCounters { unfetched: keys as u64, ..ScanCounters::default() },
+        );
+    }
+
+    fn add_to_path(&self, request: &ScanRequest<'_>, counters: ScanCounters) {
         let is_whole = request.range.start.is_empty() && request.range.end.is_none();
         let index = match request.source {
             ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => Some(id),
             ScanSource::AllBuckets | ScanSource::Bucket(_) if is_whole => None,
             _ => Some(request.table.primary_key_id),
         };
-        let counters = ScanCounters { scans: is_first.into(), rows: keys as u64 };
         self.scans.borrow_mut().entry((request.table.id, index)).or_default().add(counters);
     }
 
@@ -107,7 +121,7 @@ impl BucketLoad {
     #[cold]
     fn sample_lookup(&self, table: &TableDef, bucket: BucketId) {
         self.sample_read(table.id, bucket);
-        let counters = ScanCounters { scans: SAMPLE_INTERVAL, rows: SAMPLE_INTERVAL };
+        let counters = ScanCounters { scans: SAMPLE_INTERVAL, rows: SAMPLE_INTERVAL, unfetched: 0 };
         let path = (table.id, Some(table.primary_key_id));
         self.scans.borrow_mut().entry(path).or_default().add(counters);
     }

@@ -9,6 +9,7 @@
 //! wait](StoreReader::take_wait), and can repeat the read after it.
 
 mod cold;
+mod index_only;
 mod inverted;
 
 use std::cell::{Cell, RefCell};
@@ -35,7 +36,7 @@ use basalt_plan::{
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
-    AllVisibleRows, BucketScan, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
+    AllVisibleRows, BucketScan, Fetch, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
 };
 use basalt_sysviews::lookup::LookupKeys;
 use basalt_sysviews::virtual_table::{self, SessionObjects, SettingRow, VirtualTableContext};
@@ -44,6 +45,7 @@ use basalt_types::schema::TableDef;
 use bytes::Bytes;
 use itertools::Either;
 
+use self::index_only::IndexOnlyRows;
 use super::row_locks::{LockRequest, RowLocks};
 use crate::replica::ShardReplica;
 use crate::txn::{ReadSet, ReadSource};
@@ -469,8 +471,11 @@ impl Reader for StoreReader<'_> {
         // Sequences are not transactional: every reader sees the latest value, and none conflicts.
         let is_sequence = request.table.sequence().is_some();
         let snapshot = if is_sequence { Timestamp::MAX } else { self.snapshot_ts };
+        let from_keys = IndexOnlyRows::new(request, position);
+        let fetch = if from_keys.is_some() { Fetch::ForVisibility } else { Fetch::Always };
+        let (reader, scanned, bytes) = (self, 0, 0);
         let mut batch =
-            ScanBatch { reader: self, snapshot, limit, scanned: 0, bytes: 0, rows, position };
+            ScanBatch { reader, snapshot, limit, scanned, bytes, rows, position, from_keys };
         let is_full = match request.source {
             ScanSource::Bucket(bucket) => batch.add_bucket(store, table, bucket, rest(resume)),
             ScanSource::AllBuckets => {
@@ -486,11 +491,11 @@ impl Reader for StoreReader<'_> {
                     batch.add_bucket(store, table, bucket, range)
                 })
             }
-            ScanSource::KeyOrder => batch.add_in_key_order(shard, table, rest(resume)),
+            ScanSource::KeyOrder => batch.add_in_key_order(shard, table, rest(resume), fetch),
             ScanSource::Index(index) | ScanSource::IndexInBucket(index, _) => {
                 let range = rest(resume);
                 let hits = in_direction(
-                    store.index_scan(table, index, range, self.snapshot_ts),
+                    store.index_scan(table, index, range, self.snapshot_ts, fetch),
                     backwards,
                 );
                 let owns_all = ledger.owns_all();
@@ -511,7 +516,8 @@ impl Reader for StoreReader<'_> {
                                 if is_replaced(&hit) { VisibleVersion::NONE } else { hit.seen };
                             (hit.bucket, hit.index_key, seen)
                         });
-                        let own = writes.index_scan(table, index, range, own.writes_ts);
+                        let own =
+                            writes.index_scan(table, index, range, own.writes_ts, Fetch::Always);
                         let own = in_direction(own, backwards)
                             .map(|hit| (hit.bucket, hit.index_key, hit.seen.into_overlay()));
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
@@ -519,8 +525,9 @@ impl Reader for StoreReader<'_> {
                 }
             }
         };
-        let scanned = batch.scanned;
+        let ScanBatch { scanned, from_keys, .. } = batch;
         count(&scanned);
+        from_keys.map_or(Ok(()), |rows| rows.finish(shard, request))?;
         if !is_full {
             position.done = true;
         }
@@ -618,7 +625,9 @@ impl StoreReader<'_> {
     fn check_key_order(&self, store: &Store, table: &TableDef) -> SqlResult<()> {
         let own = self.own_store(table.id).filter(|own| own.bucket_count(table.id) > 0);
         let mut stored = own.into_iter().chain([store]).filter_map(|store| store.table(table.id));
-        if stored.all(|stored| stored.has_key_directory()) {
+        // The engine decides whether the directory is an index.
+        let is_cold = store.is_cold(table.id);
+        if stored.all(|stored| stored.has_key_directory() && stored.is_cold() == is_cold) {
             return Ok(());
         }
         Err(SqlError::internal(format!("table {} has no key directory", table.name)))
@@ -708,6 +717,7 @@ struct ScanBatch<'s, 'r> {
     bytes: usize,
     rows: &'r mut dyn ScanSink<'s>,
     position: &'r mut ScanPosition,
+    from_keys: Option<IndexOnlyRows>,
 }
 
 impl<'s> ScanBatch<'s, '_> {
@@ -742,15 +752,17 @@ impl<'s> ScanBatch<'s, '_> {
         shard: &'s ShardReplica,
         table: TableId,
         range: StoredRange<'_>,
+        fetch: Fetch,
     ) -> bool {
         basalt_runtime::sometimes!("statement: scans all buckets in key order");
         let backwards = self.position.backwards;
-        let rows = shard.store.scan_ordered(table, range, self.snapshot, backwards);
+        let rows = shard.store.scan_ordered(table, range, self.snapshot, backwards, fetch);
         let rows = rows.map(|(bucket, key, seen)| {
             (bucket, key, if shard.ledger.owns(bucket) { seen } else { VisibleVersion::NONE })
         });
         let own = self.reader.own_store(table).filter(|own| own.bucket_count(table) > 0);
-        let own = own.map(|own| own.scan_ordered(table, range, self.reader.writes_ts(), backwards));
+        let at = self.reader.writes_ts();
+        let own = own.map(|own| own.scan_ordered(table, range, at, backwards, Fetch::Always));
         let own = own.into_iter().flatten();
         let own = own.map(|(bucket, key, seen)| (bucket, key, seen.into_overlay()));
         self.add_all(OverlayMerge::new(rows, own, backwards))
@@ -809,9 +821,13 @@ impl<'s> ScanBatch<'s, '_> {
     /// Adds `seen`, the visible version of the row at `key`, to the batch unless it is a deletion.
     /// Returns `true` if the batch is full, with the scan position set to resume after `key`.
     fn add(&mut self, bucket: BucketId, key: KeyRef<'_>, seen: &VisibleVersion<'s>) -> bool {
-        if let Some(row) = self.reader.observe_row(seen) {
-            self.rows.add(row);
-            self.bytes += row.len();
+        match (self.reader.observe_row(seen), &mut self.from_keys) {
+            (Some([]), Some(from_keys)) => self.bytes += from_keys.add(key, self.rows),
+            (Some(row), _) => {
+                self.rows.add(row);
+                self.bytes += row.len();
+            }
+            (None, _) => {}
         }
         self.advance_past(bucket, key, 1)
     }

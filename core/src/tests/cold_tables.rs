@@ -69,6 +69,7 @@ const DML_SCRIPTS: &[(&str, &str)] = &[
     ("write_stages.txt", include_str!("scripts/write_stages.txt")),
     ("deferred_keys.txt", include_str!("scripts/deferred_keys.txt")),
     ("indexes.txt", include_str!("scripts/indexes.txt")),
+    ("index_only_scans.txt", include_str!("scripts/index_only_scans.txt")),
 ];
 
 const DDL_SCRIPTS: &[(&str, &str)] = &[
@@ -140,20 +141,63 @@ fn rows_leave_memory_and_survive_a_restart() {
 }
 
 #[test]
-fn newest_keys_are_found_without_reading_the_older_files() {
+fn ordered_and_index_only_scans_read_few_blocks() {
+    const ROWS: u64 = 6_000;
     let mut session = Session::new();
-    session.load();
+    session.expect("create table t (id int primary key, v int, note text) using vinyl", "CREATE");
+    session.expect("create index on t (v)", "CREATE INDEX");
+    // Every file has keys from the whole range.
+    for part in 0..6 {
+        let rows = format!("generate_series({part} + 1, {ROWS}, 6) g");
+        session.expect(&format!("insert into t select g, g, md5(g::text) from {rows}"), "0 1000");
+    }
+    session.expect("delete from t where id in (1002, 6000)", "DELETE 2");
+    session.expect("analyze", "ANALYZE");
+    session.world.run(Duration::from_secs(2));
     let mut blocks = |sql: &str, result: &str| {
         let count = |of: ColdStatistics| of.cache_hits + of.cache_misses;
         let before = count(statistics(&session.world, 0));
         session.expect(sql, result);
         count(statistics(&session.world, 0)) - before
     };
-    let all = blocks(TOTALS, LOADED);
-    assert_eq!(blocks("select v from t where id > 600", "SELECT 0"), 0);
-    let newest = blocks("select v from t order by id desc limit 2", "600\n599\n");
-    let oldest = blocks("select v from t order by id limit 2", "1\n2\n");
-    assert!(newest.max(oldest) < all * 2 / 3, "{newest} and {oldest} of {all} blocks");
+    let all = blocks("select count(note) from t", "5998");
+    for (sql, result) in [
+        ("select max(id) from t", "5999"),
+        (
+            "select v from t where id > 1000 order by id limit 3",
+            "1001
+1003
+1004
+",
+        ),
+        (
+            "select note, v from t order by id desc limit 2",
+            "5998
+SELECT 2",
+        ),
+        ("select sum(v) from t where id between 10 and 12", "33"),
+        ("select count(*) from t where v between 2001 and 2200", "200"),
+    ] {
+        let read = blocks(sql, result);
+        assert!((1..all / 20).contains(&read), "{sql}: {read} of {all} blocks");
+    }
+}
+
+#[test]
+fn scan_in_key_order_sees_own_writes_and_records_only_what_it_read() {
+    let page = "select string_agg(v::text, ',') from (select v from t order by id limit 3) p";
+    let mut session = Session::new();
+    session.load();
+    session.world.connect(0, OTHER);
+    for (id, outcome) in [(700, "COMMIT"), (2, "40001")] {
+        session.expect("begin isolation level serializable", "BEGIN");
+        session.expect("insert into t values (0, 0) on conflict (id) do update set v = 0", "0 1");
+        session.expect("delete from t where id = 1", "DELETE");
+        session.expect(page, "0,2,3");
+        let write = format!("insert into t values ({id}) on conflict (id) do update set v = 9");
+        session.world.expect(0, OTHER, &[(&write, "INSERT 0 1")]);
+        session.expect("commit", outcome);
+    }
 }
 
 #[test]

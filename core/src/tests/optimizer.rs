@@ -122,6 +122,7 @@ fn results_do_not_depend_on_the_plan() {
         let mut session = shop(set_count);
         for setup in [
             "set enable_indexscan = off; set enable_nestloop = off",
+            "reset all; set enable_indexonlyscan = off",
             "reset all",
             "analyze",
             "set enable_seqscan = off; set enable_hashjoin = off",
@@ -240,6 +241,22 @@ fn join_with_no_rows_on_one_side_does_not_read_the_other() {
 }
 
 #[test]
+fn lists_and_alternatives_imply_that_a_column_is_not_null() {
+    let mut session = Session::new();
+    let create =
+        "create table t (id int primary key, v int); create index on t (v) where v is not null";
+    session.expect(create, "CREATE INDEX");
+    for (condition, scan) in [
+        ("v in (1, 2)", "using t_v_idx"),
+        ("v = any ('{1,2}')", "using t_v_idx"),
+        ("v = 1 or v = 2", "using t_v_idx"),
+        ("v = 1 or v is null", "Seq Scan"),
+    ] {
+        session.expect(&format!("explain select * from t where {condition}"), scan);
+    }
+}
+
+#[test]
 fn scans_of_tables_and_indexes_are_counted_on_all_replica_sets() {
     let mut session = Session::in_world(replica_sets(2));
     session.expect("create table t (id int primary key, v int, w int)", "CREATE TABLE");
@@ -253,6 +270,73 @@ fn scans_of_tables_and_indexes_are_counted_on_all_replica_sets() {
     let indexes = "select indexrelname, idx_scan > 0, idx_tup_read from pg_stat_user_indexes
         where indexrelname like '%used' order by 1";
     session.expect(indexes, "unused | f | 0\nused | t | 10\n");
+}
+
+/// Returns the numbers of entries and of rows that scans of `index` have read.
+fn index_usage(session: &mut Session, index: &str) -> [u64; 2] {
+    let usage = format!(
+        "select idx_tup_read, idx_tup_fetch from pg_stat_user_indexes where indexrelname = '{index}'"
+    );
+    let result = session.run(&usage);
+    let (read, fetched) = result.lines().nth(1).unwrap().split_once(" | ").unwrap();
+    [read, fetched].map(|count| count.parse().unwrap())
+}
+
+#[test]
+fn index_only_scan_fetches_no_rows() {
+    let query = "select sum(id) from orders where created between 1 and 20";
+    for set_count in [1, 3] {
+        let mut session = shop(set_count);
+        session.expect(&format!("explain {query}"), "Index Only Scan using orders_created_idx");
+        session.expect(query, "210");
+        assert_eq!(index_usage(&mut session, "orders_created_idx"), [20, 0]);
+        for other in
+            ["id from orders where created = 1 for update", "total from orders where created = 1"]
+        {
+            session.expect(&format!("explain select {other}"), "Index Scan using");
+        }
+        session.expect("set enable_indexonlyscan = off", "SET");
+        session.expect(&format!("explain {query}"), "Index Scan using orders_created_idx");
+        session.expect(query, "210");
+        assert_eq!(index_usage(&mut session, "orders_created_idx"), [40, 20]);
+    }
+}
+
+#[test]
+fn index_only_scan_keeps_its_snapshot_and_is_validated() {
+    const B: ConnId = ConnId(2);
+    let query = "select count(*), sum(id) from orders where created between 1 and 20";
+    let mut session = shop(1);
+    session.world.connect(0, B);
+    for (change, before) in [
+        ("insert into orders (id, created) values (9000, 5)", "20 | 210"),
+        ("update orders set created = 5 where id = 100", "21 | 9210"),
+        ("update orders set created = 50 where id = 1", "22 | 9310"),
+        ("delete from orders where id = 2", "21 | 9309"),
+    ] {
+        session.expect("begin isolation level serializable", "BEGIN");
+        session.expect(query, before);
+        session.expect("update customer set region = 9 where id = 1", "UPDATE 1");
+        session.world.expect(0, B, &[(change, " 1")]);
+        session.expect(query, before);
+        session.expect("commit", "40001");
+    }
+}
+
+#[test]
+fn contradictory_conditions_read_no_rows() {
+    let mut session = shop(1);
+    for condition in [
+        "line = 1 and line = 2",
+        "line > 2 and line <= 2",
+        "product in (1, 2) and product between 3 and 9",
+        "quantity is null and quantity < 5",
+    ] {
+        let query =
+            format!("select from orders o join item i on i.orders = o.id where {condition}");
+        assert_eq!(session.examine(&query).1, 0, "{condition}");
+    }
+    assert!(session.examine("select max(line) from item where line = 1").1 < 20);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId};
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
+use basalt_storage::Fetch;
 use basalt_storage::{AsOf, Store};
 use basalt_types::RowWrite;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -155,7 +156,7 @@ pub fn check_indexes(
                 cursor.seek(&write.key).is_none_or(|found| *found.primary_key != *write.key)
             } else {
                 let range = (Bound::Included(&key[..]), Bound::Included(&key[..]));
-                store.index_scan(write.table, index.id, range, at).next().is_none()
+                store.index_scan(write.table, index.id, range, at, Fetch::Always).next().is_none()
             };
             if is_missing && !incomplete.contains(&index.name) {
                 incomplete.push(index.name.clone());

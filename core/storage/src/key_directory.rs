@@ -14,13 +14,36 @@
 //! order. A bulk load into an empty table therefore *defers* the directory until such a scan asks
 //! for it. It is then built in the background, and scans merge the buckets that it has yet to
 //! reach.
+//!
+//! The directory of a cold table is a secondary index without columns, [`DIRECTORY_INDEX`], so it is
+//! flushed, spilled and compacted like any other.
 
 use std::cell::Cell;
 
-use basalt_base::BucketId;
+use basalt_base::{BucketId, IndexId};
+use basalt_types::schema::{IndexDef, IndexMethod, TableDef};
 
 use crate::index_tree::IndexTree;
 use crate::inline_key::Key;
+
+/// The ID of the index that is the key directory of a cold table.
+pub const DIRECTORY_INDEX: IndexId = IndexId(u32::MAX);
+
+/// Returns the definition of the [`DIRECTORY_INDEX`] of `table`, if it has one.
+pub fn directory_index(table: &TableDef) -> Option<IndexDef> {
+    (table.is_cold() && table.has_key_directory()).then(|| IndexDef {
+        id: DIRECTORY_INDEX,
+        name: "key directory".to_owned(),
+        columns: Vec::new(),
+        unique: false,
+        nulls_not_distinct: false,
+        is_constraint: false,
+        is_partial: false,
+        include: Vec::new(),
+        method: IndexMethod::Tree,
+        exclusion: None,
+    })
+}
 
 /// The progress of a backfill, which proceeds in bucket and key order.
 #[derive(Clone, Debug)]

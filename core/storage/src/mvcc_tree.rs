@@ -9,10 +9,13 @@
 //! A write moves the previous version to a side map, from which garbage collection later removes
 //! it. Adding a version to a hot key therefore takes constant time, however many old versions are
 //! pinned.
+//!
+//! The side map and a [`Summary`] also serve as the visibility map of index-only scans.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use basalt_base::{LogIndex, Timestamp};
 use basalt_runtime::memory::allocation_bytes;
 
 use super::version::{AsOf, Version, VersionRef};
@@ -65,9 +68,46 @@ impl<'a> VersionChain<'a> {
 pub struct MvccTree {
     newest: PackedTree,
     older: OlderVersions,
+    summary: Summary,
+}
+
+/// Conservative facts about all versions that a tree has ever had.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Summary {
+    /// The highest timestamp and log index of a version that is not an intent.
+    ts: Timestamp,
+    log_index: LogIndex,
+    /// Whether a key may have no version other than a tombstone.
+    has_lone_tombstone: bool,
+}
+
+impl Summary {
+    fn add_position(&mut self, written: AsOf) {
+        (self.ts, self.log_index) =
+            (self.ts.max(written.ts), self.log_index.max(written.log_index));
+    }
+
+    /// Includes `version`. `is_only` tells whether its key has no other.
+    #[inline]
+    fn add(&mut self, version: VersionRef<'_>, is_only: bool) {
+        if let Some(written) = version.commit_position(None) {
+            self.add_position(written);
+        }
+        self.has_lone_tombstone |= is_only && version.row.is_none();
+    }
 }
 
 impl MvccTree {
+    /// Returns `true` only if `key` has a single version, which is a row that is visible at `at`,
+    /// without looking the key up. The tree must contain the key, and no intents.
+    #[inline]
+    pub fn is_all_visible(&self, key: &[u8], at: AsOf) -> bool {
+        let Summary { ts, log_index, has_lone_tombstone } = self.summary;
+        at.includes(AsOf { ts, log_index })
+            && !has_lone_tombstone
+            && (self.older.versions.is_empty() || self.older.get(key).is_empty())
+    }
+
     /// Returns the number of keys, including deleted keys that are not yet collected.
     pub fn len(&self) -> usize {
         self.newest.len()
@@ -91,7 +131,11 @@ impl MvccTree {
     /// the flagged keys have older versions.
     pub fn check(&self) {
         self.newest.check();
-        let mut flagged = 0;
+        let (mut flagged, mut summary) = (0, self.summary);
+        for (_, chain) in self.range(ALL_KEYS) {
+            chain.versions().for_each(|version| summary.add(version, chain.is_single()));
+        }
+        assert_eq!(summary, self.summary, "the summary omits a version");
         for (key, _) in self.newest.range(ALL_KEYS).filter(|(_, record)| record.has_older) {
             let chain = self.get(key.to_key().as_slice()).expect("a scanned key can be looked up");
             let ranks = chain.versions().map(|version| version.rank());
@@ -121,8 +165,9 @@ impl MvccTree {
     /// Inserts a version into the key's chain. Returns the replaced version if one had the same
     /// timestamp and log index.
     pub fn put(&mut self, key: &[u8], version: VersionRef<'_>) -> Option<Version> {
-        let mut replaced = None;
+        let (mut replaced, mut is_only) = (None, true);
         self.newest.put(key, version, |Record { version: found, has_older }| {
+            is_only = !has_older && version.rank() == found.rank();
             if version.rank() == found.rank() {
                 replaced = Some(found.into());
                 return PutAction::Replace { has_older };
@@ -134,6 +179,7 @@ impl MvccTree {
             replaced = self.older.add(key, version);
             PutAction::Keep { has_older: true }
         });
+        self.summary.add(version, is_only);
         replaced
     }
 
@@ -151,6 +197,7 @@ impl MvccTree {
                 self.older.add(key, found);
             }
             existed[at] = Some(found.is_some());
+            self.summary.add(version, found.is_none());
             KeyChange::Put(Record { version, has_older: found.is_some() })
         });
         existed
@@ -160,6 +207,7 @@ impl MvccTree {
     /// Returns for each key whether it will need garbage collection.
     pub fn resolve_run(&mut self, keys: &[&[u8]], commit: AsOf) -> Vec<bool> {
         let mut needs_gc = vec![false; keys.len()];
+        self.summary.add_position(commit);
         self.newest.change_run(keys, &mut |at, found| {
             needs_gc[at] =
                 found.is_some_and(|found| found.has_older || found.version.row.is_none());
@@ -203,6 +251,7 @@ impl MvccTree {
         let entry = |&(key, version): &(&'a [u8], VersionRef<'a>)| {
             (KeyRef::from(key), Record { version, has_older: false })
         };
+        rows.iter().for_each(|(_, version)| self.summary.add(*version, true));
         self.newest.append(&rows.iter().map(entry).collect::<Vec<_>>());
     }
 
@@ -211,6 +260,7 @@ impl MvccTree {
     /// does not exist.
     pub fn resolve(&mut self, key: &[u8], commit: AsOf) -> Option<VersionChain<'_>> {
         self.newest.resolve(key, commit);
+        self.summary.add_position(commit);
         let chain = self.get(key)?;
         assert!(
             chain.older.last().is_none_or(|older| older.get().rank() < chain.newest.rank()),
@@ -232,6 +282,8 @@ impl MvccTree {
         if !keeps_newest {
             taken.extend(self.take_newest(key));
         }
+        let is_lone = |record: Record<'_>| !record.has_older && record.version.row.is_none();
+        self.summary.has_lone_tombstone |= has_older && self.newest.get(key).is_some_and(is_lone);
         taken
     }
 
@@ -264,7 +316,7 @@ impl MvccTree {
     /// Removes the last key and calls `visit` with each of its versions. Returns `None` if the tree
     /// is empty.
     pub fn pop_last(&mut self, mut visit: impl FnMut(KeyRef<'_>, VersionRef<'_>)) -> Option<()> {
-        let MvccTree { newest, older } = self;
+        let MvccTree { newest, older, .. } = self;
         newest.pop_last(|key, record| {
             if record.has_older {
                 let older = older.take(key.to_key().as_slice(), std::mem::take);

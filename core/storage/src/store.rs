@@ -46,7 +46,7 @@ use super::dropped_buckets::{DroppedBuckets, KeyPosition, keys_after};
 use super::intents::{Intents, LargeWrite};
 use super::scan::BucketScan;
 use super::secondary::SecondaryIndex;
-use super::table::{IndexHit, Table, VisibleVersion, visible_version};
+use super::table::{EntryScan, Fetch, IndexHit, Table, VisibleVersion, visible_version};
 use super::version::{AsOf, VersionRef};
 use crate::changed_keys::{ChangeRecorder, ChangeTracker};
 use crate::deque::SegmentedQueue;
@@ -536,10 +536,10 @@ impl Store {
         range: KeyRange<'_>,
         at: LogIndex,
     ) -> impl Iterator<Item = IndexHit<'_>> {
-        let (at, commit) = (AsOf { ts: Timestamp::MAX, log_index: at }, None);
+        let at = AsOf { ts: Timestamp::MAX, log_index: at };
+        let scan = EntryScan { at, commit: None, ..self.entry_scan(table, at.ts, Fetch::Always) };
         let found = self.tables.get(&table).and_then(|t| Some((t, t.backfill()?.index())));
-        let pending = self.has_dropped_buckets();
-        let hits = found.map(|(table, index)| table.index_scan(index, range, at, commit, pending));
+        let hits = found.map(|(table, index)| table.index_scan(index, range, scan));
         hits.into_iter().flatten()
     }
 
@@ -727,10 +727,24 @@ impl Store {
     ) -> BucketScan<'_> {
         let tree = self.in_memory(table).and_then(|t| t.bucket(bucket));
         let rows = tree.map(|tree| tree.range(range)).unwrap_or_default();
-        // Use the maximum, because a leaf's upper bound may stem from a rolled-back entry.
-        let is_all_committed = self.committed >= self.applied;
-        let committed = if is_all_committed { LogIndex(u64::MAX) } else { self.committed };
-        BucketScan { rows, at, commit: self.commit_of_intents(), committed }
+        BucketScan { rows, at, commit: self.commit_of_intents(), committed: self.committed_bound() }
+    }
+
+    /// Returns a log index up to which all versions are committed. It is the maximum if possible,
+    /// because the upper bound of a leaf or tree may stem from a rolled-back entry.
+    fn committed_bound(&self) -> LogIndex {
+        if self.committed >= self.applied { LogIndex(u64::MAX) } else { self.committed }
+    }
+
+    /// Returns the options for scanning an index or the key directory of `table` at `at`.
+    fn entry_scan(&self, table: TableId, at: Timestamp, fetch: Fetch) -> EntryScan {
+        let has_dropped_rows = self.has_dropped_buckets();
+        let may_skip =
+            fetch == Fetch::ForVisibility && !has_dropped_rows && !self.has_intents_in(table);
+        // An uncommitted version is fetched, because the reader's reply must wait for its log entry.
+        let unfetched_until = may_skip.then(|| AsOf { ts: at, log_index: self.committed_bound() });
+        let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
+        EntryScan { at, commit, has_dropped_rows, unfetched_until }
     }
 
     /// Returns the table's buckets in use, in ascending order from `first`.
@@ -765,11 +779,11 @@ impl Store {
         index: IndexId,
         range: KeyRange<'_>,
         at: Timestamp,
+        fetch: Fetch,
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
         let found = self.in_memory(table).and_then(|table| Some((table, table.index(index)?)));
-        let pending = self.has_dropped_buckets();
-        let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
-        let hits = found.map(|(table, index)| table.index_scan(index, range, at, commit, pending));
+        let scan = self.entry_scan(table, at, fetch);
+        let hits = found.map(|(table, index)| table.index_scan(index, range, scan));
         hits.into_iter().flatten()
     }
 

@@ -19,6 +19,7 @@ use proptest::prelude::*;
 use super::scan::BucketScan;
 use super::store::Store;
 use super::version::{AsOf, VersionRef};
+use crate::Fetch;
 use crate::inline_key::KeyRef;
 use crate::ordered_map::ALL_KEYS;
 
@@ -415,14 +416,17 @@ impl StoreAndModel {
         in_key_order.sort_by_key(|(bucket, key, _)| (*key, *bucket));
         let merged: Vec<_> = self
             .store
-            .scan_ordered(id, ALL_KEYS, at, false)
+            .scan_ordered(id, ALL_KEYS, at, false, Fetch::Always)
             .filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)))
             .collect();
         assert_eq!(merged, in_key_order);
+        let listed = self.store.scan_ordered(id, ALL_KEYS, at, false, Fetch::ForVisibility);
+        let listed = listed.filter_map(|(_, key, seen)| seen.row.map(|_| key));
+        assert!(listed.eq(merged.iter().map(|(_, key, _)| *key)), "table {id} at {at}");
         let (low, high) = (key(3), key(9));
         in_key_order.retain(|(_, key, _)| *key > low[..].into() && *key <= high[..].into());
         let range = (Bound::Excluded(&low[..]), Bound::Included(&high[..]));
-        let backward = self.store.scan_ordered(id, range, at, true);
+        let backward = self.store.scan_ordered(id, range, at, true, Fetch::Always);
         let backward = backward.filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)));
         assert!(backward.eq(in_key_order.into_iter().rev()), "table {id} at {at}");
         self.check_ranges(id, at, &expected);
@@ -449,9 +453,14 @@ impl StoreAndModel {
     }
 
     fn check_index(&self, at: Timestamp) {
+        let visible = |fetch| -> Vec<_> {
+            let hits = self.store.index_scan(TableId(1), INDEX, ALL_KEYS, at, fetch);
+            hits.filter_map(|hit| hit.seen.row.map(|_| hit.index_key)).collect()
+        };
+        assert_eq!(visible(Fetch::ForVisibility), visible(Fetch::Always), "at {at}");
         let mut found = Vec::new();
         let mut last_key = None;
-        for hit in self.store.index_scan(TableId(1), INDEX, ALL_KEYS, at) {
+        for hit in self.store.index_scan(TableId(1), INDEX, ALL_KEYS, at, Fetch::Always) {
             assert!(last_key.is_none_or(|last| last < hit.index_key), "in order, each once");
             last_key = Some(hit.index_key);
             if let Some(row) = hit.seen.row {
@@ -643,7 +652,10 @@ fn renamed_index_is_not_rebuilt() {
     assert_ne!(store.definition_epoch(TableId(1)), epoch);
     assert_eq!(store.pending_free(), 0, "the existing index is reused");
     assert_eq!(store.table(TableId(1)).unwrap().indexes[0].name, "another");
-    assert_eq!(store.index_scan(TableId(1), INDEX, ALL_KEYS, Timestamp::MAX).count(), 100);
+    assert_eq!(
+        store.index_scan(TableId(1), INDEX, ALL_KEYS, Timestamp::MAX, Fetch::Always).count(),
+        100
+    );
     assert_eq!(store.check(), Ok(()));
 }
 

@@ -20,7 +20,7 @@ use crate::cold::{ColdTable, SpilledWrites};
 use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
 use crate::index_tree::queued_bytes;
 use crate::inline_key::{Key, KeyRef};
-use crate::key_directory::{BackfillProgress, KeyDirectory};
+use crate::key_directory::{BackfillProgress, KeyDirectory, directory_index};
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 
@@ -44,6 +44,27 @@ pub struct IndexHit<'a> {
     /// The version of the indexed row that is visible to the scan. Its `row` is `None` if the row
     /// is deleted, or if this index entry belongs to another version with different indexed values.
     pub seen: VisibleVersion<'a>,
+}
+
+/// The entries of an index or key directory whose rows a scan fetches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fetch {
+    Always,
+    /// Only those whose visibility is in doubt. The others yield [`VisibleVersion::UNFETCHED`].
+    ForVisibility,
+}
+
+/// The snapshot and options of a scan of an index or key directory.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryScan {
+    pub at: AsOf,
+    /// The position at which the table's intents committed, or `None` if they have not.
+    pub commit: Option<AsOf>,
+    /// Whether there may still be entries of dropped buckets, so that every entry must be rechecked
+    /// against its row.
+    pub has_dropped_rows: bool,
+    /// The position up to which rows need not be fetched, or `None` if all must be.
+    pub unfetched_until: Option<AsOf>,
 }
 
 /// The number of sorted entries that can be inserted into an index for the cost of scanning a row.
@@ -148,11 +169,12 @@ impl Table {
     /// Creates an empty table. `storage_id` must be unique within the store.
     pub fn new(def: TableRef, storage_id: u64) -> Table {
         let layout = RowLayout::new(&def.columns, 0);
-        let indexes = def.indexes.iter().map(|index| SecondaryIndex::new(&def, index)).collect();
+        let directory = directory_index(&def);
+        let indexes = def.indexes.iter().chain(&directory);
+        let indexes = indexes.map(|index| SecondaryIndex::new(&def, index)).collect();
         Table {
             layout,
-            directory: def
-                .has_key_directory()
+            directory: (def.has_key_directory() && !def.is_cold())
                 .then(|| KeyDirectory::new(BackfillProgress::Complete)),
             indexes,
             backfill: None,
@@ -263,7 +285,7 @@ impl Table {
     /// Adds a deferred key directory if only a changed definition calls for one. That is a
     /// precaution, because a new primary key, distribution or engine comes with new storage.
     fn match_directory(&mut self) {
-        if self.directory.is_none() && self.def.has_key_directory() {
+        if self.directory.is_none() && self.def.has_key_directory() && !self.def.is_cold() {
             self.directory = Some(KeyDirectory::new(BackfillProgress::NotStarted));
         }
     }
@@ -308,21 +330,32 @@ impl Table {
     }
 
     /// Scans `range` of the key directory, and returns each key with its bucket and the version
-    /// that is visible at `at`. `commit` is as for [`Table::index_scan`].
+    /// that is visible to `scan`.
     pub fn directory_scan<'a>(
         &'a self,
         range: KeyRange<'_>,
-        at: AsOf,
-        commit: Option<AsOf>,
+        scan: EntryScan,
     ) -> impl DoubleEndedIterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
         let directory = self.directory.as_ref().expect("the table has a key directory");
         directory.is_used.set(true);
         directory.entries.range(range).map(move |(key, entry)| {
+            let primary_key = key.to_key();
+            if self.may_skip_fetch(entry.bucket, primary_key.as_slice(), scan) {
+                return (entry.bucket, key, VisibleVersion::UNFETCHED);
+            }
             // The keys of a dropped bucket are returned too, so that they count as work.
-            let chain = self.chain(entry.bucket, key.to_key().as_slice());
-            let seen = chain.map(|chain| visible_version(chain, at, commit));
+            let chain = self.chain(entry.bucket, primary_key.as_slice());
+            let seen = chain.map(|chain| visible_version(chain, scan.at, scan.commit));
             (entry.bucket, key, seen.unwrap_or(VisibleVersion::NONE))
         })
+    }
+
+    /// Returns whether `scan` can trust an entry that points to `key` without fetching the row. Every
+    /// entry belongs to some version, so it is valid if the row's only version is visible.
+    #[inline]
+    fn may_skip_fetch(&self, bucket: BucketId, key: &[u8], scan: EntryScan) -> bool {
+        let Some(at) = scan.unfetched_until else { return false };
+        self.bucket(bucket).is_some_and(|tree| tree.is_all_visible(key, at))
     }
 
     /// Returns the parts of `range` that a deferred key directory lacks, by bucket.
@@ -359,12 +392,14 @@ impl Table {
         self.layout = RowLayout::new(&def.columns, 0);
         let built = self.backfill.take_if(|backfill| backfill.is_complete());
         self.indexes.extend(built.map(|backfill| backfill.index));
-        let is_retained = |index: &SecondaryIndex| def.indexes.iter().any(|d| index.implements(d));
+        let directory = directory_index(&def);
+        let wanted = || def.indexes.iter().chain(&directory);
+        let is_retained = |index: &SecondaryIndex| wanted().any(|d| index.implements(d));
         let (retained, mut removed): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.indexes).into_iter().partition(is_retained);
         self.indexes = retained;
         removed.extend(self.abandon_index());
-        for wanted in &def.indexes {
+        for wanted in wanted() {
             match self.indexes.iter_mut().find(|index| index.def().id == wanted.id) {
                 Some(index) => index.rename(&wanted.name),
                 None => {
@@ -528,27 +563,24 @@ impl Table {
         self.indexes.iter().find(|index| index.def().id == id)
     }
 
-    /// Scans `range` of `index` and returns each entry with the row version that is visible at
-    /// `at`.
-    ///
-    /// `commit` is the timestamp and log index at which the table's intents (provisional rows)
-    /// committed, or `None` if they have not. Set `rows_pending_sweep` if the index may still have
-    /// entries of dropped buckets, so that every entry is rechecked against its row.
+    /// Scans `range` of `index` and returns each entry with the row version that is visible to `scan`.
     pub fn index_scan<'a>(
         &'a self,
         index: &'a SecondaryIndex,
         range: KeyRange<'_>,
-        at: AsOf,
-        commit: Option<AsOf>,
-        rows_pending_sweep: bool,
+        scan: EntryScan,
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
         index.entries().range(range).filter_map(move |(index_key, entry)| {
             let primary_key = entry.primary_key(index_key);
+            if self.may_skip_fetch(entry.bucket, primary_key.as_slice(), scan) {
+                let (bucket, seen) = (entry.bucket, VisibleVersion::UNFETCHED);
+                return Some(IndexHit { index_key, bucket, primary_key, seen });
+            }
             // The entry may belong to a dropped bucket that has not been swept yet.
             let chain = self.chain(entry.bucket, primary_key.as_slice())?;
-            let mut seen = visible_version(chain, at, commit);
+            let mut seen = visible_version(chain, scan.at, scan.commit);
             // A row with a single version has a single index entry, so the key needs no recheck.
-            let only = chain.is_single() && !rows_pending_sweep;
+            let only = chain.is_single() && !scan.has_dropped_rows;
             if let Some(row) = seen.row
                 && !only
                 && index
@@ -952,6 +984,10 @@ pub fn visible_version(
 impl VisibleVersion<'_> {
     /// The result for a key that has no visible version.
     pub const NONE: Self = VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
+
+    /// The result for an entry whose row is visible and committed, but was not [fetched](Fetch). No
+    /// stored row is empty.
+    pub const UNFETCHED: Self = VisibleVersion { row: Some(&[]), ..Self::NONE };
 
     /// Returns this version with its log index set to zero, which is how a transaction sees its own
     /// buffered write, because that write is not in the log yet.

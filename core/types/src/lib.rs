@@ -15,6 +15,7 @@
 //! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
 //! | [`compare`], [`memcomparable`] | value ordering and order-preserving keys |
 //! | [`row`], [`row_write`], `datum_codec` | the encodings of rows, row writes and single values |
+//! | [`key_decoder`] | the reconstruction of rows from index keys |
 //! | [`byte_arena`] | shared allocations for the keys and rows of many writes |
 //! | [`bucket`] | the hash that maps a row to its bucket |
 //! | [`schema`], `schema_codec` | table definitions and their encoding |
@@ -61,6 +62,7 @@ pub mod identifier;
 pub mod inet;
 pub mod inverted;
 pub mod json;
+pub mod key_decoder;
 pub mod lock_tag;
 pub mod lsn;
 pub mod macaddr;

@@ -298,8 +298,8 @@ pub struct IndexDef {
     pub is_constraint: bool,
     /// Whether this is a partial index, whose first column is the predicate.
     pub is_partial: bool,
-    /// The `INCLUDE` columns. They are recorded only for the catalog, because an index lookup
-    /// yields the whole row.
+    /// The `INCLUDE` columns. They are recorded only for the catalog, so a scan that needs one
+    /// fetches the row.
     pub include: Vec<ColumnIndex>,
     pub method: IndexMethod,
     /// The exclusion constraint or deferrable key that the index supports. It is then not `unique`.
@@ -785,7 +785,6 @@ impl TableDef {
     pub fn has_key_directory(&self) -> bool {
         let is_hidden = |key: &ColumnIndex| self.columns[usize::from(*key)].hidden;
         !self.is_global()
-            && !self.is_cold()
             && self.indexed_table().is_none()
             && self.sequence().is_none()
             && !self.primary_key.iter().any(is_hidden)

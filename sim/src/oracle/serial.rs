@@ -56,7 +56,8 @@ pub fn check(
 ) -> Result<Conclusion, String> {
     // The reference must not share the cluster's access paths and join methods.
     reference.execute(
-        "set search_path = shared; set enable_indexscan = off; set enable_hashjoin = off",
+        "set search_path = shared; set enable_indexscan = off; set enable_hashjoin = off;
+        set enable_indexonlyscan = off",
     )?;
     for statement in plan.schema.iter().filter(|statement| !statement.plain.is_empty()) {
         reference.execute(&statement.plain)?;

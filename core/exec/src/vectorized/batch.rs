@@ -103,6 +103,10 @@ impl<'s> ScanSink<'s> for ScannedRows<'s> {
     }
 
     fn add_shared(&mut self, row: &Bytes) {
+        self.add_copy(row);
+    }
+
+    fn add_copy(&mut self, row: &[u8]) {
         self.copy();
         self.copies.push(row);
     }

@@ -678,12 +678,13 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
     });
     let names: Vec<String> = names.collect();
     let columns = scan.columns.iter().map(|at| names[usize::from(*at)].clone()).collect();
-    let primary = format!("Index Scan using {}", table.primary_key_name);
+    let method = if scan.is_index_only { "Index Only Scan" } else { "Index Scan" };
+    let primary = format!("{method} using {}", table.primary_key_name);
     let title = match &scan.access {
         access if access.is_sequential() => "Seq Scan".to_owned(),
         Access::Get { .. } | Access::KeyRange { .. } | Access::Full => primary,
         Access::Index { index, .. } | Access::Inverted { index, .. } => {
-            format!("Index Scan using {}", table.indexes[*index].name)
+            format!("{method} using {}", table.indexes[*index].name)
         }
     };
     let searched = match &scan.access {

@@ -320,7 +320,7 @@ code_enum!(Physical {
 } else put_input);
 
 code_struct!(TableScan {
-    table, access, filter, columns;
+    table, access, filter, columns, is_index_only;
     layout = table_layout(&table),
     alias = String::new(),
     enforced = Vec::new(),

@@ -214,7 +214,12 @@ impl<'a> Estimator<'a> {
         profile: &'c TableProfile,
     ) -> PathChooser<'c> {
         let (values, settings) = (self.catalog.known_values(), self.catalog.planner_settings());
-        PathChooser { table, conditions, profile, values, settings, order: &[], fraction: 1.0 }
+        PathChooser {
+            profile,
+            values,
+            settings,
+            ..PathChooser::without_statistics(table, conditions)
+        }
     }
 
     /// Returns the fraction of rows that satisfy `conditions`. `column` describes the columns.

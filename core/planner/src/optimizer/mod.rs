@@ -5,7 +5,8 @@
 //! 1. Constant folding and OR factoring.
 //! 2. Late projection, which moves subqueries above a top-N sort.
 //! 3. Decorrelation, which converts other subqueries to joins.
-//! 4. Outer join simplification, predicate pushdown and constant propagation.
+//! 4. Outer join simplification, predicate pushdown, constant propagation, and the removal of
+//!    scans whose conditions contradict each other.
 //! 5. Column pruning.
 //!
 //! A [search](search) by cost then chooses access paths, join orders and join methods, and expands
@@ -14,6 +15,7 @@
 mod cardinality;
 mod column_pruning;
 mod constant_propagation;
+mod contradictions;
 mod decorrelate;
 mod fold;
 mod join_order;
@@ -47,7 +49,8 @@ pub fn rewrite(plan: Logical, estimator: &Estimator<'_>, params: &Cell<usize>) -
     let plan = late_projection::postpone_subqueries(fold::fold(plan, estimator), estimator);
     let mut plan = decorrelate::decorrelate(plan, estimator);
     outer_joins::simplify_outer_joins(&mut plan);
-    let plan = constant_propagation::propagate_constants(predicate_pushdown::pushdown(plan));
+    let mut plan = constant_propagation::propagate_constants(predicate_pushdown::pushdown(plan));
+    contradictions::remove_empty_scans(&mut plan);
     let mut plan = column_pruning::prune(plan);
     search::search(&mut plan, estimator, params);
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");

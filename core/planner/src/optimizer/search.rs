@@ -245,6 +245,8 @@ impl Search<'_> {
         let profile = self.estimator.table_profile(table);
         let mut chooser = self.estimator.path_chooser(table, &conditions, &profile);
         (chooser.order, chooser.fraction) = (&order, goal.fraction);
+        // As in PostgreSQL, a row that is to be locked is fetched.
+        chooser.output = scan.locking.is_none().then_some(&scan.columns[..]);
         let best = chooser.choose();
         if best.has_alternatives {
             self.estimator.record_choice();
@@ -253,7 +255,8 @@ impl Search<'_> {
         let is_ordered = best.is_ordered && order.len() == goal.order.len();
         let stops_early = is_ordered && !order.is_empty() && goal.fraction < EARLY_STOP_FRACTION;
         let (key, estimate, table_rows) = (best.key, best.estimate, profile.rows);
-        scan.choice = Some(ScanChoice { key, stops_early, estimate, table_rows });
+        let is_index_only = best.is_index_only;
+        scan.choice = Some(ScanChoice { key, stops_early, is_index_only, estimate, table_rows });
         (Planned { estimate, is_ordered }, best.rank)
     }
 
@@ -395,10 +398,17 @@ impl Search<'_> {
         push_to_scans(&mut input, &not_null).then_some(())?;
         let key = SortKey { expr: column.clone(), descending, nulls_first: descending };
         let fraction = 1.0 / self.estimator.rows(&input);
-        let goal = Goal { order: vec![(*index, key.order())], fraction, consumer: Consumer::Other };
+        // If a condition fixes the value, any row has the extreme one.
+        let needs_order = !is_constant(&input, column);
+        let order = Vec::from_iter(needs_order.then(|| (*index, key.order())));
+        let goal = Goal { order, fraction, consumer: Consumer::Other };
         let planned = Some(self.plan(&mut input, &goal)).filter(|planned| planned.is_ordered)?;
         let first = Logical::Limit {
-            input: Box::new(Logical::Sort { input, keys: vec![key] }),
+            input: if needs_order {
+                Box::new(Logical::Sort { input, keys: vec![key] })
+            } else {
+                input
+            },
             limit: Some(Expr::constant(Datum::Int8(1), SqlType::Int8)),
             offset: None,
         };

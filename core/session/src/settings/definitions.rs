@@ -196,7 +196,7 @@ static COMMON_SETTINGS: &[Setting] = &[
     row("enable_bitmapscan", "on", SettingKind::Bool, "Not used by the planner."),
     row("enable_hashagg", "on", SettingKind::Bool, "Not used by the planner."),
     row("enable_hashjoin", "on", SettingKind::Bool, "Enables the planner's use of hash joins."),
-    row("enable_indexonlyscan", "on", SettingKind::Bool, "Not used by the planner."),
+    row("enable_indexonlyscan", "on", SettingKind::Bool, "Enables the use of index-only scans."),
     row("enable_indexscan", "on", SettingKind::Bool, "Enables the planner's use of index scans."),
     row("enable_material", "on", SettingKind::Bool, "Not used by the planner."),
     row("enable_mergejoin", "on", SettingKind::Bool, "Not used by the planner."),

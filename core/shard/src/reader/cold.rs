@@ -18,10 +18,11 @@ use basalt_storage::cold::{
 };
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Access;
-use basalt_storage::{KeyRange, Store, VisibleVersion};
+use basalt_storage::{DIRECTORY_INDEX, Fetch, KeyRange, Store, VisibleVersion};
 use bytes::Bytes;
 use itertools::{Either, Itertools};
 
+use super::index_only::IndexOnlyRows;
 use super::{StoreReader, in_direction, is_written, remaining_range};
 use crate::replica::ShardReplica;
 
@@ -102,7 +103,10 @@ impl StoreReader<'_> {
     ) -> SqlResult<usize> {
         let cold = self.cold_reader(&shard.store, request.table.id)?;
         let (table, range) = (request.table.id, remaining_range(&request.range, None, false));
+        let from_keys = IndexOnlyRows::new(request, position);
+        let is_index_only = from_keys.is_some();
         let replaced = match (request.source, position.index_use) {
+            _ if is_index_only => None,
             (ScanSource::Index(index), IndexUse::Replaced) => Some(index),
             (ScanSource::Index(index), IndexUse::Optional) => {
                 let is_unselective = cold.is_unselective(index, range);
@@ -125,14 +129,16 @@ impl StoreReader<'_> {
             }
         });
         let scanned = whole_table.as_ref().unwrap_or(request);
-        let scan = ColdScan { reader: self, shard, cold, request: scanned, position };
+        let scan =
+            ColdScan { reader: self, shard, cold, request: scanned, position, is_index_only };
         let (recorded, is_wanted) = (self.recorded_rows(request), &is_wanted);
+        let (reader, cost, bytes, last) = (self, 0, 0, None);
         let mut batch =
-            Batch { reader: self, rows, is_wanted, recorded, limit, cost: 0, bytes: 0, last: None };
+            Batch { reader, rows, is_wanted, recorded, limit, cost, bytes, last, from_keys };
         let ended = match scanned.source {
             ScanSource::Bucket(bucket) => scan.bucket(bucket, &mut batch).map_err(ColdError::Wait),
             ScanSource::AllBuckets => scan.all_buckets(&mut batch).map_err(ColdError::Wait),
-            ScanSource::KeyOrder => unreachable!("a cold table has no key directory"),
+            ScanSource::KeyOrder => scan.index(DIRECTORY_INDEX, &mut batch),
             ScanSource::Index(index) | ScanSource::IndexInBucket(index, _) => {
                 scan.index(index, &mut batch)
             }
@@ -142,6 +148,7 @@ impl StoreReader<'_> {
             Err(ColdError::Wait(_)) if batch.last.is_some() => false,
             Err(error) => return Err(self.fail(error)),
         };
+        batch.from_keys.map_or(Ok(()), |rows| rows.finish(shard, request))?;
         let last =
             batch.last.filter(|_| !is_done).map(|(bucket, key)| (bucket, key.as_slice().to_vec()));
         let resumed = std::mem::replace(&mut position.after, last);
@@ -182,6 +189,7 @@ struct Batch<'b, 's> {
     last: Option<(BucketId, Key)>,
     /// The table and columns under which the key of each found row joins the read set, if it must.
     recorded: Option<(TableId, ColumnSet)>,
+    from_keys: Option<IndexOnlyRows>,
 }
 
 impl Batch<'_, '_> {
@@ -217,8 +225,13 @@ impl Batch<'_, '_> {
             if let Some(row) = &entry.seen.row
                 && (self.is_wanted)(entry.primary_key(), row)
             {
-                self.bytes += row.len();
-                self.rows.add_shared(row);
+                self.bytes += match self.from_keys.as_mut().filter(|_| row.is_empty()) {
+                    Some(from_keys) => from_keys.add(entry.key.as_slice().into(), self.rows),
+                    None => {
+                        self.rows.add_shared(row);
+                        row.len()
+                    }
+                };
                 if let Some(((table, columns), own)) = self.recorded.zip(self.reader.overlay) {
                     own.reads.borrow_mut().add_key(
                         table,
@@ -242,6 +255,7 @@ struct ColdScan<'c> {
     cold: ColdReader<'c>,
     request: &'c ScanRequest<'c>,
     position: &'c ScanPosition,
+    is_index_only: bool,
 }
 
 impl<'c> ColdScan<'c> {
@@ -259,7 +273,7 @@ impl<'c> ColdScan<'c> {
         let spans_buckets = is_whole && self.request.source == ScanSource::AllBuckets;
         let is_resumed = self.position.after.as_ref().is_some_and(|(_, key)| !key.is_empty());
         let read_ahead = if spans_buckets || is_resumed { READ_AHEAD_BLOCKS } else { 1 };
-        ScanPlan { is_backward, read_ahead, spans_buckets }
+        ScanPlan { is_backward, read_ahead, spans_buckets, is_index_only: self.is_index_only }
     }
 
     fn own_version(&self, table: TableId) -> OwnVersion {
@@ -339,7 +353,8 @@ impl<'c> ColdScan<'c> {
             )?),
             None => Either::Right(stored),
         };
-        let own = writes.map(|own| own.index_scan(table, index, range, self.reader.writes_ts()));
+        let at = self.reader.writes_ts();
+        let own = writes.map(|own| own.index_scan(table, index, range, at, Fetch::Always));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
         let own = own.filter(|hit| is_written(&hit.seen)).map(|hit| ColdEntry {
             bucket: hit.bucket,

@@ -14,7 +14,7 @@ use crate::inline_key::Key;
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 use crate::secondary::SecondaryIndex;
 use crate::store::Store;
-use crate::table::Table;
+use crate::table::{Fetch, Table};
 use crate::term_search::PostingSource;
 use crate::version::AsOf;
 
@@ -153,6 +153,8 @@ pub struct ScanPlan {
     /// Whether the caller continues with all rows of the following buckets, which is then where
     /// reading ahead continues too.
     pub spans_buckets: bool,
+    /// Whether an index scan reads no rows from the files. It yields an empty row for each of them.
+    pub is_index_only: bool,
 }
 
 impl ScanPlan {
@@ -397,6 +399,7 @@ impl<'a> ColdReader<'a> {
             buffered: buffered.peekable(),
             cursor: Cursor::new(tree, plan.options(&[], range, self.access)),
             is_backward: plan.is_backward,
+            fetch: if plan.is_index_only { Fetch::ForVisibility } else { Fetch::Always },
             is_wanted,
         })
     }
@@ -481,6 +484,7 @@ struct IndexScan<'a, F> {
     buffered: Peekable<BufferedPointers<'a>>,
     cursor: Cursor,
     is_backward: bool,
+    fetch: Fetch,
     is_wanted: F,
 }
 
@@ -514,6 +518,9 @@ impl<F: Fn(BucketId, &[u8]) -> bool> IndexScan<'_, F> {
                     |row: &Bytes| self.index.key_of(reader.table.layout(), row, primary_key);
                 let row = row.filter(|row| key_of(row).as_deref() == Some(key.as_slice()));
                 ColdRow { row, log_index }
+            }
+            None if is_flushed && self.fetch == Fetch::ForVisibility => {
+                ColdRow::flushed(Some(Bytes::new()))
             }
             None if is_flushed => ColdRow::flushed(reader.flushed_row(bucket, primary_key)?),
             None => ColdRow::ABSENT,

@@ -9,8 +9,7 @@ use itertools::{Either, Itertools};
 use super::Store;
 use crate::inline_key::KeyRef;
 use crate::ordered_map::KeyRange;
-use crate::table::{Table, VisibleVersion};
-use crate::version::AsOf;
+use crate::table::{Fetch, Table, VisibleVersion};
 
 /// The number of writes from which an entry counts as a bulk load.
 const BULK_WRITES_MIN: usize = if cfg!(test) { 3 } else { 512 };
@@ -23,16 +22,17 @@ impl Store {
     /// `at`. Keys that are deleted or only written later have `row` set to `None`.
     ///
     /// # Panics
-    /// If the table exists but has no key directory.
+    /// If the table exists but has no key directory in memory.
     pub fn scan_ordered<'a>(
         &'a self,
         id: TableId,
         range: KeyRange<'_>,
         at: Timestamp,
         backwards: bool,
+        fetch: Fetch,
     ) -> impl Iterator<Item = OrderedEntry<'a>> + use<'a> {
         let Some(table) = self.in_memory(id) else { return None.into_iter().flatten() };
-        let listed = table.directory_scan(range, AsOf::ts(at), self.commit_of_intents());
+        let listed = table.directory_scan(range, self.entry_scan(id, at, fetch));
         let of_bucket = |(bucket, range)| {
             self.work.add(WorkKind::Scan, 1);
             let rows = in_direction(self.scan(id, bucket, range, at), backwards);

@@ -203,7 +203,9 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         for ((_, index), counters) in paths.take_while(|((table, _), _)| *table == id) {
             if index.is_some() { &mut indexed } else { &mut sequential }.add(*counters);
         }
-        row.extend([sequential.scans, sequential.rows, indexed.scans, indexed.rows].map(bigint));
+        row.extend(
+            [sequential.scans, sequential.rows, indexed.scans, indexed.fetched()].map(bigint),
+        );
         row.resize(TABLE_STAT_COLUMNS.len(), Datum::Null);
         // No replica set reports a table whose creation has not committed.
         row[LIVE_ROWS_POSITION] = bigint(view.activity.rows.get(&id).map_or(0, |usage| usage.rows));

@@ -240,8 +240,9 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 fn index_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |(table, index): (&TableDef, super::IndexInfo<'_>)| {
         let counters = view.activity.scans.get(&(table.id, Some(basalt_base::IndexId(index.oid))));
-        let (scans, rows) = counters.map_or((0, 0), |counters| (counters.scans, counters.rows));
-        let counts = [("idx_scan", scans), ("idx_tup_read", rows), ("idx_tup_fetch", rows)];
+        let counters = counters.copied().unwrap_or_default();
+        let (scans, rows, fetched) = (counters.scans, counters.rows, counters.fetched());
+        let counts = [("idx_scan", scans), ("idx_tup_read", rows), ("idx_tup_fetch", fetched)];
         let mut row = index_names(table, &index);
         row.extend(counts.map(|(column, count)| (column, crate::virtual_table::bigint(count))));
         row

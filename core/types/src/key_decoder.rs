@@ -1,0 +1,112 @@
+//! The reconstruction of a row from one of its keys, for index-only scans.
+//!
+//! ```text
+//!   table (id, a, b, c)    index on (b, a)    needed: id, b
+//!
+//!   key  b · a · id   ──►  row  (id, NULL, b)
+//! ```
+//! The row ends with its last needed column, like one that was stored before the others were added.
+
+use basalt_base::SqlResult;
+
+use crate::schema::{ColumnIndex, IndexColumn, TableDef};
+use crate::{Datum, KeyOrder, RowLayout, SqlType, memcomparable};
+
+/// One column of a key.
+#[derive(Debug)]
+struct KeyColumn {
+    ty: SqlType,
+    order: KeyOrder,
+    /// The column's position in the table, or `None` if its value is skipped.
+    target: Option<usize>,
+}
+
+/// A builder of rows that have only the needed columns of a table. The others must not be read.
+#[derive(Debug)]
+pub struct KeyDecoder {
+    /// The columns of the key, up to the last needed one.
+    columns: Vec<KeyColumn>,
+    layout: RowLayout,
+    values: Vec<Datum>,
+    row: Vec<u8>,
+}
+
+impl KeyDecoder {
+    /// Creates a decoder for keys that consist of the `indexed` columns of `table`, followed by its
+    /// primary key. Returns `None` unless such a key [covers] the columns that are `is_needed`.
+    pub fn new(
+        table: &TableDef,
+        indexed: &[IndexColumn],
+        is_needed: impl Fn(usize) -> bool,
+    ) -> Option<KeyDecoder> {
+        let columns = needed_prefix(table, indexed, is_needed)?;
+        let width = columns.iter().filter_map(|column| column.target).max().map_or(0, |at| at + 1);
+        let types = table.columns[..width].iter().map(|column| column.ty);
+        let layout = RowLayout::from_types(types, table.version.0 as u16);
+        Some(KeyDecoder { columns, layout, values: vec![Datum::Null; width], row: Vec::new() })
+    }
+
+    /// Returns the encoded row for `key`. Errors: XX001 if the key is invalid.
+    pub fn row_of(&mut self, mut key: &[u8]) -> SqlResult<&[u8]> {
+        for KeyColumn { ty, order, target } in &self.columns {
+            let value = memcomparable::decode(*ty, *order, &mut key)?;
+            if let Some(at) = *target {
+                self.values[at] = value;
+            }
+        }
+        self.row.clear();
+        self.layout.encode(&self.values, &mut self.row)?;
+        Ok(&self.row)
+    }
+}
+
+/// Returns whether a key of the `indexed` columns of `table` and its primary key has the exact values
+/// of all columns that are `is_needed`.
+pub fn covers(
+    table: &TableDef,
+    indexed: &[IndexColumn],
+    is_needed: impl Fn(usize) -> bool,
+) -> bool {
+    needed_prefix(table, indexed, is_needed).is_some()
+}
+
+/// Returns the leading key columns that supply all needed columns, if there are such columns.
+fn needed_prefix(
+    table: &TableDef,
+    indexed: &[IndexColumn],
+    is_needed: impl Fn(usize) -> bool,
+) -> Option<Vec<KeyColumn>> {
+    let primary = table.primary_key.iter().map(|column| (*column, KeyOrder::ASCENDING));
+    let mut key = indexed.iter().map(|indexed| (indexed.column, indexed.order())).chain(primary);
+    let mut missing = (0..table.columns.len()).filter(|at| is_needed(*at)).count();
+    let mut columns: Vec<KeyColumn> = Vec::new();
+    while missing > 0 {
+        let (at, order): (ColumnIndex, _) = key.next()?;
+        let (at, ty) = (usize::from(at), table.columns.get(usize::from(at))?.ty);
+        let is_new = is_needed(at) && columns.iter().all(|known| known.target != Some(at));
+        if !(is_exact(ty) || !is_new && is_skippable(ty)) {
+            return None;
+        }
+        missing -= usize::from(is_new);
+        columns.push(KeyColumn { ty, order, target: is_new.then_some(at) });
+    }
+    Some(columns)
+}
+
+/// Returns whether a key preserves every value of `ty`. Equal values have equal keys, so this is
+/// false for a type in which they can be told apart, as the numbers `1.5` and `1.50` can.
+fn is_exact(ty: SqlType) -> bool {
+    use SqlType::*;
+    match ty {
+        Bool | Int2 | Int4 | Int8 | Oid | Uuid | Date | Time | Timestamp | TimestampTz => true,
+        Text | Varchar | Name | Bytea => true,
+        Collated(ty) => ty.collation().def().is_deterministic && is_exact(ty.base()),
+        _ => false,
+    }
+}
+
+/// Returns whether the end of a value of `ty`, which is not [exact](is_exact), can be found in a key.
+fn is_skippable(ty: SqlType) -> bool {
+    use SqlType::*;
+    matches!(ty, Numeric | Float4 | Float8 | Bpchar | Citext | Interval)
+}
