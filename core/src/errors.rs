@@ -32,6 +32,14 @@ pub fn failed(error: SqlError) -> Outcome {
     Outcome { result: Err(error), barrier: None }
 }
 
+/// Returns the `40001` error for a query that would have to run again after its first rows were sent.
+pub fn not_restarted() -> SqlError {
+    let message = "could not restart a query that has already returned rows";
+    SqlError::new(SqlState::SerializationFailure, message)
+        .with_detail("The leader, a table's definition or the owner of a bucket has changed.")
+        .with_hint("Retry the transaction.")
+}
+
 /// Returns the `40001` error for a statement that would have to run again, but has or may have had
 /// an effect that cannot be undone.
 pub fn not_retried() -> SqlError {

@@ -23,6 +23,11 @@ pub trait RowSink {
         Poll::Ready(Ok(()))
     }
 
+    /// Returns whether the sink has a reader to which it can [release](RowSink::release) rows.
+    fn can_release(&self) -> bool {
+        false
+    }
+
     /// Returns the demand of the sink's reader, or `None` if the rows so far should not be
     /// [released](RowSink::release) yet. A change wakes the task.
     fn flow(&self) -> Option<Flow> {
@@ -48,6 +53,8 @@ pub enum Flow {
     /// The reader needs no further rows.
     Closed,
 }
+
+basalt_base::wire_tags!(Flow { Open = 1, Paused = 2, Closed = 3 });
 
 /// Collects the rows in memory.
 impl RowSink for Vec<Vec<Datum>> {

@@ -117,6 +117,25 @@ impl Spool {
         self.len() == 0
     }
 
+    /// Returns the total size of the blocks that [`Spool::push`] has added.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Moves all blocks to another spool, and returns it.
+    pub fn split_off(&mut self) -> Spool {
+        let empty = Spool {
+            files: self.files.clone(),
+            memory: Memory::new(usize::MAX, self.memory.pool()),
+            blocks: Vec::new(),
+            bytes: 0,
+            disk: None,
+            popped: 0,
+            ..*self
+        };
+        std::mem::replace(self, empty)
+    }
+
     /// Appends a block.
     ///
     /// # Errors

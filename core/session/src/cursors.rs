@@ -266,6 +266,12 @@ impl Cursors {
         self.by_name.clear();
     }
 
+    /// Returns the queries of the cursors that the current transaction has opened.
+    pub fn active_queries(&self) -> impl Iterator<Item = &Prepared> {
+        let active = self.by_name.values().filter(|of| !of.is_committed && !of.has_failed);
+        active.map(|cursor| &*cursor.prepared)
+    }
+
     /// Returns whether the current transaction has declared a `WITH HOLD` cursor, which will
     /// outlive it.
     pub fn has_new_holdable(&self) -> bool {

@@ -89,6 +89,17 @@ pub trait Engine: Authenticator + 'static {
         false
     }
 
+    /// Fails with SQLSTATE 55006 if `prepared` would drop, empty or alter one of the tables in `used`,
+    /// which open cursors or portals of the session `context` read.
+    fn check_tables_not_in_use(
+        &self,
+        _context: &SessionContext,
+        _prepared: &Prepared,
+        _used: &[basalt_base::TableId],
+    ) -> SqlResult<()> {
+        Ok(())
+    }
+
     /// Returns the catalog version that the statements of `context` are currently prepared against.
     fn catalog_version(&self, context: &SessionContext) -> CatalogVersion;
 

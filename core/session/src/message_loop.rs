@@ -393,7 +393,14 @@ impl<E: Engine> Session<E> {
     /// may not modify a materialized view.
     pub(super) fn check_may_run(&mut self, prepared: &Prepared) -> SqlResult<()> {
         runner::check_changes_view(prepared)?;
-        self.check_statement(prepared)
+        self.check_statement(prepared)?;
+        if !matches!(prepared.plan, Plan::Ddl(..)) {
+            return Ok(());
+        }
+        let cursors = self.cursors();
+        let queries = cursors.active_queries().chain(self.portals.active_queries());
+        let used: Vec<_> = queries.flat_map(|query| query.access.tables()).collect();
+        self.engine.check_tables_not_in_use(&self.context, prepared, &used)
     }
 
     /// Checks that the transaction block and the [runner](runner::check) allow a statement.

@@ -181,6 +181,14 @@ impl Portals {
         Ok(self.named.entry(name.to_owned()).or_insert(portal))
     }
 
+    /// Returns the queries of the portals that have been fetched in part.
+    pub fn active_queries(&self) -> impl Iterator<Item = &Prepared> {
+        let all = self.named.values().chain(self.unnamed_exists.then_some(&self.unnamed));
+        let suspended = all.filter(|portal| matches!(portal.state, PortalState::Suspended { .. }));
+        let plans = suspended.filter_map(|portal| portal.prepared.as_deref());
+        plans.filter(|prepared| matches!(prepared.plan, Plan::Query(_) | Plan::Point(_)))
+    }
+
     /// Returns the portals as rows of `pg_cursors`.
     pub fn rows(&self) -> Vec<CursorRow> {
         let unnamed = self.unnamed_exists.then_some(("", &self.unnamed));

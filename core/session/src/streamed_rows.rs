@@ -108,6 +108,10 @@ impl RowSink for StreamedRows<'_> {
         self.writer.poll_ready()
     }
 
+    fn can_release(&self) -> bool {
+        self.outlet.is_some()
+    }
+
     fn flow(&self) -> Option<Flow> {
         let is_due = |bytes| self.has_released || bytes > self.buffered_bytes_max;
         let flow = self.outlet?.flow();

@@ -41,3 +41,4 @@ pub mod schema_sync;
 pub mod sequences;
 pub mod state;
 pub mod statement;
+pub mod tables_in_use;

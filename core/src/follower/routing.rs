@@ -26,6 +26,7 @@ use super::message::QuerySnapshot;
 use super::query::{self, is_snapshot_query};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::forward;
+use crate::query::forwarded_rows::Inbox;
 use crate::query::planning::reads_ring_only;
 use crate::query::route::Route;
 use crate::query::statement::Statement;
@@ -59,10 +60,11 @@ impl Target {
     }
 
     /// Records that this follower has produced the `result` of a statement of `context`.
-    fn record_result(self, context: &SessionContext, result: &SqlResult<CommandTag>) {
-        let Some(transaction) = &context.transaction else { return };
+    fn record_result(self, statement: Statement<'_>, result: &SqlResult<CommandTag>) {
+        let Some(transaction) = &statement.context.transaction else { return };
         // An error that depends on the rows also reveals the snapshot.
-        let has_read = result.as_ref().err().is_none_or(|error| error.state.is_data_error());
+        let has_read = result.as_ref().err().is_none_or(|error| error.state.is_data_error())
+            || statement.side_effects.has_released_rows.get();
         if has_read && self.snapshot == QuerySnapshot::NewTransaction {
             let opened_by = transaction.progress(self.group).attempt;
             let snapshot = FollowerSnapshot { follower: self.follower, opened_by };
@@ -205,7 +207,7 @@ impl State {
         target.begin_attempt(context.transaction.as_deref());
         let polled = self.try_run_on_follower(instance, statement, target.snapshot, rows);
         if let Poll::Ready(result) = &polled {
-            target.record_result(context, result);
+            target.record_result(statement, result);
         }
         Some(polled)
     }
@@ -279,6 +281,11 @@ impl<'a> FollowerRouter<'a> {
         for target in targets {
             let result = self.run_on(target, rows).await;
             let is_conflict = |error: &SqlError| error.state == SqlState::SerializationFailure;
+            if self.statement.side_effects.has_released_rows.get() {
+                // No other replica can take over.
+                let result = result.unwrap_or_else(|| Err(crate::errors::not_restarted()));
+                return FollowerOutcome::Done { target, result: self.finish(target, result) };
+            }
             match result {
                 None => self.instance.borrow_mut().suspect_follower(target.follower),
                 Some(Err(error)) if error.is_bucket_not_owned() => {
@@ -347,7 +354,7 @@ impl<'a> FollowerRouter<'a> {
     fn finish(&self, target: Target, result: SqlResult<CommandTag>) -> SqlResult<CommandTag> {
         let context = self.call.context;
         context.reads.followers_used.borrow_mut().insert(target.follower);
-        target.record_result(context, &result);
+        target.record_result(self.statement, &result);
         result
     }
 
@@ -382,8 +389,10 @@ impl<'a> FollowerRouter<'a> {
         if let RequestKind::Statement { statement, .. } = &mut request {
             statement.follower = Some(snapshot);
         }
+        let inbox = Inbox::new(instance, statement, &mut request, rows);
         let pending = call_follower(instance, follower, group, request);
-        let response = unless_interrupted(call.interrupt, pending).await;
+        let pending = std::pin::pin!(unless_interrupted(call.interrupt, pending));
+        let response = inbox.receive_until(pending, call.interrupt, rows).await?;
         call.interrupt.check()?;
         match response.flatten() {
             None => Ok(None),

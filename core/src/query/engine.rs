@@ -153,6 +153,20 @@ impl Engine for InstanceEngine {
         Ok(Role { id: role.id, superuser: role.is_superuser() })
     }
 
+    fn check_tables_not_in_use(
+        &self,
+        context: &SessionContext,
+        prepared: &Prepared,
+        used: &[TableId],
+    ) -> SqlResult<()> {
+        if used.is_empty() {
+            return Ok(());
+        }
+        let state = self.instance.borrow();
+        let ring = state.ring_for(context)?;
+        ddl::tables_in_use::check(prepared, used.iter().filter_map(|id| ring.catalog.by_id(*id)))
+    }
+
     fn is_follower(&self) -> bool {
         !self.instance.borrow().leads_own_group()
     }

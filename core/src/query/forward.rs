@@ -2,6 +2,7 @@
 //! results back.
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::sync::Arc;
 
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
@@ -16,10 +17,11 @@ use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
+use super::forwarded_rows::Outbox;
 use super::forwarded_settings::{ForwardedState, SESSION_USER};
 use super::local;
 use super::planning::needs_host;
-use super::receipt_source::{ReceiptSource, SharedResultWriter};
+use super::receipt_source::ReceiptSource;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
 use crate::errors::outcome_unknown;
@@ -104,6 +106,7 @@ pub fn build_request(
         random_seed: effects.random.seed(),
         sequence_values: effects.sequence_values.borrow().clone(),
         follower: None,
+        inbox: None,
         result_types: Some(hash_result_types(call.prepared)),
     };
     Ok(RequestKind::Statement { group, statement })
@@ -244,14 +247,21 @@ async fn run_request(
         side_effects,
         receipt: id.map(|id| ReceiptSource { id, rows: &rows, sequences, side_effects }),
     };
-    let sink = &mut SharedResultWriter(&rows);
     let overrides = context.settings.borrow().overrides();
-    let executed = match forwarded.follower {
-        None => local::run(instance, statement, interrupt, sink).await,
-        Some(snapshot) => {
-            let running = follower::query::run(instance, statement, snapshot, interrupt, sink);
-            Box::pin(running).await.map(|result| (result, None))
-        }
+    let executed = {
+        let outbox = Outbox::new(instance, forwarded.inbox, &rows);
+        let sink = &mut outbox.sink();
+        let running = pin!(async {
+            match forwarded.follower {
+                None => local::run(instance, statement, interrupt, sink).await,
+                Some(snapshot) => {
+                    let running =
+                        follower::query::run(instance, statement, snapshot, interrupt, sink);
+                    Box::pin(running).await.map(|result| (result, None))
+                }
+            }
+        });
+        outbox.deliver_during(running).await.flatten()
     };
     let Some((result, wait)) = executed else { return Ok(None) };
     // A write that outlasted its term could not be logged, but its sender can retry it.

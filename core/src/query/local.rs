@@ -39,7 +39,7 @@ use super::attempt::{AttemptOutcome, StatementAttempt, StatementResult};
 use super::finish_attempt::{buffer_large_writes, commit_large};
 use super::local_slice;
 use super::statement::Statement;
-use super::streaming::ResultStream;
+use super::streaming;
 use crate::cold::spill;
 use crate::membership::readiness::wait_for_known_catalog;
 use crate::rebalance::admission;
@@ -341,10 +341,10 @@ pub async fn run_attempt(
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> AttemptOutcome {
-    let (mut attempt, mut stream) = (RefCell::new(attempt), ResultStream::default());
+    let mut attempt = RefCell::new(attempt);
     let end = loop {
         if let Err(error) = interrupt.check() {
-            break stream.interrupt(instance, attempt.get_mut(), error);
+            break AttemptOutcome::Finished((Err(error), None));
         }
         match local_slice::run(instance, &attempt, interrupt, sink).await {
             Poll::Ready(AttemptOutcome::Large(outcome)) => {
@@ -361,7 +361,7 @@ pub async fn run_attempt(
             basalt_runtime::sometimes!("statement: waits for spill I/O");
             wait::suspend_once().await;
         }
-        if let Some(end) = stream.deliver(instance, attempt.get_mut(), interrupt, sink).await {
+        if let Some(end) = streaming::deliver(instance, attempt.get_mut(), interrupt, sink).await {
             break end;
         }
         let turn = {
@@ -385,10 +385,10 @@ pub async fn run_attempt(
     // that its error depends on may name another entry.
     let term = instance.borrow().shard.as_ref().and_then(|shard| shard.leader_term());
     let is_deposed = attempt.get_mut().term.is_some_and(|began| Some(began) != term);
-    stream.forbid_retry(match end {
+    match end {
         AttemptOutcome::Finished((Err(_), Some(_))) if is_deposed => AttemptOutcome::LeadershipLost,
         end => end,
-    })
+    }
 }
 
 /// Buffers or commits the writes of an attempt that need more than one turn.

@@ -17,7 +17,7 @@
 //! [followers](crate::follower).
 //!
 //! A statement that must wait does so on a [`fiber`], and continues where it stopped. It runs again
-//! only after a conflict, once its [`side_effects`] have been rolled back. A large local query
+//! only after a conflict, once its [`side_effects`] have been rolled back. A large query
 //! starts [`streaming`] its rows before it ends.
 
 pub mod attempt;
@@ -33,6 +33,7 @@ pub mod eval_context;
 pub mod fiber;
 pub mod finish_attempt;
 pub mod forward;
+pub mod forwarded_rows;
 mod forwarded_settings;
 pub mod local;
 pub mod local_slice;

@@ -1,13 +1,10 @@
 //! The response to a forwarded autocommit write, in the form in which it is logged with the rows.
 
 use std::cell::RefCell;
-use std::task::Poll;
 
-use basalt_base::SqlResult;
-use basalt_exec::{CommandTag, RowSink};
+use basalt_exec::CommandTag;
 use basalt_session::SessionSequences;
 use basalt_shard::txn::receipts::{Receipt, WriteId};
-use basalt_types::Datum;
 
 use super::side_effects::SideEffects;
 use crate::errors::outcome_unknown;
@@ -52,22 +49,5 @@ impl ReceiptSource<'_> {
                 )),
             };
         Receipt { id: self.id, response: response.encode() }
-    }
-}
-
-/// A [`RowSink`] whose rows a [`ReceiptSource`] can read while the statement runs.
-pub struct SharedResultWriter<'a>(pub &'a RefCell<ResultWriter>);
-
-impl RowSink for SharedResultWriter<'_> {
-    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
-        self.0.borrow_mut().row(values)
-    }
-
-    fn restart(&mut self) {
-        self.0.borrow_mut().restart();
-    }
-
-    fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
-        self.0.borrow_mut().poll_ready()
     }
 }

@@ -29,7 +29,7 @@ use basalt_types::sequence::SequenceValue;
 use super::random_stream::RandomStream;
 use crate::advisory::held_locks::LockScope;
 use crate::advisory::service::{release_unheld, undo_acquire};
-use crate::errors::not_retried;
+use crate::errors::{not_restarted, not_retried};
 use crate::monitor::activity::collect_activity;
 use crate::state::{InstanceHandle, State};
 use crate::txn::reached_tables::ReachedTables;
@@ -40,6 +40,8 @@ pub struct SideEffects {
     /// The effects of the current attempt. Most statements have none.
     attempt: RefCell<Option<Box<AttemptEffects>>>,
     is_irreversible: Cell<bool>,
+    /// Whether rows have been [released](super::streaming), so that no other attempt may follow.
+    pub has_released_rows: Cell<bool>,
     /// The values that were taken from each sequence before the statement was routed. Every attempt
     /// returns them from its first calls of `nextval`.
     pub sequence_values: RefCell<BTreeMap<TableId, Vec<i64>>>,
@@ -126,7 +128,7 @@ impl SideEffects {
 
     /// Returns whether another attempt may follow the current one.
     pub fn is_reversible(&self) -> bool {
-        !self.is_irreversible.get()
+        !self.is_irreversible.get() && !self.has_released_rows.get()
     }
 
     pub fn take_warnings(&self) -> Vec<SqlError> {
@@ -174,7 +176,7 @@ impl SideEffects {
     ) -> SqlResult<()> {
         self.restore_settings(context);
         if !self.is_reversible() {
-            return Err(not_retried());
+            return Err(if self.has_released_rows.get() { not_restarted() } else { not_retried() });
         }
         if let Some(attempt) = &mut *self.attempt.borrow_mut() {
             let unlocks = std::mem::take(&mut attempt.unlocks);

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::pin;
 use std::time::Duration;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
@@ -17,6 +18,7 @@ use super::dispatch::Outcome::{
 };
 use super::dispatch::{self, Attempts, Delay, Failure, Placement, Step, next_step};
 use super::distributed::coordinator;
+use super::forwarded_rows::Inbox;
 use super::route::Route;
 use super::shared_resources::WaitReason;
 use super::side_effects::SideEffects;
@@ -247,7 +249,7 @@ impl Dispatcher<'_> {
         self.next_attempt();
         self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
-        let request = forward::build_request(group, call, statement.side_effects)?;
+        let mut request = forward::build_request(group, call, statement.side_effects)?;
         // Even a statement that fails can leave row locks on the leader.
         call.context.transaction.iter().for_each(|transaction| transaction.record_request(group));
         let response = if commits {
@@ -258,9 +260,14 @@ impl Dispatcher<'_> {
             // deadline, in case the leader or the network is merely slow.
             let timeout = if has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
             let deadline = deadline.min(instance.borrow().now.mono + timeout);
+            let inbox = Inbox::new(instance, statement, &mut request, rows);
             let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
-            unless_interrupted(call.interrupt, pending).await
+            let pending = pin!(unless_interrupted(call.interrupt, pending));
+            inbox.receive_until(pending, call.interrupt, rows).await?
         };
+        if !matches!(response, Some(RpcOutcome::Response(ResponseKind::Rows { .. }))) {
+            rows.restart();
+        }
         let Some(response) = response else {
             // The request was already sent, so a write may have been executed despite the
             // interrupt.

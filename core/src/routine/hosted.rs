@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, UserId};
-use basalt_catalog::ddl::{DdlRequest, DropRequest};
 use basalt_cluster::draft::is_draft_version;
 use basalt_exec::hosted::{
     DeferredTrigger, HostedStatement, PendingWrites, StatementHost, TriggerCall,
@@ -175,38 +174,18 @@ impl SqlHost<'_> {
     }
 
     /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement
-    /// uses.
+    /// or an open cursor uses.
     pub(super) fn check_tables_not_in_use(&self, prepared: &Prepared) -> SqlResult<()> {
-        let Plan::Ddl(ddl, _) = &prepared.plan else { return Ok(()) };
-        let Some(request) = &ddl.request else { return Ok(()) };
-        let is_affected = |table: &&TableRef| {
-            let is_named = |schema: &str, name: &str| table.schema == schema && table.name == name;
-            match request {
-                DdlRequest::Truncate { tables: names, .. }
-                | DdlRequest::Drop(DropRequest { names, .. }) => {
-                    names.iter().any(|of| is_named(&of.schema, &of.name))
-                }
-                DdlRequest::AlterTable(alter) => is_named(&alter.schema, &alter.name),
-                DdlRequest::CreateIndex(index) => is_named(&index.schema, &index.table),
-                _ => false,
-            }
-        };
-        let state = self.instance.borrow();
+        if !matches!(prepared.plan, Plan::Ddl(..)) {
+            return Ok(());
+        }
+        let (state, cursors) = (self.instance.borrow(), self.context.routines.cursors.borrow());
         let ring = state.ring_for(&self.context)?;
-        let read = self
-            .frames
-            .statements
-            .iter()
-            .flat_map(|running| &running.access.relations.direct_reads);
-        let mut tables =
-            self.frames.tables_in_use.iter().chain(read.filter_map(|id| ring.catalog.by_id(*id)));
-        let Some(table) = tables.find(is_affected) else { return Ok(()) };
-        let command = if ddl.tag == "TRUNCATE TABLE" { "TRUNCATE" } else { ddl.tag };
-        let message = format!(
-            "cannot {command} \"{}\" because it is being used by active queries in this session",
-            table.name
-        );
-        Err(SqlError::new(SqlState::ObjectInUse, message))
+        let running = self.frames.statements.iter();
+        let read = running.flat_map(|running| &running.access.relations.direct_reads).copied();
+        let read = read.chain(cursors.active_queries().flat_map(|query| query.access.tables()));
+        let read = read.filter_map(|id| ring.catalog.by_id(id));
+        crate::ddl::tables_in_use::check(prepared, self.frames.tables_in_use.iter().chain(read))
     }
 
     /// Returns the error to report in place of `error` if the user code of `prepared` has

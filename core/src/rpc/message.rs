@@ -577,6 +577,7 @@ mod tests {
                     sequences: None,
                     sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
                     follower: Some(QuerySnapshot::NewTransaction),
+                    inbox: Some(StreamRef { instance: InstanceId(2), id: 9 }),
                     result_types: Some(7),
                 },
             },
@@ -680,9 +681,14 @@ mod tests {
         round_trip(Body::Response(Response { id: 6, kind }));
         let batch = StreamBatch { bytes: "rows".into(), ends_block: true, ends_stream: false };
         round_trip(Body::Response(Response { id: 6, kind: ResponseKind::Batch(batch) }));
-        for kind in
-            [StreamRequest::Fetch { id: 7, number: 2 }, StreamRequest::Close { ids: vec![7] }]
-        {
+        let kind = ResponseKind::Demand(basalt_exec::Flow::Paused);
+        round_trip(Body::Response(Response { id: 6, kind }));
+        let rows = Shipment { first: "rows".into(), rest: None };
+        for kind in [
+            StreamRequest::Deliver { id: 7, rows },
+            StreamRequest::Fetch { id: 7, number: 2 },
+            StreamRequest::Close { ids: vec![7] },
+        ] {
             round_trip(Body::Request(Request {
                 id: 6,
                 boot: None,

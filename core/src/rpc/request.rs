@@ -19,7 +19,7 @@ use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::cancel_request::{Signal, SignalOutcome};
-use super::stream_message::{Shipment, StreamBatch, StreamRequest};
+use super::stream_message::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::cold::message::ColdRequest;
 use crate::feed::message::{CopiedRows, FeedPage};
@@ -420,6 +420,8 @@ pub struct ForwardedStatement {
     pub sequence_values: std::collections::BTreeMap<basalt_base::TableId, Vec<i64>>,
     /// The snapshot to read if the recipient is a follower, or `None` if it must be the leader.
     pub follower: Option<QuerySnapshot>,
+    /// The inbox to which a large query may send rows before its response.
+    pub inbox: Option<StreamRef>,
     /// A hash of the result types of the sender's plan, or `None` if the sender has not planned the
     /// statement. Another release may infer other types, which the client would misread.
     pub result_types: Option<u32>,
@@ -453,6 +455,7 @@ impl Wire for ForwardedStatement {
         w.option(self.random_seed.as_ref(), |w, seed| w.raw(seed));
         self.sequence_values.write(w);
         self.follower.write(w);
+        self.inbox.write(w);
         w.option(self.result_types, Writer::u32);
     }
 
@@ -472,6 +475,7 @@ impl Wire for ForwardedStatement {
                 .option(|r| Ok(r.raw(32)?[..].try_into().expect("32 bytes were read")))?,
             sequence_values: Wire::read(r)?,
             follower: Wire::read(r)?,
+            inbox: Wire::read(r)?,
             result_types: r.option(Reader::u32)?,
         })
     }
@@ -569,6 +573,8 @@ pub enum ResponseKind {
     Fragment(Box<FragmentResponse>),
     /// The next part of a stream.
     Batch(StreamBatch),
+    /// The demand for further rows, in reply to a [`StreamRequest::Deliver`].
+    Demand(basalt_exec::Flow),
     /// The whole blocks that a [`ColdRequest::ReadFile`] has read.
     FileChunk(Bytes),
     /// Whether an advisory lock was acquired or released.
@@ -719,6 +725,10 @@ impl ResponseKind {
                 w.u8(139);
                 w.bytes(chunk);
             }
+            ResponseKind::Demand(flow) => {
+                w.u8(162);
+                flow.write(w);
+            }
             ResponseKind::Batch(batch) => {
                 w.u8(62);
                 batch.write(w);
@@ -789,6 +799,7 @@ impl ResponseKind {
             12 => ResponseKind::Transactions(Wire::read(r)?),
             13 => ResponseKind::Fragment(Wire::read(r)?),
             62 => ResponseKind::Batch(Wire::read(r)?),
+            162 => ResponseKind::Demand(Wire::read(r)?),
             139 => ResponseKind::FileChunk(r.bytes()?),
             14 => ResponseKind::Waits(Wire::read(r)?),
             15 => ResponseKind::Locked(r.bool()?),

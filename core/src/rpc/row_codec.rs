@@ -74,6 +74,17 @@ impl ResultWriter {
         fits.then(|| Bytes::copy_from_slice(self.block.as_slice()))
     }
 
+    /// Returns the size of the rows in bytes, or `None` if some are on disk.
+    pub fn releasable_bytes(&self) -> Option<usize> {
+        self.spool.is_in_memory().then(|| self.spool.bytes() + self.block.len())
+    }
+
+    /// Removes and returns the blocks of the rows so far, which must be in memory.
+    pub fn take_rows(&mut self) -> Spool {
+        self.spool.push_last(std::mem::replace(&mut self.block, Writer::new()).into_bytes());
+        self.spool.split_off()
+    }
+
     /// Returns the blocks of all rows.
     pub fn finish(mut self) -> Spool {
         self.spool.push_last(self.block.into_bytes());

@@ -40,6 +40,9 @@ pub enum StreamRequest {
     Fetch { id: u64, number: u64 },
     /// Discards these streams, if they still exist.
     Close { ids: Vec<u64> },
+    /// Passes rows of a running query to the recipient's inbox `id`,
+    /// and returns the demand for more. Without rows, waits until the demand is no longer paused.
+    Deliver { id: u64, rows: Shipment },
 }
 
 /// One block of a stream, or a piece of a large block.
@@ -66,6 +69,11 @@ impl Wire for StreamRequest {
                 w.u8(2);
                 ids.write(w);
             }
+            StreamRequest::Deliver { id, rows } => {
+                w.u8(3);
+                id.write(w);
+                rows.write(w);
+            }
         }
     }
 
@@ -73,6 +81,7 @@ impl Wire for StreamRequest {
         Ok(match r.u8()? {
             1 => StreamRequest::Fetch { id: Wire::read(r)?, number: Wire::read(r)? },
             2 => StreamRequest::Close { ids: Wire::read(r)? },
+            3 => StreamRequest::Deliver { id: Wire::read(r)?, rows: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }

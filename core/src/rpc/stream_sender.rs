@@ -7,7 +7,7 @@ use basalt_exec::{Spool, SpoolSpace};
 
 use super::message::ResponseKind;
 use super::stream_message::{Shipment, StreamRef, StreamRequest};
-use super::streams::Lifetime;
+use super::streams::{Lifetime, stream_lost};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
 
@@ -19,6 +19,11 @@ pub async fn handle_request(instance: &InstanceHandle, request: StreamRequest) -
         StreamRequest::Close { ids } => {
             ids.into_iter().for_each(|id| streams.close(id));
             return ResponseKind::Done;
+        }
+        StreamRequest::Deliver { id, rows } => {
+            let reply = streams.deliver(id, rows, &instance.borrow().spawner);
+            let lost = || ResponseKind::Failed(stream_lost());
+            return reply.await.map_or_else(lost, ResponseKind::Demand);
         }
     };
     let fetch = || streams.poll_fetch(id, number, instance.borrow().now.mono);

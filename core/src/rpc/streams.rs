@@ -1,15 +1,16 @@
-//! The streams that this instance holds until their receivers have pulled them.
+//! The streams that this instance holds until their receivers have pulled them, and the inboxes in
+//! which it awaits the rows of forwarded queries.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState, TransactionProgress};
-use basalt_exec::Spool;
-use basalt_runtime::Mono;
+use basalt_exec::{Flow, Spool};
+use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 use bytes::Bytes;
 
-use super::stream_message::StreamBatch;
+use super::stream_message::{Shipment, StreamBatch};
 
 /// The maximum size of a batch, in bytes. Only a block that ends with a large row exceeds it.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -37,28 +38,67 @@ pub struct Stream {
     pub last_used: Mono,
 }
 
+/// Rows that have arrived for an inbox, and the means to report the demand for more.
+#[derive(Debug)]
+pub struct Delivery {
+    pub rows: Shipment,
+    pub reply: Resolver<Flow>,
+}
+
 /// An instance's streams by ID. They are not part of its borrowed state, so that a destructor can
 /// close them.
 #[derive(Debug)]
 pub struct Streams {
     open: RefCell<BTreeMap<u64, Stream>>,
+    /// The inboxes that are ready for a delivery.
+    inboxes: RefCell<BTreeMap<u64, Resolver<Delivery>>>,
     last_id: Cell<u64>,
 }
 
 impl Streams {
     /// Creates an empty set. `seed` must be random, so that a restarted instance does not reuse IDs.
     pub fn new(seed: u64) -> Streams {
-        Streams { open: RefCell::default(), last_id: Cell::new(seed >> 1) }
+        Streams {
+            open: RefCell::default(),
+            inboxes: RefCell::default(),
+            last_id: Cell::new(seed >> 1),
+        }
     }
 
     pub fn count(&self) -> usize {
         self.open.borrow().len()
     }
 
+    /// Returns an unused ID for a stream or an inbox.
+    pub fn next_id(&self) -> u64 {
+        self.last_id.update(|id| id + 1);
+        self.last_id.get()
+    }
+
+    /// Returns the next delivery to the inbox `id`.
+    pub fn listen(&self, id: u64, spawner: &Spawner) -> Completion<Delivery> {
+        let (delivery, resolver) = spawner.completion();
+        self.inboxes.borrow_mut().insert(id, resolver);
+        delivery
+    }
+
+    pub fn stop_listening(&self, id: u64) {
+        self.inboxes.borrow_mut().remove(&id);
+    }
+
+    /// Passes `rows` to the inbox `id`, and returns its reply, which is `None` if it is not listening
+    /// or cannot read them.
+    pub fn deliver(&self, id: u64, rows: Shipment, spawner: &Spawner) -> Completion<Flow> {
+        let (flow, reply) = spawner.completion();
+        if let Some(inbox) = self.inboxes.borrow_mut().remove(&id) {
+            inbox.resolve(Delivery { rows, reply });
+        }
+        flow
+    }
+
     /// Makes the blocks of `spool` a stream, and returns its ID.
     pub fn open(&self, spool: Spool, lifetime: Lifetime, now: Mono) -> u64 {
-        let id = self.last_id.get() + 1;
-        self.last_id.set(id);
+        let id = self.next_id();
         let stream = Stream { spool, partial: Bytes::new(), number: 0, lifetime, last_used: now };
         self.open.borrow_mut().insert(id, stream);
         id

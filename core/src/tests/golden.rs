@@ -586,6 +586,17 @@ fn indexes_script() {
 }
 
 #[test]
+fn index_only_scans_script() {
+    let script = include_str!("scripts/index_only_scans.txt");
+    check_on_one_and_three_sets("index_only_scans.txt", script);
+}
+
+#[test]
+fn tables_in_use_script() {
+    check("tables_in_use.txt", include_str!("scripts/tables_in_use.txt"));
+}
+
+#[test]
 fn unneeded_subqueries_script() {
     check("subquery_short_circuit.txt", include_str!("scripts/subquery_short_circuit.txt"));
 }

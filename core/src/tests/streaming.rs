@@ -4,6 +4,7 @@
 use basalt_pgwire::client::{self, BindRequest};
 use bytes::BytesMut;
 
+use super::distributed::replica_sets;
 use super::spill::temporary_files;
 use super::*;
 
@@ -16,17 +17,19 @@ const COMPLETE: &str = "SELECT 20000";
 const NO_RESTART: &str = "could not restart a query that has already returned rows";
 
 /// Adds the table `t` and two clients to the first instance of `world`.
-fn with_table(mut world: World) -> World {
+fn with_table(mut world: World, distribution: &str) -> World {
     world.run(Duration::from_secs(2));
     for conn in [READER, OTHER] {
         world.connect(0, conn);
     }
     let fill = format!("insert into t select g, 0 from generate_series(1, {ROWS}) g");
-    let create = "create table t (id int primary key, v int); create table log (n int)";
+    let create = format!(
+        "create table t (id int primary key, v int) {distribution}; create table log (n int)"
+    );
     world.expect(
         0,
         OTHER,
-        &[(create, "CREATE TABLE"), (&fill, "INSERT 0"), ("analyze", "ANALYZE")],
+        &[(&create, "CREATE TABLE"), (&fill, "INSERT 0"), ("analyze", "ANALYZE")],
     );
     world
 }
@@ -34,13 +37,46 @@ fn with_table(mut world: World) -> World {
 fn one_instance() -> World {
     let mut world = World::new();
     world.add(1);
-    with_table(world)
+    with_table(world, "")
 }
 
-/// Calls `run` and asserts that the instance examines less than half of the table meanwhile.
+/// Returns a replica set whose leader is not the clients' instance.
+fn with_remote_leader() -> World {
+    let mut world = with_table(three_instances(), "");
+    if world.leaders(GroupId(1)) != [1] {
+        world.transfer_leadership(GroupId(1), 1);
+    }
+    world
+}
+
+fn two_replica_sets() -> World {
+    with_table(replica_sets(2), "distributed by (id)")
+}
+
+/// Returns a cluster for each place in which the reader's queries can run.
+fn on_each_route() -> impl Iterator<Item = World> {
+    let on_follower = |at| {
+        let mut world = with_remote_leader();
+        // A client of the leader reads on another instance.
+        if at == 0 {
+            world.transfer_leadership(GroupId(1), 0);
+        }
+        world.expect(0, READER, &[("set read_preference = replica", "SET")]);
+        world
+    };
+    let on_leaders = [one_instance, with_remote_leader, two_replica_sets];
+    on_leaders.into_iter().map(|create| create()).chain([0, 1].into_iter().map(on_follower))
+}
+
+/// Returns the sum of `count` over all instances.
+fn total(world: &World, count: impl Fn(&State) -> u64) -> u64 {
+    (0..world.nodes.len()).map(|at| world.state(at, &count)).sum()
+}
+
+/// Calls `run` and asserts that the cluster examines less than half of the table meanwhile.
 #[track_caller]
 fn assert_reads_part(world: &mut World, run: impl FnOnce(&mut World)) {
-    let count = |world: &World| world.state(0, |s| s.shard.as_ref().unwrap().load.examined());
+    let count = |world: &World| total(world, |s| s.shard.as_ref().unwrap().load.examined());
     let before = count(world);
     run(world);
     let examined = count(world) - before;
@@ -66,17 +102,19 @@ fn resume(world: &mut World, text: &str) {
 fn assert_nothing_held(world: &mut World) {
     world.run(Duration::from_secs(1));
     let memory = |s: &State| s.query.resources.results.used() + s.query.resources.memory.used();
-    assert_eq!((world.state(0, memory), temporary_files(world)), (0, 0));
+    assert_eq!((total(world, |s| memory(s) as u64), temporary_files(world)), (0, 0));
+    assert_eq!(total(world, |s| (s.rpc.streams.count() + s.rpc.inflight.len()) as u64), 0);
 }
 
 #[test]
 fn query_waits_for_its_client_and_keeps_its_snapshot() {
-    let mut world = one_instance();
-    stall(&mut world);
-    world.expect(0, OTHER, &[("update t set v = 1 where id % 10 = 0", "UPDATE 2000")]);
-    assert_eq!(temporary_files(&mut world), 0);
-    resume(&mut world, COMPLETE);
-    assert!(!world.received(0, READER, "v1"));
+    for mut world in on_each_route() {
+        stall(&mut world);
+        world.expect(0, OTHER, &[("update t set v = 1 where id % 10 = 0", "UPDATE 2000")]);
+        assert_eq!(temporary_files(&mut world), 0);
+        resume(&mut world, COMPLETE);
+        assert!(!world.received(0, READER, "v1"));
+    }
 }
 
 #[test]
@@ -92,25 +130,29 @@ fn waiting_query_runs_to_its_end_if_it_retains_too_many_versions() {
 
 #[test]
 fn waiting_query_ends_with_its_client_or_a_cancel_request() {
-    let mut world = one_instance();
-    stall(&mut world);
-    let cancel = "select pg_cancel_backend(pid) from pg_stat_activity
+    for mut world in on_each_route() {
+        stall(&mut world);
+        let cancel = "select pg_cancel_backend(pid) from pg_stat_activity
                   where query like '%repeat%' and pid <> pg_backend_pid()";
-    world.expect(0, OTHER, &[(cancel, "SELECT 1")]);
-    resume(&mut world, "C57014");
-    stall(&mut world);
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: READER })));
-    assert_nothing_held(&mut world);
+        world.expect(0, OTHER, &[(cancel, "SELECT 1")]);
+        resume(&mut world, "C57014");
+        stall(&mut world);
+        world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: READER })));
+        assert_nothing_held(&mut world);
+    }
 }
 
 #[test]
 fn query_that_has_sent_rows_fails_instead_of_restarting() {
-    let mut world = with_table(three_instances());
+    let mut world = with_table(three_instances(), "");
     if world.leaders(GroupId(1)) != [0] {
         world.transfer_leadership(GroupId(1), 0);
     }
     stall(&mut world);
     world.transfer_leadership(GroupId(1), 1);
+    resume(&mut world, NO_RESTART);
+    stall(&mut world);
+    world.transfer_leadership(GroupId(1), 2);
     resume(&mut world, NO_RESTART);
 
     let mut world = one_instance();
@@ -120,19 +162,60 @@ fn query_that_has_sent_rows_fails_instead_of_restarting() {
 }
 
 #[test]
-fn cursor_computes_rows_as_they_are_fetched() {
-    let mut world = one_instance();
-    let declare = format!("begin; declare c scroll cursor for {WIDE}");
-    for (end, tag) in [("close c; commit", "COMMIT"), ("commit", "COMMIT"), ("abort", "ROLLBACK")] {
-        let statements = [
-            (declare.as_str(), "DECLARE CURSOR"),
-            ("fetch 10 from c", "FETCH 10"),
-            ("move 3000 in c", "MOVE 3000"),
-            ("move backward all in c", "MOVE 3009"),
-            (end, tag),
-        ];
-        assert_reads_part(&mut world, |world| world.expect(0, READER, &statements));
+fn forwarded_query_stays_suspended_for_longer_than_a_request_timeout() {
+    let mut world = with_remote_leader();
+    stall(&mut world);
+    world.run(Duration::from_secs(40));
+    assert_eq!(world.state(1, |s| s.rpc.inflight.len()), 1);
+    resume(&mut world, COMPLETE);
+}
+
+#[test]
+fn distributed_query_releases_its_snapshot_if_its_client_stalls() {
+    let mut world = two_replica_sets();
+    stall(&mut world);
+    world.run(Duration::from_secs(12));
+    assert_eq!(total(&world, |s| s.transactions.has_pinned_buckets().into()), 0);
+    resume(&mut world, COMPLETE);
+}
+
+#[test]
+fn gathered_rows_are_released_once_their_reads_are_validated() {
+    let mut world = two_replica_sets();
+    let join = "select 'v' || a.v, repeat('x', 1000) from t a join t b using (id)";
+    for begin in
+        ["", "begin isolation level serializable;", "begin isolation level read committed;"]
+    {
+        world.expect(0, OTHER, &[("update t set v = 0", "UPDATE 20000")]);
+        world.nodes[0].unread.insert(READER, 0);
+        assert!(world.returns(0, READER, &format!("{begin} {join}"), "v0"));
+        assert!(total(&world, |s| s.rpc.streams.count() as u64) > 0);
+        world.expect(0, OTHER, &[("update t set v = 1 where id % 10 = 0", "UPDATE 2000")]);
+        world.resume_reading(0, READER);
+        world.run(Duration::from_secs(1));
+        assert!(world.received(0, READER, COMPLETE) && !world.received(0, READER, "v1"));
+        world.expect(0, READER, &[("commit", "COMMIT")]);
         assert_nothing_held(&mut world);
+    }
+}
+
+#[test]
+fn cursor_computes_rows_as_they_are_fetched() {
+    for mut world in on_each_route() {
+        let declare = format!("begin; declare c scroll cursor for {WIDE}");
+        for (end, tag) in
+            [("close c; commit", "COMMIT"), ("commit", "COMMIT"), ("abort", "ROLLBACK")]
+        {
+            let statements = [
+                (declare.as_str(), "DECLARE CURSOR"),
+                ("fetch 10 from c", "FETCH 10"),
+                ("move 3000 in c", "MOVE 3000"),
+                ("move backward all in c", "MOVE 3009"),
+                (end, tag),
+            ];
+            assert_reads_part(&mut world, |world| world.expect(0, READER, &statements));
+            assert_nothing_held(&mut world);
+        }
     }
 }
 
@@ -168,15 +251,16 @@ fn error_in_a_late_row_fails_the_fetch_that_needs_it() {
 
 #[test]
 fn serializable_transaction_depends_on_the_rows_of_a_cursor_that_it_closed_early() {
-    let mut world = one_instance();
-    for end in ["close c", "rollback to s"] {
-        let read = format!(
-            "begin isolation level serializable; savepoint s;
+    for mut world in [one_instance(), with_remote_leader(), two_replica_sets()] {
+        for end in ["close c", "rollback to s"] {
+            let read = format!(
+                "begin isolation level serializable; savepoint s;
              declare c cursor for {WIDE}; fetch 1 from c; {end}; insert into log values (1)"
-        );
-        world.expect(0, READER, &[(&read, "INSERT 0 1")]);
-        world.expect(0, OTHER, &[("update t set v = v + 1", "UPDATE 20000")]);
-        world.expect(0, READER, &[("commit", "C40001")]);
+            );
+            world.expect(0, READER, &[(&read, "INSERT 0 1")]);
+            world.expect(0, OTHER, &[("update t set v = v + 1", "UPDATE 20000")]);
+            world.expect(0, READER, &[("commit", "C40001")]);
+        }
     }
 }
 
@@ -198,6 +282,8 @@ fn portal_in_a_transaction_block_computes_rows_as_they_are_fetched() {
         fetch(world, open, 100);
         fetch(world, BytesMut::new(), 2900);
     });
+    let truncate = [("savepoint s; truncate t", "C55006"), ("rollback to s", "ROLLBACK")];
+    world.expect(0, READER, &truncate);
     fetch(&mut world, BytesMut::new(), 0);
     assert!(world.received(0, READER, "SELECT 17000"));
     world.expect(0, READER, &[("commit", "COMMIT")]);

@@ -110,6 +110,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         sequences: None,
         sequence_values: Default::default(),
         follower: None,
+        inbox: None,
         result_types: Some(7),
     };
     let statement = RequestKind::Statement { group, statement };

@@ -29,9 +29,11 @@ use basalt_shard::transactions::{read_conflict, with_conflict_of};
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::reader::DistributedReader;
 use super::row_cache::RemoteRowCache;
+use super::streaming::{ResultStream, is_paged};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::fiber::FiberHost;
 use crate::query::statement::Statement;
+use crate::query::streaming::closed_outcome;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
@@ -88,6 +90,7 @@ pub async fn run(
         if result
             .as_ref()
             .is_err_and(|error| error.is_bucket_not_owned() || error.is_table_changed())
+            && !statement.side_effects.has_released_rows.get()
         {
             // Discard its writes, which some replica sets may have buffered already, because it is
             // retried after the migration or schema change.
@@ -112,7 +115,9 @@ pub async fn run(
         let (is_query, is_optimistic) =
             (is_read_only(statement.prepared), retry.retries() < OPTIMISTIC_ATTEMPTS);
         // A single query is the same at every isolation level.
-        let result = if is_query && !is_optimistic {
+        let result = if is_query
+            && (!is_optimistic || retry.retries() == 0 && is_paged(statement, rows))
+        {
             let tables = statement.prepared.access.tables().collect();
             run_on_global_snapshot(instance, statement, &transaction, interrupt, tables, rows).await
         } else if !is_query && statement.context.settings.borrow().is_read_committed() {
@@ -215,8 +220,9 @@ async fn run_in_transaction(
     });
     let mut retry = if may_take_snapshot { retry } else { retry.at_most(OPTIMISTIC_ATTEMPTS) };
     // Once a page has been sent, a conflict with it would fail the whole `COPY`.
-    let is_report =
-        statement.context.settings.borrow().read_only() || statement.prepared.access.is_page;
+    let is_report = statement.context.settings.borrow().read_only()
+        || statement.prepared.access.is_page
+        || is_paged(statement, rows);
     let shared_kind = shared_snapshot::kind_for(statement.context).filter(|_| may_start_over);
     loop {
         let result = if let Some(kind) = shared_kind {
@@ -266,7 +272,8 @@ async fn run_read_committed(
         (transaction.reads_retained_snapshot(), transaction.needs_global_snapshot());
     // A writer may need one attempt just to wait for its locks.
     let optimistic_attempts = OPTIMISTIC_ATTEMPTS + u32::from(!is_read_only(statement.prepared));
-    let optimistic_attempts = if needs_global { 0 } else { optimistic_attempts };
+    let optimistic_attempts =
+        if needs_global || is_paged(statement, rows) { 0 } else { optimistic_attempts };
     let (mut attempts, mut failures) = (0_u32, RetryPolicy::new(RetryScope::ReadCommitted));
     loop {
         // Alternate, because only an optimistic attempt waits for the prepared transactions that it
@@ -286,7 +293,10 @@ async fn run_read_committed(
         if needs_global && is_read_only(statement.prepared) && result.is_ok() {
             return result;
         }
-        if coordinator::depends_on_reads(&result) {
+        let is_validated = statement.side_effects.has_released_rows.get()
+            && transaction.has_consistent_reads()
+            && !transaction.has_global_snapshot();
+        if coordinator::depends_on_reads(&result) && !is_validated {
             let valid = coordinator::validate_participants(instance, transaction, interrupt).await;
             result = valid.and(result);
         }
@@ -372,7 +382,8 @@ async fn run_until_valid(
     loop {
         match run_once(instance, statement, transaction, interrupt, rows).await {
             // After an irreversible effect, the next attempt fails with an error that explains it.
-            Err(error) if retry.allows(&error, true) => {}
+            Err(error) if retry.allows(&error, !statement.side_effects.has_released_rows.get()) => {
+            }
             done => return done,
         }
         basalt_runtime::sometimes!("statement: distributed restart after stale reads");
@@ -417,6 +428,8 @@ async fn attempt(
     let distributed = instance.borrow().distribute(statement.prepared, statement.context);
     // A fragment would check the foreign keys of its rows at once.
     let distributed = distributed.filter(|_| !statement.defers_keys_to_copy());
+    let is_fetched_in_pages = transaction.has_global_snapshot() && is_paged(statement, rows);
+    let distributed = distributed.filter(|_| !is_fetched_in_pages);
     if let Some(tier) = distributed.as_ref().and_then(|_| statement.prepared.fragment_tier()) {
         cache.run_fragments_in(tier);
     }
@@ -430,7 +443,9 @@ async fn attempt(
         (distributed.as_ref().unwrap_or(statement.prepared), instance.borrow().statement_memory());
     let mut execution =
         Execution::new(prepared, statement.params, memory)?.constraint_modes(constraint_modes);
-    let result = Box::pin(execute(&executor, statement, &mut execution, &cache, rows)).await;
+    let stream = ResultStream::new(&executor, statement, prepared, &cache);
+    let result =
+        Box::pin(execute(&executor, statement, &mut execution, &cache, stream, rows)).await;
     let deferred_checks = execution.take_deferred_checks();
     drop(execution);
     if cache.is_invalidated_by_migration(&instance.borrow().bucket_map) {
@@ -472,6 +487,7 @@ async fn execute(
     statement: Statement<'_>,
     execution: &mut Execution<'_>,
     cache: &RemoteRowCache,
+    mut stream: ResultStream<'_>,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
     let RemoteExecutor { instance, transaction, interrupt, .. } = *executor;
@@ -493,6 +509,9 @@ async fn execute(
         }
         if execution.waits_for_disk() {
             wait::suspend_once().await;
+        }
+        if stream.deliver(rows).await?.is_break() {
+            return Ok(closed_outcome());
         }
         next_turn(instance).await;
     }

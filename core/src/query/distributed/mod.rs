@@ -6,7 +6,7 @@
 //!
 //! The coordinator reads stored rows itself if it knows their keys or buckets. Its [`reader`] then
 //! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica sets
-//! and round trips that a statement needs.
+//! and round trips that a statement needs. A large query starts [`streaming`] its rows before it ends.
 
 pub mod apply_writes;
 pub mod coordinator;
@@ -18,3 +18,4 @@ pub mod reader;
 pub mod row_cache;
 mod selected_rows;
 pub mod stages;
+pub mod streaming;
