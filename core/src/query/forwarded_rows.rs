@@ -20,7 +20,7 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_exec::{Flow, RowSink, Spool};
 use basalt_session::Interrupt;
 use basalt_types::{Datum, SqlType};
@@ -28,6 +28,7 @@ use basalt_types::{Datum, SqlType};
 use super::statement::Statement;
 use super::streaming;
 use crate::rpc::client;
+use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::row_codec::ResultWriter;
@@ -78,7 +79,7 @@ impl<'a> Inbox<'a> {
     /// must restart the sink unless the response has the remaining rows.
     ///
     /// # Errors
-    /// The error of `interrupt` or `sink`.
+    /// `40001` if some rows are lost, or the error of `interrupt` or `sink`.
     pub async fn receive_until<T>(
         &self,
         mut response: Pin<&mut impl Future<Output = T>>,
@@ -101,8 +102,6 @@ impl<'a> Inbox<'a> {
             let Some(Delivery { rows, reply }) = next.await else { continue };
             match boxed(|| self.accept(rows, interrupt, sink)).await {
                 Ok(flow) => reply.resolve(flow),
-                // Without a reply, the sender ends the query as not executed.
-                Err(error) if error.state == SqlState::SerializationFailure => {}
                 Err(error) => return error,
             }
         }
@@ -223,7 +222,7 @@ impl<'a> Outbox<'a> {
         let (rows, deadline) = {
             let state = self.instance.borrow();
             let ship = |spool| state.ship(spool, BUFFERED_BYTES_MAX, Lifetime::WhileFetched);
-            (self.released.take().map(ship).unwrap_or_default(), state.leader_wait_deadline())
+            (self.released.take().map(ship).unwrap_or_default(), state.now.mono + KEEPALIVE_TIMEOUT)
         };
         let request = RequestKind::Stream(StreamRequest::Deliver { id, rows });
         match client::call_instance(self.instance, to, GroupId::RING, request, deadline).await {

@@ -263,7 +263,13 @@ impl Dispatcher<'_> {
             let inbox = Inbox::new(instance, statement, &mut request, rows);
             let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
             let pending = pin!(unless_interrupted(call.interrupt, pending));
-            inbox.receive_until(pending, call.interrupt, rows).await?
+            match inbox.receive_until(pending, call.interrupt, rows).await {
+                Err(error) if error.state == SqlState::SerializationFailure => {
+                    rows.restart();
+                    return Ok(Continue(RowsLost(group)));
+                }
+                response => response?,
+            }
         };
         if !matches!(response, Some(RpcOutcome::Response(ResponseKind::Rows { .. }))) {
             rows.restart();

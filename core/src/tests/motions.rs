@@ -207,13 +207,17 @@ fn three_replica_sets_return_what_one_does() {
 const REPARTITIONED: &str = "select 'n', count(*), sum(length(note)) from account a full join orders o on a.id = o.account + 1";
 
 #[test]
-fn statement_survives_a_lost_batch() {
+fn statement_survives_a_lost_batch_until_it_has_sent_rows() {
     let mut world = replica_sets(3);
     world.expect(0, A, &[(ORDERS, "INSERT 0 3000")]);
     shrink_spools(&world);
     world.nodes[1].drops_outgoing = drop_one_batch;
-    for (sql, expected) in [(REPARTITIONED, "n3001300000"), ("select * from orders", "SELECT 3000")]
-    {
+    for (sql, expected) in [
+        (REPARTITIONED, "n3001300000"),
+        ("select account, n from orders", "SELECT 3000"),
+        // The client has already received some of these rows.
+        ("select * from orders", "C40001"),
+    ] {
         BATCHES_TO_PASS.set(2);
         world.query(0, A, sql);
         world.run(Duration::from_secs(15));

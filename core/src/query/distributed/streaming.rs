@@ -17,6 +17,7 @@ use std::time::Duration;
 use basalt_base::SqlResult;
 use basalt_exec::{Flow, RowSink};
 use basalt_plan::{Physical, Plan, Prepared};
+use basalt_runtime::Mono;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::RemoteRowCache;
@@ -77,6 +78,8 @@ pub struct ResultStream<'a> {
     /// Whether validating the reads could make the rows final, and has not been tried.
     may_validate: bool,
     is_validated: bool,
+    /// The time of the latest release, which precedes every pause.
+    released_at: Mono,
 }
 
 impl<'a> ResultStream<'a> {
@@ -89,7 +92,8 @@ impl<'a> ResultStream<'a> {
     ) -> ResultStream<'a> {
         let may_validate =
             matches!(&distributed.plan, Plan::Query(plan) if reads_before_output(plan));
-        ResultStream { executor, statement, cache, may_validate, is_validated: false }
+        let (is_validated, released_at) = (false, executor.instance.borrow().now.mono);
+        ResultStream { executor, statement, cache, may_validate, is_validated, released_at }
     }
 
     /// Releases the rows in `sink` if they are final, and waits while no more are wanted. Breaks if the
@@ -99,7 +103,6 @@ impl<'a> ResultStream<'a> {
     /// `40001` if the transaction cannot continue, or the error of the interrupt.
     pub async fn deliver(&mut self, sink: &mut dyn RowSink) -> SqlResult<ControlFlow<()>> {
         let RemoteExecutor { instance, interrupt, .. } = *self.executor;
-        let deadline = instance.borrow().now.mono + SUSPENSION_MAX;
         loop {
             if sink.flow() == Some(Flow::Open)
                 && self.has_final_rows().await?
@@ -109,10 +112,11 @@ impl<'a> ResultStream<'a> {
                     "statement: distributed rows are released before its end"
                 );
                 release(self.statement, sink);
+                self.released_at = instance.borrow().now.mono;
             }
             let may_suspend = {
                 let state = instance.borrow();
-                state.now.mono < deadline && !state.needs_query_memory()
+                state.now.mono < self.released_at + SUSPENSION_MAX && !state.needs_query_memory()
             };
             match sink.flow() {
                 Some(Flow::Closed) => return Ok(ControlFlow::Break(())),
