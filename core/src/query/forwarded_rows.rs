@@ -34,7 +34,7 @@ use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::row_codec::ResultWriter;
 use crate::rpc::stream_message::{Shipment, StreamRef, StreamRequest};
 use crate::rpc::stream_reader::read_result;
-use crate::rpc::streams::{Delivery, Lifetime, Streams};
+use crate::rpc::streams::{BATCH_BYTES_MAX, Delivery, Lifetime, Streams};
 use crate::state::InstanceHandle;
 use crate::wait::boxed;
 
@@ -168,6 +168,8 @@ pub struct Outbox<'a> {
     released: Cell<Option<Spool>>,
     /// The size in bytes beyond which the rows in `writer` are due.
     buffered_bytes_max: Cell<usize>,
+    /// Whether the last released rows take so much memory that the query pauses until they are read.
+    is_large_release: Cell<bool>,
 }
 
 impl<'a> Outbox<'a> {
@@ -181,7 +183,8 @@ impl<'a> Outbox<'a> {
             inbox.is_some() && basalt_runtime::buggify!("statement: few rows are delivered early");
         let buffered_bytes_max = Cell::new(if is_eager { 0 } else { BUFFERED_BYTES_MAX });
         let (exchange, released) = (Cell::new(Exchange::Answered(Flow::Open)), Cell::default());
-        Outbox { instance, inbox, writer, exchange, released, buffered_bytes_max }
+        let is_large_release = Cell::new(false);
+        Outbox { instance, inbox, writer, exchange, released, buffered_bytes_max, is_large_release }
     }
 
     pub fn sink(&self) -> impl RowSink {
@@ -258,6 +261,7 @@ impl RowSink for OutboxSink<'_> {
         let Outbox { inbox, writer, exchange, buffered_bytes_max, .. } = self.0;
         let exceeds = |limit| writer.borrow().releasable_bytes().is_some_and(|bytes| bytes > limit);
         match inbox.map(|_| exchange.get())? {
+            Exchange::Sending if self.0.is_large_release.get() => Some(Flow::Paused),
             Exchange::Sending => exceeds(BUFFERED_BYTES_MAX).then_some(Flow::Paused),
             Exchange::Answered(Flow::Open) => {
                 exceeds(buffered_bytes_max.get()).then_some(Flow::Open)
@@ -273,7 +277,9 @@ impl RowSink for OutboxSink<'_> {
     fn release(&mut self) {
         let Outbox { writer, exchange, released, buffered_bytes_max, .. } = self.0;
         assert_eq!(exchange.replace(Exchange::Sending), Exchange::Answered(Flow::Open));
-        released.set(Some(writer.borrow_mut().take_rows()));
+        let writer = &mut *writer.borrow_mut();
+        self.0.is_large_release.set(writer.releasable_bytes() > Some(BATCH_BYTES_MAX));
+        released.set(Some(writer.take_rows()));
         buffered_bytes_max.set(0);
     }
 }
