@@ -690,7 +690,7 @@ fn a_long_statement_over_replica_sets_takes_many_turns() {
         cost(&mut world);
         world.query(at, A, sql);
         let mut longest = Duration::ZERO;
-        while world.response(at, A).is_none() {
+        while !world.is_ready(at, A) {
             world.run(Duration::from_micros(100));
             longest = longest.max(cost(&mut world));
         }
