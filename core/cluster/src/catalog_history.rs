@@ -71,8 +71,8 @@ impl CatalogChange {
         self.apply_by_statement(catalog, |_, _| {});
     }
 
-    /// Like [`CatalogChange::apply_to`], and calls `visit` before each statement with the catalog at
-    /// that point and the statement's schema operations.
+    /// Like [`CatalogChange::apply_to`], and calls `visit` before each statement with the catalog
+    /// at that point and the statement's schema operations.
     pub fn apply_by_statement(
         &self,
         catalog: &mut Arc<Catalog>,

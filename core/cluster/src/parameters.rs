@@ -46,7 +46,8 @@ pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
 pub const LEADER_DOMAIN: &str = "leader_domain";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
-/// The megabytes per second at which an instance receives a snapshot or sends buckets. 0 is no limit.
+/// The megabytes per second at which an instance receives a snapshot or sends buckets. 0 is no
+/// limit.
 pub const COPY_RATE_LIMIT: &str = "copy_rate_limit";
 /// The placement of new tables that declare none: `sharded`, or in their database's `home`.
 pub const DEFAULT_PLACEMENT: &str = "default_placement";

@@ -66,8 +66,8 @@ impl Slot {
     }
 }
 
-/// A restore, or the initial copy or a large transaction of a live copy, during which the tables are
-/// incomplete.
+/// A restore, or the initial copy or a large transaction of a live copy, during which the tables
+/// are incomplete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
     /// The ID of the backup, or a description of the other cluster.

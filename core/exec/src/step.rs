@@ -170,8 +170,8 @@ impl<'p> WriteExec<'p> {
     }
 }
 
-/// Returns whether the `old` row at `location` is current. It is locked, so only the statement's own user code
-/// can have changed it, after the statement numbered `read_after`.
+/// Returns whether the `old` row at `location` is current. It is locked, so only the statement's
+/// own user code can have changed it, after the statement numbered `read_after`.
 pub(crate) fn is_unchanged(
     rules: RowRules<'_>,
     (location, old): (&RowLocation, &[Datum]),

@@ -258,8 +258,8 @@ impl<'a> TokenRewriter<'a> {
         self.replace(at, Vec::new());
     }
 
-    /// Parenthesizes the offset of a window frame that ends before `end`, if it starts with a string.
-    /// sqlparser would take that string for the whole offset.
+    /// Parenthesizes the offset of a window frame that ends before `end`, if it starts with a
+    /// string. sqlparser would take that string for the whole offset.
     fn frame_offset(&mut self, end: usize) {
         use Keyword::{AND, BETWEEN, GROUPS, RANGE, ROWS};
         let mut depth = 0;

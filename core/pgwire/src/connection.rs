@@ -154,8 +154,8 @@ impl Connection {
     }
 
     /// Takes the next message if it is one of those that usually follow a `Bind` and have a fixed
-    /// encoding: `Describe` or `Execute` of the whole unnamed portal, or `Sync`. This costs less than
-    /// [`Connection::next`], which returns them too.
+    /// encoding: `Describe` or `Execute` of the whole unnamed portal, or `Sync`. This costs less
+    /// than [`Connection::next`], which returns them too.
     #[inline]
     pub fn next_fixed_message(&mut self) -> Option<Message<'static>> {
         if !matches!(self.state, State::Open) || self.skipping_to_sync {

@@ -1,4 +1,5 @@
-//! Per-session sequence state for `currval` and `lastval`, and the values that a session has fetched ahead.
+//! Per-session sequence state for `currval` and `lastval`, and the values that a session has
+//! fetched ahead.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -46,8 +47,8 @@ wire_struct!(SessionSequences { values, last });
 
 /// The values of other replica sets' sequences that a session has fetched for later statements.
 ///
-/// Unlike [`SessionSequences`], they never leave the session's instance, and no retry restores them,
-/// so each is used at most once.
+/// Unlike [`SessionSequences`], they never leave the session's instance, and no retry restores
+/// them, so each is used at most once.
 #[derive(Debug, Default)]
 pub struct CachedValues(BTreeMap<TableId, Cached>);
 

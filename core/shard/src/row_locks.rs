@@ -238,7 +238,8 @@ impl LockTable {
         })
     }
 
-    /// Calls `change` on the lock of `key`, which must exist, and removes the lock if it is then free.
+    /// Calls `change` on the lock of `key`, which must exist, and removes the lock if it is then
+    /// free.
     fn change(&mut self, key: &LockKey, change: impl FnOnce(&mut Lock)) {
         let Entry::Occupied(mut lock) =
             self.partitions[LockTable::position(key)].entry(key.clone())
@@ -672,9 +673,9 @@ impl RowLocks {
     ) {
         self.work.add(WorkKind::Lock, 1);
         self.rows.change(key, |lock| {
-            // If the holder has removed the row, a waiter may no longer need the key, and would keep
-            // others from inserting it. All waiters therefore retry without the lock, and queue again
-            // in the same order if they still need it.
+            // If the holder has removed the row, a waiter may no longer need the key, and would
+            // keep others from inserting it. All waiters therefore retry without the lock, and
+            // queue again in the same order if they still need it.
             let may_be_removed = lock.is_written && *mode == RowLock::Update;
             lock.release(Grant { id: transaction, mode: *mode });
             if lock.waiting.is_empty() {

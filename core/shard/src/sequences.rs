@@ -215,7 +215,8 @@ impl Sequences {
         Ok(Allocation { value: last, previous, logged })
     }
 
-    /// Returns the current value of a sequence. It is durable once the entry at [`Sequences::logged`] commits.
+    /// Returns the current value of a sequence. It is durable once the entry at
+    /// [`Sequences::logged`] commits.
     pub fn value(&mut self, sequence: SequenceRef<'_>) -> SqlResult<SequenceValue> {
         self.open(sequence).map(|open| open.value)
     }

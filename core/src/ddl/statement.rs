@@ -311,8 +311,8 @@ pub async fn invalidate_plans(owners: Owners<'_>, database: DatabaseId) -> SqlRe
     apply_without_session(owners, database, Change::Schema { requester: ADMIN, request }).await
 }
 
-/// Adds `change`, which needs no work on existing rows, to the draft of the transaction. If there is
-/// none, opens one in `database`.
+/// Adds `change`, which needs no work on existing rows, to the draft of the transaction. If there
+/// is none, opens one in `database`.
 async fn apply_without_session(
     owners: Owners<'_>,
     database: DatabaseId,

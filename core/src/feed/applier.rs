@@ -120,8 +120,8 @@ impl<'a> Applier<'a> {
         Err(SqlError::new(SqlState::SerializationFailure, message))
     }
 
-    /// Stores `value` under `id` in the progress table, or deletes that row for `None`. The IDs above
-    /// 0 are free for the owner's use.
+    /// Stores `value` under `id` in the progress table, or deletes that row for `None`. The IDs
+    /// above 0 are free for the owner's use.
     pub fn write_value(&mut self, id: i32, value: Option<&[u8]>) -> SqlResult<()> {
         let table = self.table(TableId::IMPORT_PROGRESS)?.ok_or_else(|| diverged("the catalog"))?;
         let write = self.progress_row(&table, id, value.unwrap_or_default())?;

@@ -4,8 +4,8 @@
 //! boundary between the source's transactions. Readers therefore always see a state that the source
 //! has had. Until the existing rows are copied, the cluster is closed to clients, as during a restore.
 //!
-//! A transaction can be too large for the memory of the copy, which may have fewer replica sets than
-//! its source. The worker then applies it in parts:
+//! A transaction can be too large for the memory of the copy, which may have fewer replica sets
+//! than its source. The worker then applies it in parts:
 //!
 //! ```text
 //!   store its batches in the progress table ─► close the cluster ─► apply each batch ─► open it
@@ -150,7 +150,8 @@ impl<'a> Follower<'a> {
         Applier::begin(self.client.instance, self.client.interrupt, self.owner)
     }
 
-    /// Commits `applier` together with `progress` if its work was `done`, and rolls it back otherwise.
+    /// Commits `applier` together with `progress` if its work was `done`, and rolls it back
+    /// otherwise.
     async fn commit<T>(
         &mut self,
         applier: Applier<'_>,
@@ -167,7 +168,8 @@ impl<'a> Follower<'a> {
         done
     }
 
-    /// Runs `work` in a transaction of its own, which also records what `work` leaves in the progress.
+    /// Runs `work` in a transaction of its own, which also records what `work` leaves in the
+    /// progress.
     async fn transact(
         &mut self,
         work: impl AsyncFnOnce(&mut Applier<'a>, &mut Progress) -> SqlResult<()>,
@@ -295,7 +297,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Takes note that everything up to `end` is committed, and opens the cluster if it is complete.
+    /// Takes note that everything up to `end` is committed, and opens the cluster if it is
+    /// complete.
     async fn report(&self, end: &Boundary) -> SqlResult<()> {
         let instance = self.client.instance;
         if end.is_consistent && with_ring(instance, |ring| ring.slots.restore.is_some())? {

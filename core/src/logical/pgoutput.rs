@@ -41,8 +41,8 @@ const FILTER_STEPS_MAX: u64 = 10_000_000;
 pub struct PgOutput {
     publications: Vec<String>,
     format: ValueFormat,
-    /// The catalog that `tables` is derived from. One from within a transaction has no version of its
-    /// own, so they are compared by address.
+    /// The catalog that `tables` is derived from. One from within a transaction has no version of
+    /// its own, so they are compared by address.
     catalog: Weak<Catalog>,
     tables: BTreeMap<TableId, TableOutput>,
     /// The messages that last described each relation to the client.

@@ -4,7 +4,8 @@
 //! a lock would make the owner a participant of every transaction that inserts a serial key. A
 //! transaction remembers the sequence's version instead, and fails if it would use another one.
 //!
-//! A session fetches the sequence's `CACHE` values at once, and [keeps](basalt_session::sequences::CachedValues) the rest.
+//! A session fetches the sequence's `CACHE` values at once, and
+//! [keeps](basalt_session::sequences::CachedValues) the rest.
 
 use std::time::Duration;
 
@@ -315,7 +316,8 @@ impl State {
         }
     }
 
-    /// Returns the number of values of the sequence `id` that the session `context` fetches at once.
+    /// Returns the number of values of the sequence `id` that the session `context` fetches at
+    /// once.
     fn cache_size(&self, context: &SessionContext, id: TableId) -> usize {
         // Any other context lasts for only one statement.
         let has_session = !context.is_remote && context.values.backend_pid != 0;

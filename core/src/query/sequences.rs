@@ -1,5 +1,5 @@
-//! The sequence functions (`nextval`, `setval`, `currval`, `lastval` and `pg_sequence_last_value`). The counters themselves
-//! are kept in [`Sequences`](basalt_shard::sequences::Sequences).
+//! The sequence functions (`nextval`, `setval`, `currval`, `lastval` and `pg_sequence_last_value`).
+//! The counters themselves are kept in [`Sequences`](basalt_shard::sequences::Sequences).
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Access;

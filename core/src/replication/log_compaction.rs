@@ -36,9 +36,9 @@
 //!
 //! A snapshot writes all data, so the log between two snapshots of a replica set grows with its
 //! data ([`Limits::snapshot_interval`](crate::config::Limits::snapshot_interval)). The log in
-//! memory keeps a fixed limit. Applied entries are evicted from memory without a snapshot, and
-//! a follower that needs them gets them from the WAL. If that is unreadable, it causes a snapshot. The
-//! quorum may depend on that follower, so a snapshot waits for a large transaction only while
+//! memory keeps a fixed limit. Applied entries are evicted from memory without a snapshot, and a
+//! follower that needs them gets them from the WAL. If that is unreadable, it causes a snapshot.
+//! The quorum may depend on that follower, so a snapshot waits for a large transaction only while
 //! entries continue to commit.
 //!
 //! # The bound on the WAL size
@@ -190,7 +190,8 @@ impl State {
     }
 
     /// Evicts the oldest applied entries if the snapshot interval is too long for the log to stay
-    /// in memory. Half of the limit is retained, so that a follower that lags briefly needs no read.
+    /// in memory. Half of the limit is retained, so that a follower that lags briefly needs no
+    /// read.
     fn evict_oldest_entries(&mut self) {
         let is_long = self.snapshot_interval() > self.config.limits.log_before_snapshot;
         let retained_bytes = usize::try_from(self.log_limit() / 2).unwrap_or(usize::MAX);

@@ -1,4 +1,5 @@
-//! Tests of an operator's controls: weights, leadership transfers, the rate of copies and checkpoints.
+//! Tests of an operator's controls: weights, leadership transfers, the rate of copies and
+//! checkpoints.
 
 use basalt_base::{SqlResult, SqlState};
 

@@ -274,8 +274,8 @@ impl Resolver<'_> {
         })
     }
 
-    /// Returns the table whose first row records how far the source's stream has been applied. A live
-    /// copy also stores large transactions in it until they are applied, so its table is cold.
+    /// Returns the table whose first row records how far the source's stream has been applied. A
+    /// live copy also stores large transactions in it until they are applied, so its table is cold.
     fn progress_table(&self, is_live_copy: bool) -> SqlResult<TableRef> {
         let columns =
             [("id", SqlType::Int4), ("owner", SqlType::Text), ("position", SqlType::Bytea)];

@@ -41,8 +41,8 @@ impl<'a> NameAllocator<'a> {
         Ok(name.to_owned())
     }
 
-    /// Reserves the name `wanted`, or a generated one, for a new primary key of `table`. The name of
-    /// the key that the same statement drops counts as free.
+    /// Reserves the name `wanted`, or a generated one, for a new primary key of `table`. The name
+    /// of the key that the same statement drops counts as free.
     pub fn for_primary_key(&mut self, table: &TableDef, wanted: Option<&str>) -> SqlResult<String> {
         let is_replaced = |name: &str| match self.tables.relation(self.schema, name) {
             Some(Relation::Index(owner, index)) if owner == table.id => {

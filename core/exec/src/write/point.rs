@@ -172,8 +172,8 @@ impl<'p> PointWrite<'p> {
     }
 
     /// Executes the statement without an [`Execution`](crate::Execution), and sends its `RETURNING`
-    /// row to `sink`. `eval` must have the parameters that the statement requires, and `reader` must
-    /// be local.
+    /// row to `sink`. `eval` must have the parameters that the statement requires, and `reader`
+    /// must be local.
     ///
     /// # Errors
     /// As [`Execution::advance`](crate::Execution::advance).

@@ -1,4 +1,5 @@
-//! Parsing of `ALTER INDEX` with `RENAME TO`, `OWNER TO`, storage parameters or a statistics target.
+//! Parsing of `ALTER INDEX` with `RENAME TO`, `OWNER TO`, storage parameters or a statistics
+//! target.
 
 use basalt_base::SqlResult;
 use sqlparser::tokenizer::Token;

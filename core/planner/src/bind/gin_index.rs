@@ -25,7 +25,8 @@ fn no_default_class(method: InvertedMethod, ty: SqlType) -> SqlError {
     missing_default_class(method.name(), ty)
 }
 
-/// Returns the 42704 error for a type without a default operator class for the method called `method`.
+/// Returns the 42704 error for a type without a default operator class for the method called
+/// `method`.
 pub(super) fn missing_default_class(method: &str, ty: SqlType) -> SqlError {
     let name = ty.info().sql_name;
     let message =

@@ -39,8 +39,8 @@ pub(super) fn tree_method(create: &CreateIndex) -> SqlResult<TreeMethod> {
 /// Returns the OID of the operator class `name` for a key of type `ty`, or 0 if it is the default.
 ///
 /// # Errors
-/// `42704` if there is no such class, `42804` if it is for another type, and `0A000` for a name that
-/// may be one of PostgreSQL's further classes.
+/// `42704` if there is no such class, `42804` if it is for another type, and `0A000` for a name
+/// that may be one of PostgreSQL's further classes.
 pub(super) fn tree_class(method: TreeMethod, ty: SqlType, name: Option<&str>) -> SqlResult<u32> {
     let default = TreeClass::default_for(method, ty);
     let Some(name) = name else {

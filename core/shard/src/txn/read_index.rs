@@ -1,8 +1,8 @@
 //! The part of a [read set](super::read_set) that is searched by key: ranges, and the point lookups
 //! of a transaction that makes many.
 //!
-//! Validation compares each row written since the snapshot with the ranges, using every key that the
-//! row has had since then:
+//! Validation compares each row written since the snapshot with the ranges, using every key that
+//! the row has had since then:
 //!
 //! ```text
 //!   SELECT … WHERE a BETWEEN 3 AND 5     index on a: [3, 5]
@@ -233,7 +233,8 @@ impl ReadIndex {
     ) -> Option<(TableId, BucketId, &'s [u8])> {
         // A range query of the map for each write would cost more than the comparison.
         let sources = LazyCell::new(|| self.ranges.iter().collect::<Vec<_>>());
-        // Each comparison covers all of a row's versions, so a frequently updated row needs only one.
+        // Each comparison covers all of a row's versions, so a frequently updated row needs only
+        // one.
         let mut unchanged = BTreeSet::new();
         let buckets = self.bucket_filter();
         written.find(|&(table, bucket, key)| {
@@ -343,8 +344,9 @@ fn bucket_bit(bucket: BucketId) -> u64 {
 pub(super) type RowLocation<'a> = (BucketId, &'a [u8]);
 
 impl ReadSource {
-    /// Returns whether `row` has been in `ranges` at any time since the snapshot `at`. An index range of
-    /// a cold table can miss the version at the snapshot, for which the row's key was recorded.
+    /// Returns whether `row` has been in `ranges` at any time since the snapshot `at`. An index
+    /// range of a cold table can miss the version at the snapshot, for which the row's key was
+    /// recorded.
     fn covers(self, ranges: &RangeSet, store: &Store, row: RowLocation<'_>, at: Timestamp) -> bool {
         let (bucket, key) = row;
         let Some(index) = self.index else { return ranges.contains(key) };

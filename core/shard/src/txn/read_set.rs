@@ -1,7 +1,7 @@
 //! Read sets, and their validation against later writes.
 //!
-//! A read is recorded as a primary key, or as a range of primary or index keys. A point lookup counts
-//! whether or not it found a row, which prevents phantoms.
+//! A read is recorded as a primary key, or as a range of primary or index keys. A point lookup
+//! counts whether or not it found a row, which prevents phantoms.
 //!
 //! | reads | kept in | validated by |
 //! |---|---|---|
@@ -14,8 +14,8 @@
 //! cold table therefore also records the primary keys of the rows that it finds.
 //!
 //! Each read also has the set of [columns](basalt_plan::ColumnsRead) that it used. An update of its
-//! row is a conflict only if it changes one of them. Some reads only check that a row exists, such as
-//! the lookup of a foreign key's parent, and conflict with no update.
+//! row is a conflict only if it changes one of them. Some reads only check that a row exists, such
+//! as the lookup of a foreign key's parent, and conflict with no update.
 //!
 //! The buckets that were read are also recorded, because migrating a bucket invalidates its reads.
 
@@ -216,8 +216,8 @@ impl ReadSet {
     }
 
     /// Returns whether no write to `store` after the snapshot timestamp `at` invalidates these
-    /// reads. Conservatively returns `false` if there are too many writes to compare with the ranges.
-    /// The caller must have kept that snapshot pinned against garbage collection.
+    /// reads. Conservatively returns `false` if there are too many writes to compare with the
+    /// ranges. The caller must have kept that snapshot pinned against garbage collection.
     pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
         self.is_valid_despite(store, at, |_| false)
     }

@@ -16,8 +16,8 @@ use crate::cold::state::Files;
 use crate::state::{InstanceHandle, State};
 use crate::wait::next_turn;
 
-/// The size of one read from a snapshot file that is being loaded, in bytes. It is large because the
-/// replica set writes nothing to this disk meanwhile.
+/// The size of one read from a snapshot file that is being loaded, in bytes. It is large because
+/// the replica set writes nothing to this disk meanwhile.
 const READ_BYTES: usize = 4 << 20;
 /// The size of one read if only the first chunk is needed.
 const META_READ_BYTES: usize = 64 << 10;

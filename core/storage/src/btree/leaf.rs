@@ -178,8 +178,8 @@ impl Leaf {
         self.entry_header(key[self.prefix_len()..].into(), record).len() + row + SLOT + later
     }
 
-    /// Returns whether the entry at position `at`, whose key is `key`, can be replaced with `record`
-    /// without a split.
+    /// Returns whether the entry at position `at`, whose key is `key`, can be replaced with
+    /// `record` without a split.
     pub fn has_room_to_replace(&self, at: usize, key: &[u8], record: Record<'_>) -> bool {
         let others = self.size() - (self.end(at) - self.start(at)) - SLOT;
         let row = record.version.row.map_or(0, <[u8]>::len);

@@ -27,7 +27,8 @@ fn slot_of(table: TableId, key: &[u8]) -> usize {
 }
 
 impl RecentWrites {
-    /// Records `writes` with the timestamp `ts`. Unless a snapshot `has_readers`, they are not worth hashing.
+    /// Records `writes` with the timestamp `ts`. Unless a snapshot `has_readers`, they are not
+    /// worth hashing.
     pub fn record(&mut self, ts: Timestamp, writes: &[RowWrite], has_readers: bool) {
         if !has_readers || writes.len() > HASHED_WRITES_MAX {
             self.unhashed = self.unhashed.max(ts);
@@ -46,8 +47,8 @@ impl RecentWrites {
 }
 
 impl Store {
-    /// Like [`Store::is_written_after`], for a snapshot `at` that is pinned. The cost does not depend
-    /// on the number of writes since then.
+    /// Like [`Store::is_written_after`], for a snapshot `at` that is pinned. The cost does not
+    /// depend on the number of writes since then.
     pub fn is_written_after_pin(
         &self,
         table: TableId,

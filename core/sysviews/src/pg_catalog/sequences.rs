@@ -95,9 +95,9 @@ fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-/// Returns the rows of `pg_sequences`. Only the sequence's leader knows `last_value`, so that column
-/// holds the sequence's OID, to which the binder applies `pg_sequence_last_value`. It is NULL if the
-/// user may not read the sequence.
+/// Returns the rows of `pg_sequences`. Only the sequence's leader knows `last_value`, so that
+/// column holds the sequence's OID, to which the binder applies `pg_sequence_last_value`. It is
+/// NULL if the user may not read the sequence.
 fn sequence_view(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let mut rows = Vec::new();

@@ -19,7 +19,8 @@ const RANDOM_BYTES_MAX: i64 = 1_024;
 const BCRYPT_PREFIX: &str = "$2a$";
 const BCRYPT_DEFAULT_COST: i64 = 6;
 const BCRYPT_COSTS: std::ops::RangeInclusive<i64> = 4..=31;
-/// The steps to charge for each of the 2^cost rounds of bcrypt. The default budget allows a cost of 12.
+/// The steps to charge for each of the 2^cost rounds of bcrypt. The default budget allows a cost of
+/// 12.
 const BCRYPT_ROUND_STEPS: u64 = 25_000;
 /// The encoding of bcrypt's salts and hashes. The last character of a salt has four unused bits.
 const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -99,8 +100,8 @@ fn generate(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Bytea(bytes.into()))
 }
 
-/// Hashes a password with the cost and salt at the start of a bcrypt salt or hash. Only the first 72
-/// bytes of the password count.
+/// Hashes a password with the cost and salt at the start of a bcrypt salt or hash. Only the first
+/// 72 bytes of the password count.
 fn crypt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let Some(setting) = text(args, 1)?.strip_prefix(BCRYPT_PREFIX) else {
         return Err(SqlError::unsupported("crypt() with an algorithm other than bf"));
