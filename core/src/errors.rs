@@ -32,7 +32,8 @@ pub fn failed(error: SqlError) -> Outcome {
     Outcome { result: Err(error), barrier: None }
 }
 
-/// Returns the `40001` error for a query that would have to run again after its first rows were sent.
+/// Returns the `40001` error for a query that would have to run again after its first rows were
+/// sent.
 pub fn not_restarted() -> SqlError {
     let message = "could not restart a query that has already returned rows";
     SqlError::new(SqlState::SerializationFailure, message)

@@ -53,8 +53,8 @@ pub struct TableScanExec<'p> {
     first_rows: Option<FirstRows>,
     /// The number of keys to read in the next step. It doubles each time.
     step_rows: usize,
-    /// Whether the next step is expected to satisfy the consumer. If it does not, usually only a few
-    /// rows are missing, so the doubling starts again from a smaller step.
+    /// Whether the next step is expected to satisfy the consumer. If it does not, usually only a
+    /// few rows are missing, so the doubling starts again from a smaller step.
     is_first_step: bool,
 }
 

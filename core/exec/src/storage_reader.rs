@@ -347,8 +347,8 @@ pub struct ScanPosition {
     /// Whether `first_rows` only ends a page, after which the scan continues.
     pub is_paged: bool,
     pub index_use: IndexUse,
-    /// The only columns that will be read, in an index-only scan. A reader may then return rows that
-    /// it has built from index keys, and whose other columns have arbitrary values.
+    /// The only columns that will be read, in an index-only scan. A reader may then return rows
+    /// that it has built from index keys, and whose other columns have arbitrary values.
     pub index_only: Option<ColumnSet>,
     /// The mode in which the rows will be claimed with `SKIP LOCKED`. A reader may omit the rows on
     /// which other transactions hold conflicting locks.

@@ -66,8 +66,8 @@ pub struct AccessPath {
 }
 
 impl AccessPath {
-    /// Returns whether the keys of this path have the values of the `output` columns of `table`, and
-    /// of those that the `conditions` it does not enforce need.
+    /// Returns whether the keys of this path have the values of the `output` columns of `table`,
+    /// and of those that the `conditions` it does not enforce need.
     pub fn covers(&self, table: &TableDef, conditions: &[Expr], output: &[usize]) -> bool {
         let indexed = match &self.access {
             Access::Index { index, .. } => &table.indexes[*index].columns[..],

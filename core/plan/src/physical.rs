@@ -109,7 +109,8 @@ pub struct TableScan {
     pub columns: Vec<ColumnIndex>,
     /// The conditions that `access` enforces, over all columns of the table.
     pub enforced: Vec<Expr>,
-    /// Whether the keys of `access` supply `columns` and `filter`, so that rows need not be fetched.
+    /// Whether the keys of `access` supply `columns` and `filter`, so that rows need not be
+    /// fetched.
     pub is_index_only: bool,
     /// The mode in which a [`Physical::LockRows`] above claims the rows with `SKIP LOCKED`, if one
     /// does. The result then depends only on the claimed rows, so the scan is not validated.

@@ -89,8 +89,8 @@ pub trait Engine: Authenticator + 'static {
         false
     }
 
-    /// Fails with SQLSTATE 55006 if `prepared` would drop, empty or alter one of the tables in `used`,
-    /// which open cursors or portals of the session `context` read.
+    /// Fails with SQLSTATE 55006 if `prepared` would drop, empty or alter one of the tables in
+    /// `used`, which open cursors or portals of the session `context` read.
     fn check_tables_not_in_use(
         &self,
         _context: &SessionContext,

@@ -6,7 +6,8 @@ use basalt_catalog::ddl::{DdlRequest, DropRequest, TableAlteration};
 use basalt_plan::{Plan, Prepared};
 use basalt_types::schema::TableRef;
 
-/// Fails with SQLSTATE 55006 if `prepared` would drop, empty, alter or index one of the `used` tables.
+/// Fails with SQLSTATE 55006 if `prepared` would drop, empty, alter or index one of the `used`
+/// tables.
 pub fn check<'t>(prepared: &Prepared, used: impl Iterator<Item = &'t TableRef>) -> SqlResult<()> {
     let Plan::Ddl(ddl, _) = &prepared.plan else { return Ok(()) };
     let Some(request) = &ddl.request else { return Ok(()) };

@@ -1,7 +1,8 @@
 //! The [streaming](super::streaming) of a forwarded query's rows to the session's instance.
 //!
 //! The request names an *inbox* on that instance, and stays in progress until the query ends. The
-//! executing instance sends released rows to the inbox, and each reply carries the session's demand:
+//! executing instance sends released rows to the inbox, and each reply carries the session's
+//! demand:
 //!
 //! ```text
 //!   session's instance                       leader or follower
@@ -38,8 +39,9 @@ use crate::rpc::streams::{BATCH_BYTES_MAX, Delivery, Lifetime, Streams};
 use crate::state::InstanceHandle;
 use crate::wait::boxed;
 
-/// The size in bytes up to which a result is not streamed, so that its query can still be retried. It
-/// also limits the rows that are computed during a delivery, and those that travel with its request.
+/// The size in bytes up to which a result is not streamed, so that its query can still be retried.
+/// It also limits the rows that are computed during a delivery, and those that travel with its
+/// request.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
 /// The receiver of the rows that a forwarded query releases before its response.
@@ -54,8 +56,8 @@ pub struct Inbox<'a> {
 }
 
 impl<'a> Inbox<'a> {
-    /// Creates the inbox for one `request`, which forwards `statement`. Names it in the request if rows
-    /// can be released to `sink` before the response.
+    /// Creates the inbox for one `request`, which forwards `statement`. Names it in the request if
+    /// rows can be released to `sink` before the response.
     pub fn new(
         instance: &'a InstanceHandle,
         statement: Statement<'a>,
@@ -75,8 +77,8 @@ impl<'a> Inbox<'a> {
         Inbox { instance, statement, leader_of, streams, id }
     }
 
-    /// Awaits the `response` to the request, and passes the rows that precede it to `sink`. The caller
-    /// must restart the sink unless the response has the remaining rows.
+    /// Awaits the `response` to the request, and passes the rows that precede it to `sink`. The
+    /// caller must restart the sink unless the response has the remaining rows.
     ///
     /// # Errors
     /// `40001` if some rows are lost, or the error of `interrupt` or `sink`.
@@ -107,8 +109,8 @@ impl<'a> Inbox<'a> {
         }
     }
 
-    /// Passes `rows` to `sink`, and returns the demand for more. If there are none, first waits while
-    /// the reader is behind.
+    /// Passes `rows` to `sink`, and returns the demand for more. If there are none, first waits
+    /// while the reader is behind.
     async fn accept(
         &self,
         rows: Shipment,
@@ -168,7 +170,8 @@ pub struct Outbox<'a> {
     released: Cell<Option<Spool>>,
     /// The size in bytes beyond which the rows in `writer` are due.
     buffered_bytes_max: Cell<usize>,
-    /// Whether the last released rows take so much memory that the query pauses until they are read.
+    /// Whether the last released rows take so much memory that the query pauses until they are
+    /// read.
     is_large_release: Cell<bool>,
 }
 
@@ -191,7 +194,8 @@ impl<'a> Outbox<'a> {
         OutboxSink(self)
     }
 
-    /// Runs `query`, and delivers the rows that it releases. Returns `None` if a delivery has failed.
+    /// Runs `query`, and delivers the rows that it releases. Returns `None` if a delivery has
+    /// failed.
     pub async fn deliver_during<T>(
         &self,
         mut query: Pin<&mut impl Future<Output = T>>,

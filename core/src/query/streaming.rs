@@ -1,9 +1,9 @@
 //! The release of a large query's rows between its time slices, and its suspension while their
 //! reader is behind.
 //!
-//! Rows may leave an attempt only if nothing can invalidate them later: the replica reads one pinned
-//! snapshot, the writes that it has seen are committed, and no other replica set has to validate the
-//! transaction. From then on, an event that would restart the query fails it instead.
+//! Rows may leave an attempt only if nothing can invalidate them later: the replica reads one
+//! pinned snapshot, the writes that it has seen are committed, and no other replica set has to
+//! validate the transaction. From then on, an event that would restart the query fails it instead.
 //!
 //! A suspended query holds its snapshot and its memory. If the instance needs either, the query runs
 //! to its end, and its remaining rows wait in a temporary file.
@@ -113,8 +113,8 @@ impl State {
             && self.has_final_definitions(attempt.statement)
     }
 
-    /// Adds the reads of `attempt` so far to its transaction. The transaction depends on released rows
-    /// even if the query fails, because it can continue from a savepoint.
+    /// Adds the reads of `attempt` so far to its transaction. The transaction depends on released
+    /// rows even if the query fails, because it can continue from a savepoint.
     fn record_released_reads(&mut self, attempt: &StatementAttempt<'_>) -> SqlResult<()> {
         let Some(progress) = attempt.transaction else { return Ok(()) };
         let transaction = attempt.statement.context.transaction.as_ref();

@@ -86,8 +86,8 @@ impl Streams {
         self.inboxes.borrow_mut().remove(&id);
     }
 
-    /// Passes `rows` to the inbox `id`, and returns its reply, which is `None` if it is not listening
-    /// or cannot read them.
+    /// Passes `rows` to the inbox `id`, and returns its reply, which is `None` if it is not
+    /// listening or cannot read them.
     pub fn deliver(&self, id: u64, rows: Shipment, spawner: &Spawner) -> Completion<Flow> {
         let (flow, reply) = spawner.completion();
         if let Some(inbox) = self.inboxes.borrow_mut().remove(&id) {

@@ -15,8 +15,8 @@
 //! for it. It is then built in the background, and scans merge the buckets that it has yet to
 //! reach.
 //!
-//! The directory of a cold table is a secondary index without columns, [`DIRECTORY_INDEX`], so it is
-//! flushed, spilled and compacted like any other.
+//! The directory of a cold table is a secondary index without columns, [`DIRECTORY_INDEX`], so it
+//! is flushed, spilled and compacted like any other.
 
 use std::cell::Cell;
 

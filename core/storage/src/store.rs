@@ -741,7 +741,8 @@ impl Store {
         let has_dropped_rows = self.has_dropped_buckets();
         let may_skip =
             fetch == Fetch::ForVisibility && !has_dropped_rows && !self.has_intents_in(table);
-        // An uncommitted version is fetched, because the reader's reply must wait for its log entry.
+        // An uncommitted version is fetched, because the reader's reply must wait for its log
+        // entry.
         let unfetched_until = may_skip.then(|| AsOf { ts: at, log_index: self.committed_bound() });
         let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
         EntryScan { at, commit, has_dropped_rows, unfetched_until }

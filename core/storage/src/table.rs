@@ -350,8 +350,8 @@ impl Table {
         })
     }
 
-    /// Returns whether `scan` can trust an entry that points to `key` without fetching the row. Every
-    /// entry belongs to some version, so it is valid if the row's only version is visible.
+    /// Returns whether `scan` can trust an entry that points to `key` without fetching the row.
+    /// Every entry belongs to some version, so it is valid if the row's only version is visible.
     #[inline]
     fn may_skip_fetch(&self, bucket: BucketId, key: &[u8], scan: EntryScan) -> bool {
         let Some(at) = scan.unfetched_until else { return false };
@@ -563,7 +563,8 @@ impl Table {
         self.indexes.iter().find(|index| index.def().id == id)
     }
 
-    /// Scans `range` of `index` and returns each entry with the row version that is visible to `scan`.
+    /// Scans `range` of `index` and returns each entry with the row version that is visible to
+    /// `scan`.
     pub fn index_scan<'a>(
         &'a self,
         index: &'a SecondaryIndex,

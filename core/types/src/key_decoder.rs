@@ -60,8 +60,8 @@ impl KeyDecoder {
     }
 }
 
-/// Returns whether a key of the `indexed` columns of `table` and its primary key has the exact values
-/// of all columns that are `is_needed`.
+/// Returns whether a key of the `indexed` columns of `table` and its primary key has the exact
+/// values of all columns that are `is_needed`.
 pub fn covers(
     table: &TableDef,
     indexed: &[IndexColumn],
@@ -105,7 +105,8 @@ fn is_exact(ty: SqlType) -> bool {
     }
 }
 
-/// Returns whether the end of a value of `ty`, which is not [exact](is_exact), can be found in a key.
+/// Returns whether the end of a value of `ty`, which is not [exact](is_exact), can be found in a
+/// key.
 fn is_skippable(ty: SqlType) -> bool {
     use SqlType::*;
     matches!(ty, Numeric | Float4 | Float8 | Bpchar | Citext | Interval)

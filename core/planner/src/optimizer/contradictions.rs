@@ -98,8 +98,8 @@ impl<'c> Requirements<'c> {
     }
 }
 
-/// Returns the values other than NULL among `exprs` and their array elements, or `None` unless all are
-/// constants that compare with a column of type `ty` without a conversion.
+/// Returns the values other than NULL among `exprs` and their array elements, or `None` unless all
+/// are constants that compare with a column of type `ty` without a conversion.
 fn constants(ty: SqlType, exprs: &[Expr]) -> Option<Vec<&Datum>> {
     let mut values = Vec::new();
     for expr in exprs {

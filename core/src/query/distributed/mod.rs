@@ -5,8 +5,9 @@
 //! A DML fragment leaves [`held_writes`] there, until [`apply_writes`] buffers them.
 //!
 //! The coordinator reads stored rows itself if it knows their keys or buckets. Its [`reader`] then
-//! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica sets
-//! and round trips that a statement needs. A large query starts [`streaming`] its rows before it ends.
+//! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica
+//! sets and round trips that a statement needs. A large query starts [`streaming`] its rows before
+//! it ends.
 
 pub mod apply_writes;
 pub mod coordinator;

@@ -1,15 +1,15 @@
 //! The [streaming](crate::query::streaming) of a query that reads several replica sets.
 //!
-//! The reads of such a query are normally validated after its last row, and it restarts if they have
-//! changed. Its rows are final earlier in two cases:
+//! The reads of such a query are normally validated after its last row, and it restarts if they
+//! have changed. Its rows are final earlier in two cases:
 //!
 //! | the query | its rows are final | while it is suspended |
 //! |---|---|---|
 //! | reads a global snapshot | at once | nothing further is fetched |
 //! | has made all its reads | once they are validated | its rows stay in the replica sets' streams |
 //!
-//! A fragment always runs to its end. A large [plain scan](is_paged) therefore takes a global snapshot
-//! instead, and the coordinator fetches its pages as they are needed.
+//! A fragment always runs to its end. A large [plain scan](is_paged) therefore takes a global
+//! snapshot instead, and the coordinator fetches its pages as they are needed.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -30,8 +30,8 @@ const PAGED_ROWS_MIN: f64 = 10_000.0;
 /// The smallest fraction of its table that a filtered scan must return. A fragment is faster at
 /// discarding rows.
 const PAGED_FRACTION_MIN: f64 = 0.1;
-/// The longest that a query waits for its reader at a time. It holds back garbage collection and bucket
-/// handovers on other instances, which cannot ask it to continue.
+/// The longest that a query waits for its reader at a time. It holds back garbage collection and
+/// bucket handovers on other instances, which cannot ask it to continue.
 const SUSPENSION_MAX: Duration = Duration::from_secs(10);
 
 /// Returns whether `statement` is a large scan whose rows can be released to `sink` page by page.
@@ -96,8 +96,8 @@ impl<'a> ResultStream<'a> {
         ResultStream { executor, statement, cache, may_validate, is_validated, released_at }
     }
 
-    /// Releases the rows in `sink` if they are final, and waits while no more are wanted. Breaks if the
-    /// reader needs no further rows.
+    /// Releases the rows in `sink` if they are final, and waits while no more are wanted. Breaks if
+    /// the reader needs no further rows.
     ///
     /// # Errors
     /// `40001` if the transaction cannot continue, or the error of the interrupt.
@@ -129,7 +129,8 @@ impl<'a> ResultStream<'a> {
         }
     }
 
-    /// Returns whether no later check can reject the rows so far. Validates the reads if that helps.
+    /// Returns whether no later check can reject the rows so far. Validates the reads if that
+    /// helps.
     async fn has_final_rows(&mut self) -> SqlResult<bool> {
         let RemoteExecutor { instance, transaction, .. } = *self.executor;
         if !transaction.has_global_snapshot() && std::mem::take(&mut self.may_validate) {
