@@ -91,6 +91,19 @@ pub enum SequenceOperation {
     Read,
 }
 
+/// An operation on a committed sequence. The sender has checked the session's privileges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SequenceRequest {
+    pub sequence: TableId,
+    /// The version of the sender's definition of the sequence.
+    pub version: CatalogVersion,
+    pub operation: SequenceOperation,
+    /// Whether the operation is allowed in a read-only cluster.
+    pub ignores_read_only: bool,
+}
+
+wire_struct!(SequenceRequest { sequence, version, operation, ignores_read_only });
+
 /// A leader's response to a [`DraftRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DraftStatus {

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, wire_struct};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_planner::bind::is_temporary;
 use basalt_runtime::Mono;
@@ -19,7 +19,7 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::sequence::SequenceValue;
 
 use super::fiber::FiberHost;
-use crate::ddl::message::SequenceOperation;
+use crate::ddl::message::{SequenceOperation, SequenceRequest};
 use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
 use crate::logical::read_only::is_worker;
@@ -39,19 +39,6 @@ const LOCK_WAIT_MS: u64 = 50;
 const VALUES_MAX: u64 = 10_000;
 /// The maximum number of values that a session fetches ahead, whatever the sequence's `CACHE`.
 const CACHED_MAX: usize = 1_000;
-
-/// An operation on a committed sequence. The sender has checked the session's privileges.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SequenceRequest {
-    pub sequence: TableId,
-    /// The version of the sender's definition of the sequence.
-    pub version: CatalogVersion,
-    pub operation: SequenceOperation,
-    /// Whether the operation is allowed in a read-only cluster.
-    pub ignores_read_only: bool,
-}
-
-wire_struct!(SequenceRequest { sequence, version, operation, ignores_read_only });
 
 /// Allocates the next values of `sequence` for a statement of the session `context`: at least one,
 /// and at most `count`.

@@ -17,9 +17,8 @@ use basalt_types::RowWrite;
 use bytes::Bytes;
 
 use super::fragment_message::FragmentRequest;
-use crate::ddl::message::DraftRequest;
+use crate::ddl::message::{DraftRequest, SequenceRequest};
 use crate::feed::message::FeedRequest;
-use crate::query::remote_sequences::SequenceRequest;
 
 /// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
 /// migration modules describe the order in which these are sent.

@@ -597,6 +597,25 @@ impl Store {
         ))
     }
 
+    /// Like [`Store::is_written_after`], for a snapshot `at` that is pinned. The cost does not
+    /// depend on the number of writes since then.
+    pub fn is_written_after_pin(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+        at: Timestamp,
+    ) -> bool {
+        let large = self.commit_of_intents().or(self.large_writes.back().map(|write| write.commit));
+        if large.is_none_or(|commit| commit.ts <= at)
+            && !self.recent_writes.may_have_write_after(table, key, at)
+        {
+            return false;
+        }
+        self.work.add(WorkKind::Validate, 1);
+        self.is_written_after(table, bucket, key, at)
+    }
+
     /// Returns whether the newest committed version of a key that is in memory is later than `at`.
     pub fn is_written_after(
         &self,

@@ -624,7 +624,9 @@ impl TableDef {
 
     /// Returns whether the table has a declared primary key rather than a hidden one.
     pub fn has_primary_key(&self) -> bool {
-        !self.primary_key.iter().any(|column| self.columns[usize::from(*column)].hidden)
+        // The catalog's decoder calls this on definitions that may be corrupt.
+        let column = |at: &ColumnIndex| self.columns.get(usize::from(*at));
+        !self.primary_key.iter().filter_map(column).any(|column| column.hidden)
     }
 
     /// Returns whether `column` is a hidden column that holds an index expression or predicate.

@@ -117,6 +117,7 @@ wire_struct!(IndexDef {
     is_partial,
     include,
     method,
+    #[since(2)]
     options,
     exclusion
 });

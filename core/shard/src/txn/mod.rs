@@ -13,4 +13,5 @@ pub use entry::ShardEntry;
 pub use hlc::HybridClock;
 pub use ledger::Ledger;
 pub use read_index::ReadSource;
-pub use read_set::{ReadSet, Revealed};
+pub use read_index::Revealed;
+pub use read_set::ReadSet;

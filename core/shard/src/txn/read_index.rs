@@ -24,8 +24,6 @@ use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 use itertools::Itertools;
 
-use super::read_set::{Revealed, newest_change_of_row};
-
 /// The maximum number of ranges per table or index, beyond which they are widened to cover all
 /// keys.
 const RANGES_MAX: usize = 65_536;
@@ -33,6 +31,14 @@ const RANGES_MAX: usize = 65_536;
 const WRITES_MAX: usize = 250_000;
 /// The maximum number of rows whose versions [`ReadIndex::newest_change`] looks up per table.
 const VERSION_LOOKUPS_MAX: usize = 64;
+
+/// The information about the rows of its point lookups that a statement's result contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revealed {
+    Values,
+    /// Only whether the rows exist.
+    Existence,
+}
 
 /// The keys, key ranges and buckets that a transaction has read.
 #[derive(Debug, Default)]
@@ -462,6 +468,25 @@ impl RangeEnd {
             RangeEnd::Before(end) => key < end.as_slice(),
             RangeEnd::Unbounded => true,
         }
+    }
+}
+
+/// Returns a timestamp since which the part of `row` that a lookup has `revealed` is unchanged.
+pub(super) fn newest_change_of_row(
+    store: &Store,
+    table: TableId,
+    (bucket, key): RowLocation<'_>,
+    revealed: Revealed,
+) -> Timestamp {
+    if store.is_cold(table) {
+        return store.newest_write(table);
+    }
+    let changes = store.newest_key_changes(table);
+    let version = store.get(table, bucket, key, Timestamp::MAX);
+    match (version.filter(|version| version.row.is_some()), revealed) {
+        (None, _) => changes.delete,
+        (Some(version), Revealed::Values) => version.ts,
+        (Some(version), Revealed::Existence) => version.ts.min(changes.insert),
     }
 }
 

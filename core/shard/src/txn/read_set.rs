@@ -26,20 +26,14 @@ use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 
-use super::read_index::{ReadIndex, ReadSource, RowLocation, exists_at, presence_differs};
+use super::read_index::{
+    ReadIndex, ReadSource, Revealed, RowLocation, exists_at, newest_change_of_row, presence_differs,
+};
 
 /// The number of point lookups that are kept in a list.
 const LISTED_READS_MAX: usize = 32;
 /// The number of point lookups for which the first one reserves space.
 const READS_RESERVED: usize = 8;
-
-/// The information about the rows of its point lookups that a statement's result contains.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Revealed {
-    Values,
-    /// Only whether the rows exist.
-    Existence,
-}
 
 /// The keys, key ranges and buckets that a transaction has read.
 #[derive(Debug, Default)]
@@ -266,25 +260,6 @@ impl ReadSet {
         });
         let indexed = self.index.as_ref().map(|index| index.newest_change(store, revealed));
         listed.chain(indexed).max().unwrap_or_default()
-    }
-}
-
-/// Returns a timestamp since which the part of `row` that a lookup has `revealed` is unchanged.
-pub(super) fn newest_change_of_row(
-    store: &Store,
-    table: TableId,
-    (bucket, key): RowLocation<'_>,
-    revealed: Revealed,
-) -> Timestamp {
-    if store.is_cold(table) {
-        return store.newest_write(table);
-    }
-    let changes = store.newest_key_changes(table);
-    let version = store.get(table, bucket, key, Timestamp::MAX);
-    match (version.filter(|version| version.row.is_some()), revealed) {
-        (None, _) => changes.delete,
-        (Some(version), Revealed::Values) => version.ts,
-        (Some(version), Revealed::Existence) => version.ts.min(changes.insert),
     }
 }
 

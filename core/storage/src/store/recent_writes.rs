@@ -1,12 +1,9 @@
 //! A filter that tells most keys from those that were written after a snapshot, so that the
 //! validation of a point read rarely has to look up its row.
 
-use basalt_base::{BucketId, TableId, Timestamp};
-use basalt_runtime::WorkKind;
+use basalt_base::{TableId, Timestamp};
 use basalt_types::RowWrite;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use super::Store;
 
 /// The number of slots. It far exceeds the writes that commit during a short transaction.
 const SLOTS: usize = 4_096;
@@ -43,26 +40,5 @@ impl RecentWrites {
 
     fn may_have_write_after(&self, table: TableId, key: &[u8], at: Timestamp) -> bool {
         self.unhashed > at || self.slots.get(slot_of(table, key)).is_some_and(|ts| *ts > at)
-    }
-}
-
-impl Store {
-    /// Like [`Store::is_written_after`], for a snapshot `at` that is pinned. The cost does not
-    /// depend on the number of writes since then.
-    pub fn is_written_after_pin(
-        &self,
-        table: TableId,
-        bucket: BucketId,
-        key: &[u8],
-        at: Timestamp,
-    ) -> bool {
-        let large = self.commit_of_intents().or(self.large_writes.back().map(|write| write.commit));
-        if large.is_none_or(|commit| commit.ts <= at)
-            && !self.recent_writes.may_have_write_after(table, key, at)
-        {
-            return false;
-        }
-        self.work.add(WorkKind::Validate, 1);
-        self.is_written_after(table, bucket, key, at)
     }
 }
