@@ -828,10 +828,13 @@ pub enum Exclusion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexAction {
     Rename(String),
-    /// `SET` or `RESET`: the name of each storage parameter, and its value unless it is reset.
-    Parameters(Vec<(String, Option<String>)>),
+    /// `SET` or `RESET`.
+    Parameters(Vec<ParameterChange>),
     /// `OWNER TO`, which has no effect, because an index belongs to the owner of its table.
     SetOwner,
     /// `ALTER COLUMN … SET STATISTICS`, which has no effect.
     SetStatistics,
 }
+
+/// The name of a storage parameter, and its new value unless it is reset.
+pub type ParameterChange = (String, Option<String>);

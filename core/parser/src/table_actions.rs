@@ -10,6 +10,7 @@ use sqlparser::ast::Expr;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use crate::ast::ParameterChange;
 use crate::bounded_parser;
 use crate::grammar::{DISTRIBUTION_PARAMETERS, alter_table_prefix_length};
 use crate::lexer::is_word;
@@ -178,9 +179,7 @@ fn one_of(word: String, known: &[&str], problem: &str) -> SqlResult<()> {
 
 /// Parses `SET (…)` or `RESET (…)`, and returns each parameter's name and, for `SET`, its value.
 /// Returns `None` if neither follows.
-pub(crate) fn parameters(
-    cursor: &mut Cursor<'_>,
-) -> SqlResult<Option<Vec<(String, Option<String>)>>> {
+pub(crate) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<ParameterChange>>> {
     let (has_list, is_set) =
         (*cursor.peek_token_at(1) == Token::LParen, cursor.peek_keywords(&["SET"]));
     if !has_list || !cursor.consume_keyword("SET") && !cursor.consume_keyword("RESET") {

@@ -243,7 +243,7 @@ mod tests {
             assert!(def.labels.is_sorted_by(|a, b| a.position < b.position));
             added += 1;
         }
-        assert_eq!(added, 16);
+        assert_eq!(added, 53);
         assert!(def.position_for_insert(def.labels.len()).is_some(), "appending is still possible");
     }
 

@@ -210,7 +210,7 @@ impl Binder<'_> {
                 && let Some(form) =
                     NORMAL_FORMS.iter().find(|form| form.eq_ignore_ascii_case(&word.value))
             {
-                args.push(Expr::literal(*form));
+                args.push(Expr::literal(form));
                 continue;
             }
             let marks = at.marks.len();

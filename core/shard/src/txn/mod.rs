@@ -12,6 +12,5 @@ pub mod receipts;
 pub use entry::ShardEntry;
 pub use hlc::HybridClock;
 pub use ledger::Ledger;
-pub use read_index::ReadSource;
-pub use read_index::Revealed;
+pub use read_index::{ReadSource, Revealed};
 pub use read_set::ReadSet;

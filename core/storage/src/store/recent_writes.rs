@@ -38,7 +38,7 @@ impl RecentWrites {
         }
     }
 
-    fn may_have_write_after(&self, table: TableId, key: &[u8], at: Timestamp) -> bool {
+    pub fn may_have_write_after(&self, table: TableId, key: &[u8], at: Timestamp) -> bool {
         self.unhashed > at || self.slots.get(slot_of(table, key)).is_some_and(|ts| *ts > at)
     }
 }
