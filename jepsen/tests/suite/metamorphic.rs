@@ -105,7 +105,8 @@ fn joining_two_histories_adds_up() {
 }
 
 /// Checks that interleaving two histories on disjoint keys gives the sum of their anomaly counts.
-/// Real-time cycles are excluded, because they can span both histories.
+/// Real-time cycles are excluded, because they can span both histories. So are process cycles: real
+/// time can join their component to one with a plain cycle of the same class, which hides them.
 #[test]
 fn splitting_by_keys_adds_up() {
     for engine in Engine::ALL {
@@ -123,7 +124,7 @@ fn splitting_by_keys_adds_up() {
                 }
             }
             let whole = counts(&whole, Workload::ListAppend, 1);
-            let is_timed = |name: &String| name.ends_with("-realtime");
+            let is_timed = |name: &str| name.ends_with("-realtime") || name.ends_with("-process");
             let untimed = |counts: &mut dyn Iterator<Item = (String, usize)>| {
                 counts.filter(|(name, _)| !is_timed(name)).collect::<BTreeMap<_, _>>()
             };
