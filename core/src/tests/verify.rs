@@ -6,6 +6,7 @@ use basalt_types::RowWrite;
 
 use super::upgrades::command;
 use super::*;
+use crate::verify::message::VerifyRequest;
 
 const A: ConnId = ConnId(1);
 
@@ -93,6 +94,17 @@ fn a_replica_that_is_down_makes_the_verification_incomplete() {
     assert!(message.starts_with("verification is incomplete:\n  Instance "), "{message}");
     world.run(Duration::from_secs(11));
     assert_eq!(world.state(0, |s| s.verify.pins.len()), 0);
+}
+
+#[test]
+fn a_lost_request_makes_the_verification_incomplete() {
+    let mut world = with_table("");
+    world.nodes[0].drops_outgoing = |body| {
+        let Body::Request(Request { kind, .. }) = body else { return false };
+        matches!(kind, RequestKind::Verify(VerifyRequest::ReadFiles))
+    };
+    let message = verify(&mut world).unwrap_err();
+    assert!(message.contains("stopped responding"), "{message}");
 }
 
 #[test]

@@ -9,13 +9,14 @@ use basalt_runtime::{Lane, PeerAddr};
 use super::message::{BucketDigest, Position, RangeDigest, VerifyRequest, VerifyResponse};
 use crate::errors::starting;
 use crate::rpc::client::call_instance;
+use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait;
 
-/// How long a replica may read for one request.
-const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+/// How long a replica may be silent while it reads. Its keepalives extend the wait.
+const READ_TIMEOUT: Duration = KEEPALIVE_TIMEOUT;
 /// The number of attempts to compare one range, and the pause between them.
 const ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
