@@ -28,7 +28,8 @@ const DEFINITIONS: [&str; 10] = [
     "select pg_get_triggerdef(t.oid), t.tgenabled from {relations} \
      join pg_trigger t on t.tgrelid = c.oid",
     "select tablename, policyname, qual, with_check from pg_policies",
-    "select schemaname, sequencename, increment_by, last_value from pg_sequences \
+    // A copy has the logged bound of a sequence, which can be ahead of the last value.
+    "select schemaname, sequencename, increment_by from pg_sequences \
      where schemaname not like 'pg_temp%'",
     "select oid, proname, prosrc, proacl from pg_proc where oid >= 16384",
     "select oid, rolname from pg_roles where oid >= 16384",
