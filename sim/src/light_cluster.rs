@@ -10,6 +10,7 @@ use basalt_core::base::{ConnId, GroupId};
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Reply};
 use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
 use basalt_core::plugin::abi::protocol::{decode, encode};
+use basalt_core::rpc::message::Body;
 use basalt_core::runtime::{
     ConnKind, Effect, Event, Mono, Now, PeerAddr, PluginExchange, Rng, Wall,
 };
@@ -54,6 +55,10 @@ pub struct Cluster {
     /// The requests for connections to other servers, each with its machine and its number.
     network_requests: Vec<(u16, u64, NetworkRequest)>,
     is_measuring: bool,
+    /// The requests and responses that have been sent.
+    pub rpc_messages: u64,
+    /// The Raft appends of replica sets that have been sent, and their acknowledgments.
+    pub replication_messages: u64,
 }
 
 impl Cluster {
@@ -69,6 +74,8 @@ impl Cluster {
             conn: ConnId(0),
             network_requests: Vec::new(),
             is_measuring: false,
+            rpc_messages: 0,
+            replication_messages: 0,
         }
     }
 
@@ -147,6 +154,19 @@ impl Cluster {
             count += u64::from(!is_voter);
         }
         Ok(bytes / count.max(1) * 1_000_000_000 / duration_ns)
+    }
+
+    /// Returns the total length of the logs of the replica sets, in entries.
+    pub fn log_entries(&self) -> u64 {
+        let mut entries = 0;
+        for instance in self.machines.iter().filter_map(|machine| machine.instance.as_ref()) {
+            instance.members(Now::default(), &mut |member| {
+                if member.is_leader && member.group != GroupId::RING {
+                    entries += member.last.0;
+                }
+            });
+        }
+        entries
     }
 
     /// Replaces the client's connection with one to the admin socket of `node`.
@@ -273,6 +293,13 @@ impl Cluster {
                 self.push(from, at_ns, Event::LinkDown { peer });
             }
             return;
+        }
+        self.rpc_messages += u64::from(msg.body.is_rpc());
+        if let Body::Raft(messages) = &msg.body {
+            let replicated = messages
+                .iter()
+                .filter(|(group, message)| *group != GroupId::RING && message.is_replication());
+            self.replication_messages += replicated.count() as u64;
         }
         if self.is_measuring {
             let mut bytes = Vec::new();

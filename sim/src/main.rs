@@ -118,6 +118,16 @@ enum CliCommand {
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
+    /// Counts the messages and log entries per TPC-C transaction, with four warehouses per replica set.
+    Tpcc {
+        /// Number of replica sets, of three instances each.
+        #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(2..=1_000))]
+        replica_sets: u16,
+        #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
+        transactions: u32,
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
     /// Runs one seed, and replays its transactions on shared tables on a PostgreSQL server.
     Postgres {
         /// HOST:PORT of a server that trusts the user postgres in a scratch database basalt_sim.
@@ -263,6 +273,14 @@ fn main() -> ExitCode {
         CliCommand::Scale { instances, seed } => {
             let result = basalt_sim::scale::run(instances, seed, &|line| print_line!("{line}"));
             Ok(result.inspect_err(|error| print_line!("FAILED: {error}")).map_or(1, |_| 0))
+        }
+        CliCommand::Tpcc { replica_sets, transactions, seed } => {
+            basalt_sim::scale::tpcc(replica_sets, transactions, seed).map(|cost| {
+                print_line!("requests and responses  {:.2}", cost.rpc_messages);
+                print_line!("replication messages    {:.2}", cost.replication_messages);
+                print_line!("log entries             {:.2}", cost.log_entries);
+                0
+            })
         }
         CliCommand::Postgres { address, which } => compare_with_postgres(&which, &address),
         CliCommand::Replay { dir } => replay(&dir),

@@ -71,6 +71,11 @@ impl Message {
         )
     }
 
+    /// Returns whether this is an append or the response to one.
+    pub fn is_replication(&self) -> bool {
+        matches!(self.0.get_msg_type(), MessageType::MsgAppend | MessageType::MsgAppendResponse)
+    }
+
     /// Returns whether this is a heartbeat that is not part of a read-index round.
     pub fn is_bare_heartbeat(&self) -> bool {
         self.0.get_msg_type() == MessageType::MsgHeartbeat && self.0.context.is_empty()
