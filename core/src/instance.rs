@@ -312,7 +312,12 @@ impl Instance {
                 let kind = ResponseKind::WrongBootId(state.rpc.request_dedup.boot);
                 state.send(from, Lane::Fast, Body::Response(Response { id: request.id, kind }));
             }
-            Body::Request(request) => {
+            Body::Request(mut request) => {
+                // The sender repeats the request under the same ID, so it must not count as seen.
+                if !state.rpc.received_templates.complete(&from, &mut request.kind) {
+                    let response = Response { id: request.id, kind: ResponseKind::UnknownHandle };
+                    return state.send(from, Lane::Fast, Body::Response(response));
+                }
                 if !state.rpc.request_dedup.is_new(&from, request.id) {
                     return;
                 }
@@ -443,6 +448,12 @@ impl State {
             }
             ResponseKind::WrongBootId(boot) => {
                 if let Some(request) = self.rpc.requests.readdress(id, sender, boot) {
+                    self.send(from, Lane::Fast, Body::Request(request));
+                }
+            }
+            ResponseKind::UnknownHandle => {
+                if let Some(request) = self.rpc.requests.with_template(id, sender) {
+                    basalt_runtime::sometimes!("requests: resent with a template");
                     self.send(from, Lane::Fast, Body::Request(request));
                 }
             }

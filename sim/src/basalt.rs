@@ -250,10 +250,12 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     };
     Some(match request {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
-        BufferWrites { .. } | ApplyWrites { .. } | Lock { .. } => ProtocolStep::Write,
+        Apply { then: None, .. } | ApplyHeld { .. } | RollBackTo { .. } => ProtocolStep::Write,
         Sequence(_) => ProtocolStep::Statement,
         Draft(_) => ProtocolStep::Schema,
-        Apply { then, .. } if matches!(**then, Validate { .. }) => ProtocolStep::Validate,
+        Apply { then: Some(then), .. } if matches!(**then, Validate { .. }) => {
+            ProtocolStep::Validate
+        }
         Apply { .. } | Prepare { .. } => ProtocolStep::Prepare,
         Validate { .. } => ProtocolStep::Validate,
         Decide { .. } => ProtocolStep::Decide,

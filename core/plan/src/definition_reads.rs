@@ -150,11 +150,6 @@ impl DefinitionReads {
         self.valid_at == Some(version)
     }
 
-    /// Returns whether the set has `key`, and is known to hold in the catalog `version`.
-    pub fn has(&self, key: &DefinitionKey, version: CatalogVersion) -> bool {
-        self.is_valid_at(version) && self.parts.iter().any(|part| part.contains_key(key))
-    }
-
     /// Adds the `later` lookups. Validate this set first, because they can replace its results.
     pub fn absorb(&mut self, later: &DefinitionReads) {
         for part in &later.parts {

@@ -51,7 +51,7 @@ pub const NO_ROLE: &str = "none";
 /// The name of the setting that holds the session user.
 pub const SESSION_AUTHORIZATION: &str = "session_authorization";
 /// The name of the setting that shows whether the session acts as a hot standby.
-pub const IN_HOT_STANDBY: &str = "in_hot_standby";
+const IN_HOT_STANDBY: &str = "in_hot_standby";
 /// The maximum total size of the names and values of custom settings.
 const CUSTOM_BYTES_MAX: usize = 1 << 20;
 
@@ -464,7 +464,8 @@ impl Settings {
             .after_transaction
             .take()
             .unwrap_or_else(|| self.overrides.current.clone());
-        self.leave_transaction(SettingOverrides { current, ..SettingOverrides::default() });
+        let custom_names = self.overrides.custom_names.clone();
+        self.leave_transaction(SettingOverrides { current, after_transaction: None, custom_names });
     }
 
     /// Ends a rolled-back transaction, restoring the `SET` values saved at its start.

@@ -236,7 +236,7 @@ impl<'a> Applier<'a> {
         let cache = RemoteRowCache::new(&instance.borrow(), transaction);
         let access = &TableAccess::default();
         let executor = RemoteExecutor { instance, transaction, access, waiter: WAITER, interrupt };
-        executor.buffer_writes(&cache, writes).await?;
+        executor.send_in_order(executor.divide(&cache, Default::default(), writes).await?).await?;
         transaction.next_statement();
         Ok(())
     }

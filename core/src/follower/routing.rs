@@ -385,7 +385,7 @@ impl<'a> FollowerRouter<'a> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         let Target { group, follower, snapshot } = target;
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut request = forward::build_request(group, call, statement.side_effects)?;
+        let mut request = forward::build_request(instance, group, call, statement.side_effects)?;
         if let RequestKind::Statement { statement, .. } = &mut request {
             statement.follower = Some(snapshot);
         }

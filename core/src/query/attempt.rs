@@ -74,6 +74,9 @@ pub struct StatementAttempt<'a> {
     /// Whether the statement is likely to wait or is a batch of `COPY`, so that its writes are
     /// validated by the rows that it has read instead of by their tables.
     validates_reads: bool,
+    /// Whether the statement was admitted to all of its tables in the current turn, so that nothing
+    /// can have delayed its writes since.
+    pub is_admitted: bool,
 }
 
 /// The state of an attempt that runs on a follower.
@@ -211,6 +214,7 @@ impl<'a> StatementAttempt<'a> {
             tables_read: access.relations.unconditional.as_ref().map(|_| RefCell::default()),
             error_locks: Vec::new(),
             lock_owner: None,
+            is_admitted: false,
         }
     }
 

@@ -74,6 +74,14 @@ fn is_adjustment(value: &Expr, column: ColumnIndex) -> bool {
 
 /// Returns how much the success of `attempt`, which has produced `writes`, reveals about its rows.
 pub fn revealed_by(attempt: &StatementAttempt<'_>, writes: &[RowWrite]) -> Revealed {
+    // No stored row can have the generated key of a new row, so looking for it reveals nothing.
+    if let Plan::Insert(insert) = &attempt.statement.prepared.plan
+        && attempt.statement.prepared.access.relations.reads.is_empty()
+        && insert.table.primary_key.iter().any(|at| insert.table.columns[usize::from(*at)].hidden)
+        && attempt.reads.borrow().reads_only_keys(|table, _| table == insert.table.id)
+    {
+        return Revealed::Nothing;
+    }
     let [write] = writes else { return Revealed::Values };
     let is_written = |table, key: &[u8]| table == write.table && key == write.key;
     if is_blind(attempt.statement.prepared) && attempt.reads.borrow().reads_only_keys(is_written) {
@@ -105,7 +113,7 @@ impl State {
         else {
             return Some(observed);
         };
-        if revealed_by(attempt, &outcome.writes) == Revealed::Values
+        if revealed_by(attempt, &outcome.writes) != Revealed::Existence
             || !exists_throughout(shard, write)
         {
             return Some(observed);

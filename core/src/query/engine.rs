@@ -483,9 +483,9 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
         && !may_overtake_releases(state, prepared)
         && !state.waits_for_table(transaction.map(|own| own.id()), &prepared.access, &reached)
         && !transaction.is_some_and(|own| {
-            own.needs_validation_after(state.own_group()) && depends_on_rows(prepared)
+            own.needs_validation_after(state.own_group()) && !reads_ring_only(prepared)
         })
-        && state.may_be_local(statement)
+        && state.first_route(statement) == Route::One(state.own_group())
 }
 
 /// Takes the transaction of `call` off a shared snapshot, unless the statement only reads.
@@ -504,11 +504,6 @@ fn leave_snapshot_to_write(call: &Call<'_>) {
 /// Returns whether a locking clause could find the locks of a transaction that has just ended.
 fn may_overtake_releases(state: &State, prepared: &Prepared) -> bool {
     prepared.access.locking.strongest_lock.is_some() && state.has_unsent_releases()
-}
-
-/// Returns whether the statement's result could contradict the earlier reads of its transaction.
-fn depends_on_rows(prepared: &Prepared) -> bool {
-    !reads_ring_only(prepared) && !only_appends(prepared)
 }
 
 /// Executes a statement within the current turn, if it needs no other instance and no wait.
@@ -628,19 +623,6 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
     outcome
 }
 
-/// Returns whether the statement inserts rows that can neither depend on stored rows nor conflict
-/// with them. Its result then cannot contradict the earlier reads of its transaction.
-fn only_appends(prepared: &Prepared) -> bool {
-    let Plan::Insert(insert) = &prepared.plan else { return false };
-    let (table, access) = (&insert.table, &prepared.access);
-    access.relations.reads.is_empty()
-        && prepared.subqueries.is_empty()
-        && prepared.foreign_keys.is_none()
-        && prepared.routings.is_empty()
-        && table.primary_key.iter().any(|column| table.columns[usize::from(*column)].hidden)
-        && table.indexes.iter().all(|index| !index.unique)
-}
-
 /// Returns whether `call` may send the first notification of its session.
 fn needs_admission(call: &Call<'_>) -> bool {
     call.prepared.access.effects.notifies && !call.context.channels.may_notify()
@@ -690,7 +672,7 @@ async fn run_and_finish(
             .await;
         return ended;
     };
-    if !ended.reveals_rows() || !depends_on_rows(call.prepared) {
+    if !ended.reveals_rows() || reads_ring_only(call.prepared) {
         return ended;
     }
     // A statement that only reads may have used an old snapshot, but a leader buffers writes only

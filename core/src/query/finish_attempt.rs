@@ -219,6 +219,30 @@ impl State {
         Ok(outcome)
     }
 
+    /// Returns the outcome that ends `attempt` if it may no longer write.
+    fn readmit(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
+        if self.is_locked_out(attempt) {
+            basalt_runtime::sometimes!("statement: restarted by a table lock");
+            return Some(AttemptOutcome::Outdated);
+        }
+        match self.statement_delay(attempt.statement) {
+            Some(WriteDelay::LargeTransaction) => {
+                basalt_runtime::sometimes!("statement: restarted by a large commit");
+                return Some(AttemptOutcome::Outdated);
+            }
+            Some(WriteDelay::GlobalSnapshot) => {
+                basalt_runtime::sometimes!("statement: restarted by a global snapshot");
+                return Some(AttemptOutcome::Outdated);
+            }
+            Some(WriteDelay::SchemaChange) => return Some(AttemptOutcome::Outdated),
+            _ => {}
+        }
+        if !self.shard.as_ref().is_some_and(|s| s.may_serve(self.now)) {
+            return Some(AttemptOutcome::LeadershipLost);
+        }
+        None
+    }
+
     /// Validates a statement's writes, and then commits them or buffers them in its transaction. If
     /// that is not possible yet, the returned outcome tells the caller to wait, to restart the
     /// statement, or to write the rows in several log entries.
@@ -227,24 +251,10 @@ impl State {
         attempt: &mut StatementAttempt<'_>,
         mut outcome: ExecOutcome,
     ) -> AttemptOutcome {
-        if self.is_locked_out(attempt) {
-            basalt_runtime::sometimes!("statement: restarted by a table lock");
-            return AttemptOutcome::Outdated;
-        }
-        match self.statement_delay(attempt.statement) {
-            Some(WriteDelay::LargeTransaction) => {
-                basalt_runtime::sometimes!("statement: restarted by a large commit");
-                return AttemptOutcome::Outdated;
-            }
-            Some(WriteDelay::GlobalSnapshot) => {
-                basalt_runtime::sometimes!("statement: restarted by a global snapshot");
-                return AttemptOutcome::Outdated;
-            }
-            Some(WriteDelay::SchemaChange) => return AttemptOutcome::Outdated,
-            _ => {}
-        }
-        if !self.shard.as_ref().is_some_and(|s| s.may_serve(self.now)) {
-            return AttemptOutcome::LeadershipLost;
+        if !attempt.is_admitted
+            && let Some(end) = self.readmit(attempt)
+        {
+            return end;
         }
         let wait = self.uncommitted_index(attempt.observed);
         if let Some(progress) = attempt.transaction

@@ -3,22 +3,18 @@
 
 use std::cell::RefCell;
 use std::pin::pin;
-use std::sync::Arc;
 
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::{CommandTag, Spool};
-use basalt_expr::SessionValues;
-use basalt_plan::Prepared;
-use basalt_session::settings::IN_HOT_STANDBY;
-use basalt_session::{Call, Interrupt, SessionContext, SessionSequences, depends_on_schema};
+use basalt_session::{Call, Interrupt, SessionSequences};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
-use basalt_types::{Datum, SqlType, binary_format};
+use basalt_types::{Datum, binary_format};
 use bytes::Bytes;
 
 use super::forwarded_rows::Outbox;
-use super::forwarded_settings::{ForwardedState, SESSION_USER};
+use super::forwarded_session::{ResolvedStatement, resolve, template_of};
 use super::local;
 use super::planning::needs_host;
 use super::receipt_source::ReceiptSource;
@@ -26,7 +22,6 @@ use super::side_effects::SideEffects;
 use super::statement::Statement;
 use crate::errors::outcome_unknown;
 use crate::follower;
-use crate::membership::readiness::wait_for_known_catalog;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::ResultWriter;
 use crate::rpc::stream_message::Shipment;
@@ -38,6 +33,7 @@ use crate::state::InstanceHandle;
 /// # Errors
 /// `54000` if the statement is too large, or `0A000` if it reads a session-local system view.
 pub fn build_request(
+    instance: &InstanceHandle,
     group: GroupId,
     call: &Call<'_>,
     effects: &SideEffects,
@@ -66,32 +62,21 @@ pub fn build_request(
                 Some(Bytes::from(out))
             }
         };
-        parameters.push((*ty, bytes));
+        parameters.push(bytes);
     }
-    let sizes = parameters.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len));
+    let sizes = parameters.iter().map(|value| value.as_ref().map_or(0, Bytes::len));
     check_forwarded_size(call.prepared.text.len() + sizes.sum::<usize>())?;
-    let mut settings = call.context.settings.borrow().changed();
-    let SessionValues { session_user, current_user, .. } = &call.context.values;
-    if session_user != current_user {
-        settings.push((SESSION_USER.to_owned(), session_user.to_string()));
-    }
-    if call.context.settings.borrow().is_hot_standby() {
-        settings.push((IN_HOT_STANDBY.to_owned(), "on".to_owned()));
-    }
     // A plan does not cover the statements of the routines that it calls.
     let reads_channels = call.prepared.access.effects.reads_channels || needs_host(call.prepared);
     let channels = if reads_channels { call.context.channels.names() } else { Vec::new() };
-    ForwardedState { statement_time: call.context.statement_time, channels }
-        .append_to(&mut settings);
+    let (handle, template) = template_of(&mut instance.borrow_mut().rpc.sent_templates, call);
     let statement = ForwardedStatement {
-        user: call.context.user,
-        database: call.context.database,
-        sql: call.prepared.text.to_string(),
+        handle,
+        template: Some(template),
         parameters,
-        search_path: call.context.search_path.to_vec(),
-        settings,
         backend_pid: call.context.values.backend_pid,
-        definitions: call.prepared.access.relations.definitions.clone(),
+        statement_time: call.context.statement_time,
+        channels,
         transaction: call
             .context
             .transaction
@@ -107,29 +92,8 @@ pub fn build_request(
         sequence_values: effects.sequence_values.borrow().clone(),
         follower: None,
         inbox: None,
-        result_types: Some(hash_result_types(call.prepared)),
     };
     Ok(RequestKind::Statement { group, statement })
-}
-
-/// Returns an FNV-1a hash of the OIDs of the result types of `prepared`.
-fn hash_result_types(prepared: &Prepared) -> u32 {
-    let oids =
-        prepared.columns.iter().flat_map(|all| all.iter()).map(|column| column.ty.info().oid);
-    oids.fold(0x811c_9dc5, |hash, oid| (hash ^ oid).wrapping_mul(0x0100_0193))
-}
-
-/// Returns the plan `planned` of `forwarded`. Fails with [`SqlError::other_release`] if the sender
-/// inferred other result types, or has accepted syntax that this instance does not.
-pub fn check_same_plan(
-    forwarded: &ForwardedStatement,
-    planned: SqlResult<Arc<Prepared>>,
-) -> SqlResult<Arc<Prepared>> {
-    let differs = forwarded.result_types.is_some_and(|expected| match &planned {
-        Ok(prepared) => hash_result_types(prepared) != expected,
-        Err(error) => matches!(error.state, SqlState::SyntaxError | SqlState::FeatureNotSupported),
-    });
-    if differs { Err(SqlError::other_release()) } else { planned }
 }
 
 /// Executes a statement forwarded by another instance, and returns the response once everything
@@ -223,10 +187,8 @@ async fn run_request(
     side_effects: &SideEffects,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<PendingResponse>> {
-    let (types, params) = decode_parameters(&forwarded.parameters)?;
-    let context = session_context(instance, forwarded, interrupt).await?;
-    let planned = plan_forwarded(instance, forwarded, &context, &types, interrupt).await;
-    let prepared = check_same_plan(forwarded, planned)?;
+    let ResolvedStatement { context, prepared, params } =
+        resolve(instance, forwarded, interrupt).await?;
     if prepared.hosted.is_some() {
         // The sender would not have forwarded a statement that it knew to run user code.
         return Err(SqlError::table_changed());
@@ -294,65 +256,6 @@ async fn run_request(
             PendingResponse { response, wait, commits: false, spool: None }
         }
     }))
-}
-
-/// Reconstructs the session of a forwarded statement, first catching up with the ring if the
-/// sender's catalog is newer.
-pub async fn session_context(
-    instance: &InstanceHandle,
-    forwarded: &ForwardedStatement,
-    interrupt: &Interrupt,
-) -> SqlResult<SessionContext> {
-    catch_up(instance, interrupt).await?;
-    instance.borrow().forwarded_context(forwarded)
-}
-
-/// Waits until the local catalog is as new as that of a statement's sender.
-async fn catch_up(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlResult<()> {
-    let renewed = wait_for_known_catalog(instance, interrupt).await;
-    interrupt.check()?;
-    // Report a retryable error, because a leader with a stale catalog will soon transfer
-    // leadership.
-    renewed.map_err(|_| SqlError::table_changed())
-}
-
-/// Plans a forwarded statement, first catching up with the ring if the sender's catalog is newer.
-/// Fails with SQLSTATE `40001` if the plan uses other definitions than the sender's, because the
-/// client relies on the sender's column descriptions.
-pub async fn plan_forwarded(
-    instance: &InstanceHandle,
-    forwarded: &ForwardedStatement,
-    context: &SessionContext,
-    types: &[SqlType],
-    interrupt: &Interrupt,
-) -> SqlResult<Arc<Prepared>> {
-    catch_up(instance, interrupt).await?;
-    match instance.borrow_mut().prepare(context, &forwarded.sql, types) {
-        Ok(prepared) if prepared.access.relations.definitions == forwarded.definitions => {
-            Ok(prepared)
-        }
-        Err(error) if !depends_on_schema(&error) => Err(error),
-        _ => {
-            basalt_runtime::sometimes!("statement: sender has a different catalog");
-            Err(SqlError::table_changed())
-        }
-    }
-}
-
-type Parameters = (Vec<SqlType>, Vec<Datum>);
-
-/// Returns the types and values of the `parameters` of a forwarded statement.
-pub fn decode_parameters(parameters: &[(SqlType, Option<Bytes>)]) -> SqlResult<Parameters> {
-    let mut types = Vec::with_capacity(parameters.len());
-    let mut params = Vec::with_capacity(parameters.len());
-    for (ty, value) in parameters {
-        params.push(match value {
-            None => Datum::Null,
-            Some(bytes) => binary_format::decode(*ty, bytes)?,
-        });
-        types.push(*ty);
-    }
-    Ok((types, params))
 }
 
 /// Fails with SQLSTATE `54000` if a statement of `bytes` bytes, including its parameters, is too

@@ -59,7 +59,7 @@ const DEADLOCKS_MAX: u32 = 20;
 
 /// Tries to execute a statement within the current turn, on the thread's own stack. Returns
 /// `Pending`, without side effects, if it needs more than one time slice or must wait. [`run`] must
-/// then execute it from the start.
+/// then execute it from the start. The caller must have checked that the statement may start.
 pub fn try_run(
     state: &mut State,
     statement: Statement<'_>,
@@ -77,6 +77,7 @@ pub fn try_run(
     };
     match &mut StatementAttempt::without_execution(state, statement, None) {
         Ok(attempt) => {
+            attempt.is_admitted = true;
             let advanced = state.run_point_write(attempt, &point, sink);
             end_in_turn(state, attempt, advanced)
         }

@@ -34,7 +34,7 @@ pub mod fiber;
 pub mod finish_attempt;
 pub mod forward;
 pub mod forwarded_rows;
-mod forwarded_settings;
+pub mod forwarded_session;
 pub mod local;
 pub mod local_slice;
 mod login;

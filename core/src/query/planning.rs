@@ -6,11 +6,9 @@ use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_cluster::draft::is_draft_version;
 use basalt_cluster::ring::RingState;
 use std::cell::RefCell;
-use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_expr::SessionValues;
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_parser::{SessionStmt, Stmt};
 use basalt_plan::basis::Basis;
 use basalt_plan::definition_reads::DefinitionReads;
@@ -19,15 +17,12 @@ use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::{BindContext, DefinitionContext};
 use basalt_planner::cache::CacheKey;
 use basalt_planner::{prepare, with_canonical_literals};
-use basalt_session::settings::LoginInfo;
-use basalt_session::{Channels, Interrupt, SessionContext, Transaction, session_values};
+use basalt_session::{Interrupt, SessionContext};
 use basalt_types::{Datum, SqlType};
 
 use super::catalog_view::CatalogView;
-use super::forwarded_settings::{ForwardedState, SESSION_USER};
-use crate::errors::{stale_catalog, starting};
+use crate::errors::stale_catalog;
 use crate::membership::readiness;
-use crate::rpc::message::ForwardedStatement;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
@@ -326,48 +321,6 @@ pub async fn refresh_catalog(
 /// Wraps a planning error that may be due to a stale catalog in a `57P03` error.
 pub fn stale_catalog_error(error: &SqlError) -> SqlError {
     stale_catalog().with_detail(format!("Error with the local catalog: {}.", error.message))
-}
-
-impl State {
-    /// Reconstructs the session context of a forwarded statement. Fails with
-    /// [`SqlError::table_changed`] if this instance does not know its database.
-    pub fn forwarded_context(&self, forwarded: &ForwardedStatement) -> SqlResult<SessionContext> {
-        let Some(ring) = &self.ring else { return Err(starting()) };
-        let Some(known) = ring.state.catalog.users.get(forwarded.user) else {
-            return Err(SqlError::new(SqlState::UndefinedObject, "the user was dropped"));
-        };
-        let database = ring.state.catalog.databases.get(forwarded.database);
-        let database = database.ok_or_else(SqlError::table_changed)?.name.as_str().into();
-        let (name, superuser): (Arc<str>, _) = (known.name.as_str().into(), known.is_superuser());
-        let session_user = forwarded.settings.iter().find(|(name, _)| name == SESSION_USER);
-        let session_user = session_user.map_or(name.clone(), |(_, user)| user.as_str().into());
-        let login = LoginInfo { user: &session_user, superuser };
-        let (changed, state) = ForwardedState::split(&forwarded.settings);
-        let mut settings = self.query.resources.forwarded_settings.build(&login, changed)?;
-        settings.set_ctype(ring.state.catalog.databases.ctype(forwarded.database));
-        let values = session_values(&name, forwarded.backend_pid, settings.text_style());
-        Ok(SessionContext {
-            user: forwarded.user,
-            superuser,
-            database: forwarded.database,
-            values: SessionValues { session_user, database, ..values },
-            search_path: forwarded.search_path.as_slice().into(),
-            settings: Rc::new(RefCell::new(settings)),
-            objects: Rc::default(),
-            sequences: Rc::new(RefCell::new(forwarded.sequences.clone().unwrap_or_default())),
-            channels: Rc::new(Channels::remote(state.channels)),
-            reads: Rc::default(),
-            routines: Rc::default(),
-            is_remote: true,
-            statement_time: state.statement_time,
-            transaction: {
-                let group = self.own_group();
-                forwarded
-                    .transaction
-                    .map(|progress| Rc::new(Transaction::from_progress(group, progress)))
-            },
-        })
-    }
 }
 
 /// Returns whether `prepared` may run while the tables are incomplete.

@@ -32,10 +32,8 @@ impl State {
         let Plan::Point(plan) = &call.prepared.plan else { return None };
         let touches = &call.prepared.access;
         match &call.context.transaction {
-            None if self.is_row_in_doubt(plan, call.params) => None,
+            _ if self.is_row_in_doubt(plan, call.params) => None,
             None => self.point(plan, call.params, Timestamp::MAX, sink),
-            // The general path also compares the transaction's earlier reads with prepared writes.
-            Some(_) if self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) => None,
             Some(_) if touches.locks_any_rows() || touches.relations.reads_sequence => None,
             Some(transaction) => self.point_in_transaction(transaction, plan, call, sink),
         }
@@ -110,6 +108,13 @@ impl State {
         let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
             return Some((Err(starting()), None));
         };
+        let earlier = || self.transactions.reads_of(progress.id);
+        if shard.ledger.has_prepared()
+            && shard.conflicting_prepared(Some(progress.id), earlier()).is_some()
+        {
+            // The row might not be consistent with an earlier one that is about to change.
+            return None;
+        }
         let reads = RefCell::new(self.transactions.take_reads(progress.id));
         let own = self.transactions.overlay(&progress, &reads);
         let reader =

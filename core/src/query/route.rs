@@ -3,7 +3,8 @@
 //! The bucket map is only a hint, because buckets migrate. Each replica set knows which buckets it
 //! owns, and a misrouted statement fails there without side effects.
 //!
-//! If one replica set owns all data of the database, routing is trivial. Otherwise the statement is
+//! If one replica set owns all data of the database, routing is trivial. A statement by primary
+//! key goes to the owner of the key's bucket. Any other statement is
 //! dry-run against an empty database that records the buckets accessed. The result is a lower bound,
 //! because real rows can lead to further buckets, and because the dry run stops at the first function
 //! call that has a side effect. `nextval` has none if its values were
@@ -13,9 +14,11 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use basalt_base::{BucketId, DatabaseId, GroupId, SqlResult, TableId, TierBuckets};
+use basalt_exec::point_query::{self, KeyBuffer};
 use basalt_exec::{
-    Execution, Memory, NullSink, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
+    Execution, Memory, NullSink, PointWrite, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
 };
+use basalt_plan::Plan;
 use basalt_plan::catalog::VirtualTable;
 use basalt_session::follower_reads::ReadPreference;
 use basalt_types::Datum;
@@ -47,29 +50,28 @@ pub struct PredictedAccess {
 impl State {
     /// Predicts whether a statement needs one replica set or several.
     pub fn route(&self, statement: &Statement<'_>) -> Route {
-        self.route_with(statement, || self.predict_route(statement))
+        self.known_route(statement).unwrap_or_else(|| self.predict_route(statement))
     }
 
-    /// Returns whether to attempt a statement on this replica set.
+    /// Returns the replica set on which to make the first attempt at a statement.
     ///
     /// A dry run costs about as much as an attempt that fails at its first remote bucket, so it is
     /// skipped unless the attempt would add this replica set to a transaction. A volatile statement
     /// is routed only once, because a second draw would favor the local values of a random key.
-    pub fn may_be_local(&self, statement: &Statement<'_>) -> bool {
+    pub fn first_route(&self, statement: &Statement<'_>) -> Route {
         let own = self.own_group();
-        let route = self.route_with(statement, || match &statement.context.transaction {
+        self.known_route(statement).unwrap_or_else(|| match &statement.context.transaction {
             _ if statement.prepared.access.effects.is_volatile => Route::Several,
             Some(transaction) if !transaction.has_participant(own) => self.predict_route(statement),
             _ => Route::One(own),
-        });
-        route == Route::One(own)
+        })
     }
 
-    /// Returns the route of a statement, or calls `predict` if it depends on the buckets accessed.
-    fn route_with(&self, statement: &Statement<'_>, predict: impl FnOnce() -> Route) -> Route {
+    /// Returns the route of a statement, or `None` if only a dry run can find its buckets.
+    fn known_route(&self, statement: &Statement<'_>) -> Option<Route> {
         if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
             // Only this instance has the catalog that the statement was planned against.
-            return Route::Several;
+            return Some(Route::Several);
         }
         if let Some(transaction) = &statement.context.transaction
             && transaction.reads_retained_snapshot()
@@ -78,44 +80,51 @@ impl State {
                 || transaction.has_global_snapshot() && statement.prepared.access.locks_any_rows())
         {
             // Only a coordinator takes a global snapshot, or validates locks against one.
-            return Route::Several;
+            return Some(Route::Several);
         }
         let (prepared, in_transaction) =
             (statement.prepared, statement.context.transaction.is_some());
         if statement.defers_keys_to_copy() {
             // The session runs these checks, so its own instance must collect them.
-            return Route::Several;
+            return Some(Route::Several);
         }
         let defers_keys =
             || in_transaction && (prepared.may_defer_keys() || is_set_constraints(prepared));
         if reads_ring_only(prepared) {
-            return Route::One(self.own_group());
+            return Some(Route::One(self.own_group()));
         }
         if self.must_take_global_snapshot(statement) {
-            return Route::Several;
+            return Some(Route::Several);
         }
         if let Some(only) = self.bucket_map.sole_owner() {
             // A leader runs deferred checks in the turn of the commit, where it cannot read from disk.
             let needs_coordinator = defers_keys() && self.has_deferrable_key_on_cold_table();
-            return if needs_coordinator { Route::Several } else { Route::One(only) };
+            return Some(if needs_coordinator { Route::Several } else { Route::One(only) });
         }
         if defers_keys() {
             // A row's parent may be on any replica set, so the coordinator must collect the
             // deferred checks.
-            return Route::Several;
+            return Some(Route::Several);
         }
         if let Some(only) = self.owner_of_home(statement.context.database) {
-            return Route::One(only);
+            return Some(Route::One(only));
         }
         if self.needs_all_copies(&prepared.access) || lacks_sequence_values(statement) {
-            return Route::Several;
+            return Some(Route::Several);
         }
         if prepared.access.has_packed_rows {
             // So many rows rarely belong to one replica set, and a failed attempt would leave a gap in
             // a sequence.
-            return Route::Several;
+            return Some(Route::Several);
         }
-        predict()
+        let bucket = match &prepared.plan {
+            Plan::Point(plan) => {
+                point_query::locate(plan, statement.params, &mut KeyBuffer::default()).ok()?
+            }
+            _ => PointWrite::of(prepared)?.bucket(statement.params),
+        };
+        let bucket = bucket.filter(|bucket| *bucket != BucketId::GLOBAL)?;
+        Some(Route::One(self.bucket_map.owner(bucket)))
     }
 
     /// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE

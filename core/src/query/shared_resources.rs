@@ -9,14 +9,11 @@ use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::{Mono, Rng};
 use basalt_session::CommitBarrier;
 
-use super::forwarded_settings::ForwardedSettings;
-
 /// The resources shared by all statements: the plan cache, memory pools, a key buffer and the
 /// generator for `random()`.
 #[derive(Debug)]
 pub struct StatementResources {
     pub plans: PlanCache,
-    pub forwarded_settings: ForwardedSettings,
     pub memory: Rc<Pool>,
     /// The memory pool for results that clients have not read yet.
     pub results: Rc<Pool>,
@@ -34,7 +31,6 @@ impl StatementResources {
     pub fn new(rng: Rng, memory: usize) -> StatementResources {
         StatementResources {
             plans: PlanCache::new(CacheLimits::default()),
-            forwarded_settings: ForwardedSettings::default(),
             memory: Pool::new(memory, "Running statements"),
             results: Pool::new(memory, "Results that clients have not read yet"),
             key: point_query::KeyBuffer::default(),

@@ -42,6 +42,9 @@ pub struct SideEffects {
     is_irreversible: Cell<bool>,
     /// Whether rows have been [released](super::streaming), so that no other attempt may follow.
     pub has_released_rows: Cell<bool>,
+    /// Whether an attempt has sent locks or writes to other replica sets. Later ones may have to
+    /// wait for locks, and so visit them in order.
+    pub has_sent_shares: Cell<bool>,
     /// The values that were taken from each sequence before the statement was routed. Every attempt
     /// returns them from its first calls of `nextval`.
     pub sequence_values: RefCell<BTreeMap<TableId, Vec<i64>>>,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use basalt_base::limits::STACK_BYTES;
 use basalt_base::{DatabaseId, TransactionId};
 use basalt_fiber::StackPool;
+use basalt_plan::definition_reads::DefinitionReads;
 use basalt_plpgsql::Program;
 use basalt_shard::sequences::Sequences;
 use basalt_shard::write_buffer::WriteBuffer;
@@ -29,6 +30,14 @@ pub struct ProgramKey {
     pub variant: u32,
 }
 
+/// A parsed routine body.
+pub struct CachedProgram {
+    pub def: Arc<FunctionDef>,
+    pub program: Rc<Program>,
+    /// The lookup that has found `def` in the committed catalog, or none.
+    pub reads: DefinitionReads,
+}
+
 /// The state that all statements of an instance share.
 pub struct QueryState {
     pub resources: StatementResources,
@@ -42,7 +51,7 @@ pub struct QueryState {
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub clock_time: Cell<Option<i64>>,
     /// The parsed bodies of routines.
-    pub programs: BTreeMap<ProgramKey, (Arc<FunctionDef>, Rc<Program>)>,
+    pub programs: BTreeMap<ProgramKey, Rc<CachedProgram>>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
     pub delegation: Delegation,
     pub snapshot_readers: WaitingReaders,

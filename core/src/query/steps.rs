@@ -249,7 +249,7 @@ impl Dispatcher<'_> {
         self.next_attempt();
         self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut request = forward::build_request(group, call, statement.side_effects)?;
+        let mut request = forward::build_request(instance, group, call, statement.side_effects)?;
         // Even a statement that fails can leave row locks on the leader.
         call.context.transaction.iter().for_each(|transaction| transaction.record_request(group));
         let response = if commits {

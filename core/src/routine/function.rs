@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::built_in_routines::{VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::Host;
@@ -19,7 +19,7 @@ use basalt_types::{Datum, SqlType, stored_name};
 
 use super::frames::{Frame, Routine};
 use super::host::SqlHost;
-use crate::query::state::ProgramKey;
+use crate::query::state::{CachedProgram, ProgramKey};
 
 /// The maximum number of nested calls.
 const CALLS_MAX: u32 = 1_000;
@@ -117,17 +117,39 @@ impl SqlHost<'_> {
         if let Some(known) = self.frames.routines.iter().find(|known| known.lookup == lookup) {
             return Ok(known.clone());
         }
-        let def = self.definition(oid)?;
-        let routine = Rc::new(Routine { program: self.program(&def, variant)?, def, lookup });
+        let (def, program) = self.definition(key, lookup.2)?;
+        let routine = Rc::new(Routine { def, program, lookup });
         self.frames.routines.truncate(RECENT_ROUTINES_MAX - 1);
         self.frames.routines.insert(0, routine.clone());
         Ok(routine)
     }
 
-    fn definition(&mut self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
-        let key = DefinitionKey::Function(oid);
-        let unknown = self.instance.borrow().unknown_definition(&self.context, key)?;
-        self.read_definitions(&unknown)?;
+    /// Returns the definition and program of `key` in the catalog `version` that the transaction
+    /// sees, and adds the definition to its reads.
+    fn definition(
+        &mut self,
+        key: ProgramKey,
+        version: CatalogVersion,
+    ) -> SqlResult<(Arc<FunctionDef>, Rc<Program>)> {
+        let cached = self.instance.borrow().query.programs.get(&key).cloned();
+        if let Some(cached) = cached.filter(|cached| cached.reads.is_valid_at(version)) {
+            self.read_definitions(&cached.reads)?;
+            return Ok((cached.def.clone(), cached.program.clone()));
+        }
+        let committed = self.instance.borrow().committed_catalog(key.database)?;
+        let reads = DefinitionReads::new([DefinitionKey::Function(key.routine)], &committed);
+        self.read_definitions(&reads)?;
+        let def = self.find_function(key.routine)?;
+        let program = self.program(&def, key.variant)?;
+        // Otherwise the transaction has changed the catalog, and `def` may be its own.
+        if reads.is_valid_at(version) {
+            let cached = CachedProgram { def: def.clone(), program: program.clone(), reads };
+            self.instance.borrow_mut().query.programs.insert(key, Rc::new(cached));
+        }
+        Ok((def, program))
+    }
+
+    fn find_function(&self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
         let def = self
             .instance
             .borrow()
@@ -148,8 +170,8 @@ impl SqlHost<'_> {
     fn program(&self, def: &Arc<FunctionDef>, variant: u32) -> SqlResult<Rc<Program>> {
         let key = ProgramKey { database: self.context.database, routine: def.oid, variant };
         let cached = self.instance.borrow().query.programs.get(&key).cloned();
-        if let Some((_, program)) = cached.filter(|(known, _)| Arc::ptr_eq(known, def)) {
-            return Ok(program);
+        if let Some(cached) = cached.filter(|cached| Arc::ptr_eq(&cached.def, def)) {
+            return Ok(cached.program.clone());
         }
         let program = Rc::new(Program::parse(def).map_err(|mut error| {
             error.fields.position = None;
@@ -160,7 +182,8 @@ impl SqlHost<'_> {
             if programs.len() >= PROGRAMS_MAX {
                 programs.clear();
             }
-            programs.insert(key, (def.clone(), program.clone()));
+            let (def, program, reads) = (def.clone(), program.clone(), DefinitionReads::default());
+            programs.insert(key, Rc::new(CachedProgram { def, program, reads }));
         }
         Ok(program)
     }

@@ -32,6 +32,7 @@ use crate::errors::{no_leader, outcome_unknown};
 use crate::plugin;
 use crate::query::delegation::StatementKey;
 use crate::query::forward;
+use crate::query::forwarded_session::{ResolvedStatement, resolve};
 use crate::query::side_effects::SideEffects;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -220,7 +221,7 @@ pub async fn send(
             return Err(no_leader(group));
         }
         let Ok(RequestKind::Statement { mut statement, .. }) =
-            forward::build_request(group, call, &SideEffects::default())
+            forward::build_request(instance, group, call, &SideEffects::default())
         else {
             return Ok(None);
         };
@@ -267,10 +268,8 @@ pub async fn serve(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let served = async {
-        let context = forward::session_context(instance, statement, interrupt).await?;
-        let (types, params) = forward::decode_parameters(&statement.parameters)?;
-        let planned = forward::plan_forwarded(instance, statement, &context, &types, interrupt);
-        let prepared = forward::check_same_plan(statement, planned.await)?;
+        let ResolvedStatement { context, prepared, params } =
+            resolve(instance, statement, interrupt).await?;
         let better = instance.borrow_mut().specialize(&context, &prepared, &params);
         let prepared = better.unwrap_or(prepared);
         let arguments: Vec<Datum> = decode(arguments)?;

@@ -258,8 +258,12 @@ fn start_request(
         state.rpc.reachability.watch(to, Interest::Active, state.now.mono);
         return None;
     }
-    let (request, completion) = state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
+    let (mut request, completion) =
+        state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
     let id = request.id;
+    if let Some(complete) = state.rpc.sent_templates.abbreviate(to, &mut request.kind) {
+        state.rpc.requests.keep_complete(id, complete);
+    }
     if request.kind.may_ride() {
         state.rpc.riders.push(address, Body::Request(request), state.now.mono);
     } else {

@@ -21,7 +21,6 @@ use crate::errors::{check_ring_change_size, outcome_unknown};
 use crate::follower;
 use crate::monitor::activity::is_large_report;
 use crate::monitor::signals;
-use crate::query::distributed::apply_writes;
 use crate::query::forward;
 use crate::replication::ring_replica::ProposalOutcome;
 use crate::state::{InstanceHandle, State};
@@ -215,9 +214,6 @@ pub async fn dispatch(
         RequestKind::Shard { request: ShardRequest::Feed(request), .. } => {
             Box::pin(crate::feed::source::handle_request(instance, request, interrupt)).await
         }
-        RequestKind::Shard {
-            request: ShardRequest::ApplyWrites { transaction, waiter }, ..
-        } => Box::pin(apply_writes::run(instance, transaction, waiter, interrupt)).await,
         RequestKind::Shard { request: kind, .. } => {
             participant::handle_request(instance, kind, interrupt).await
         }

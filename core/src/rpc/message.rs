@@ -14,6 +14,7 @@
 pub use super::cancel_request::{Signal, SignalOutcome};
 pub use super::request::{
     BootId, DescribeFormat, ForwardedStatement, Request, RequestKind, Response, ResponseKind,
+    StatementTemplate,
 };
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
@@ -574,23 +575,28 @@ mod tests {
                 group: GroupId(1),
                 statement: ForwardedStatement {
                     random_seed: Some([7; 32]),
-                    user: UserId(10),
-                    database: DatabaseId::DEFAULT,
-                    sql: "select $1".into(),
-                    parameters: vec![
-                        (SqlType::Int4, Some(Bytes::from_static(&[0, 0, 0, 1]))),
-                        (SqlType::Int4, None),
-                    ],
-                    search_path: vec!["s".into(), "public".into()],
-                    settings: vec![("datestyle".into(), "ISO".into())],
+                    handle: Some(u64::MAX),
+                    template: Some(std::sync::Arc::new(StatementTemplate {
+                        user: UserId(10),
+                        session_user: Some("ann".into()),
+                        database: DatabaseId::DEFAULT,
+                        sql: "select $1".into(),
+                        parameter_types: vec![SqlType::Int4; 2],
+                        search_path: vec!["s".into(), "public".into()],
+                        settings: vec![("datestyle".into(), "ISO".into())],
+                        is_hot_standby: true,
+                        definitions: vec![CatalogVersion(300)],
+                        result_types: 7,
+                    })),
+                    parameters: vec![Some(Bytes::from_static(&[0, 0, 0, 1])), None],
                     backend_pid: 77,
-                    definitions: vec![CatalogVersion(300)],
+                    statement_time: Some(-5),
+                    channels: vec!["jobs".into()],
                     transaction: Some(progress()),
                     sequences: None,
                     sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
                     follower: Some(QuerySnapshot::NewTransaction),
                     inbox: Some(StreamRef { instance: InstanceId(2), id: 9 }),
-                    result_types: Some(7),
                 },
             },
         }));
@@ -736,6 +742,7 @@ mod tests {
         round_trip(Body::Expelled(InstanceId(4)));
         round_trip(Body::CancelRequest { request: 9 });
         round_trip(Body::Response(Response { id: 9, kind: ResponseKind::WrongBootId(BootId(3)) }));
+        round_trip(Body::Response(Response { id: 9, kind: ResponseKind::UnknownHandle }));
         round_trip(Body::Response(Response { id: 9, kind: ResponseKind::StillRunning }));
         let outcome = Err(SqlError::new(SqlState::UndefinedObject, "no such instance"));
         round_trip(Body::CommandReply { request: 9, outcome });

@@ -7,7 +7,8 @@
 //! that its outcome is unknown.
 //!
 //! If the link between two instances is down, a third can [`relay`] their messages. Rows that
-//! do not fit in a response are pulled in [streams](stream_message).
+//! do not fit in a response are pulled in [streams](stream_message). A forwarded statement names its
+//! text and settings by a handle ([`templates`]).
 
 pub(crate) mod address_book;
 pub(crate) mod broadcast;
@@ -29,3 +30,4 @@ pub mod stream_message;
 pub(crate) mod stream_reader;
 pub(crate) mod stream_sender;
 pub(crate) mod streams;
+pub(crate) mod templates;

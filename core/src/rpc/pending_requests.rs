@@ -44,6 +44,8 @@ struct PendingRequest {
     /// Whether the request is a read on a follower, which another replica can take over.
     is_for_follower: bool,
     addressee: Addressee,
+    /// The request with its [template](super::templates), if it was sent without.
+    complete: Option<Box<RequestKind>>,
     deadline: Mono,
     resolver: Resolver<RpcOutcome>,
 }
@@ -136,6 +138,7 @@ impl PendingRequests {
             is_ring_proposal,
             is_for_follower,
             addressee,
+            complete: None,
             deadline,
             resolver,
         };
@@ -161,6 +164,20 @@ impl PendingRequests {
             Addressee::Process(_) => {}
         }
         None
+    }
+
+    /// Keeps the `complete` form of the request `id`, which is being sent without its template.
+    pub fn keep_complete(&mut self, id: u64, complete: Box<RequestKind>) {
+        self.waiting.get_mut(&id).expect("the request has just been opened").complete =
+            Some(complete);
+    }
+
+    /// Returns the request `id` with its template for resending, after `from` has reported that it
+    /// does not know the handle. Returns `None` if the request has ended or was already resent.
+    pub fn with_template(&mut self, id: u64, from: InstanceId) -> Option<Request> {
+        let pending = self.waiting.get_mut(&id).filter(|pending| pending.to == from)?;
+        let Addressee::Process(boot) = pending.addressee else { return None };
+        Some(Request { id, boot: Some(boot), kind: *pending.complete.take()? })
     }
 
     /// Discards the boot ID of `peer`, which may be restarting, so that the next request fetches it

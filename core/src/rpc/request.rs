@@ -1,5 +1,7 @@
 //! RPC requests and responses. Most requests are addressed to the leader of a Raft group.
 
+use std::sync::Arc;
+
 use crate::ddl::message::DraftStatus;
 use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, Reader, Writer};
@@ -172,6 +174,17 @@ impl RequestKind {
         match self {
             RequestKind::Statement { statement, .. } => statement.follower.is_some(),
             other => matches!(other, RequestKind::Follower { .. }),
+        }
+    }
+
+    /// Returns the statement that the request forwards, if any.
+    pub fn statement_mut(&mut self) -> Option<&mut ForwardedStatement> {
+        match self {
+            RequestKind::Statement { statement, .. } | RequestKind::Call { statement, .. } => {
+                Some(statement)
+            }
+            RequestKind::Write { request, .. } => request.statement_mut(),
+            _ => None,
         }
     }
 
@@ -396,23 +409,75 @@ impl RequestKind {
     }
 }
 
-/// A statement forwarded from another instance, with the session state needed to execute it.
+/// The part of a forwarded statement that is the same in all of its executions: its text, and the
+/// session state that determines its plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ForwardedStatement {
+pub struct StatementTemplate {
     pub user: UserId,
+    /// The name of the session user, if it differs from the current user.
+    pub session_user: Option<String>,
     pub database: DatabaseId,
     pub sql: String,
-    /// The type and binary value of each parameter. `None` is NULL.
-    pub parameters: Vec<(SqlType, Option<Bytes>)>,
+    pub parameter_types: Vec<SqlType>,
     pub search_path: Vec<String>,
     /// The session's non-default settings, as names and values in the form that `SET` accepts.
-    /// The entries of a `ForwardedState` follow them.
     pub settings: Vec<(String, String)>,
-    /// The value of `pg_backend_pid()`.
-    pub backend_pid: i32,
+    pub is_hot_standby: bool,
     /// The versions of the definitions used by the sender's plan, from which the client got its
     /// parameter and column descriptions. The recipient's plan must use the same versions.
     pub definitions: Vec<CatalogVersion>,
+    /// A hash of the result types of the sender's plan. Another release may infer other types,
+    /// which the client would misread.
+    pub result_types: u32,
+}
+
+impl Wire for StatementTemplate {
+    fn write(&self, w: &mut Writer) {
+        w.u32(self.user.0);
+        w.option(self.session_user.as_deref(), Writer::str);
+        self.database.write(w);
+        w.str(&self.sql);
+        self.parameter_types.write(w);
+        w.list(&self.search_path, |w, schema| w.str(schema));
+        w.list(&self.settings, write_pair);
+        self.is_hot_standby.write(w);
+        w.list(&self.definitions, |w, version| w.varint(version.0));
+        w.u32(self.result_types);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<StatementTemplate> {
+        Ok(StatementTemplate {
+            user: UserId(r.u32()?),
+            session_user: r.option(Reader::string)?,
+            database: Wire::read(r)?,
+            sql: r.string()?,
+            parameter_types: Wire::read(r)?,
+            search_path: r.list(Reader::string)?,
+            settings: r.list(read_pair)?,
+            is_hot_standby: r.bool()?,
+            definitions: r.list(|r| Ok(CatalogVersion(r.varint()?)))?,
+            result_types: r.u32()?,
+        })
+    }
+}
+
+/// One execution of a statement that another instance has forwarded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ForwardedStatement {
+    /// The sender's [handle](super::templates) for the template, or `None` if that is too large to
+    /// be remembered.
+    pub handle: Option<u64>,
+    /// The template. It is `None` only in transit to an instance that should know the handle.
+    pub template: Option<Arc<StatementTemplate>>,
+    /// The binary value of each parameter. `None` is NULL.
+    pub parameters: Vec<Option<Bytes>>,
+    /// The value of `pg_backend_pid()`.
+    pub backend_pid: i32,
+    /// The start of the client's statement, in microseconds since 2000-01-01 UTC, if the forwarded
+    /// statement belongs to a routine.
+    pub statement_time: Option<i64>,
+    /// The channels that the session listens on, if the statement may read them.
+    pub channels: Vec<String>,
     /// The progress of the enclosing transaction, or `None` for an autocommit statement.
     pub transaction: Option<TransactionProgress>,
     /// The session's `currval` and `lastval` state, if the statement uses sequences.
@@ -425,40 +490,32 @@ pub struct ForwardedStatement {
     pub follower: Option<QuerySnapshot>,
     /// The inbox to which a large query may send rows before its response.
     pub inbox: Option<StreamRef>,
-    /// A hash of the result types of the sender's plan, or `None` if the sender has not planned the
-    /// statement. Another release may infer other types, which the client would misread.
-    pub result_types: Option<u32>,
 }
 
 impl Wire for ForwardedStatement {
     fn write(&self, w: &mut Writer) {
-        w.u32(self.user.0);
-        self.database.write(w);
-        w.str(&self.sql);
+        w.option(self.handle, Writer::u64);
+        w.option(self.template.as_deref(), |w, template| template.write(w));
         self.parameters.write(w);
-        w.list(&self.search_path, |w, schema| w.str(schema));
-        w.list(&self.settings, write_pair);
         w.u32(self.backend_pid.cast_unsigned());
-        w.list(&self.definitions, |w, version| w.varint(version.0));
+        self.statement_time.write(w);
+        w.list(&self.channels, |w, channel| w.str(channel));
         w.option(self.transaction.as_ref(), |w, progress| progress.write(w));
         self.sequences.write(w);
         w.option(self.random_seed.as_ref(), |w, seed| w.raw(seed));
         self.sequence_values.write(w);
         self.follower.write(w);
         self.inbox.write(w);
-        w.option(self.result_types, Writer::u32);
     }
 
     fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
         Ok(ForwardedStatement {
-            user: UserId(r.u32()?),
-            database: Wire::read(r)?,
-            sql: r.string()?,
+            handle: r.option(Reader::u64)?,
+            template: r.option(Wire::read)?.map(Arc::new),
             parameters: Wire::read(r)?,
-            search_path: r.list(Reader::string)?,
-            settings: r.list(read_pair)?,
             backend_pid: r.u32()?.cast_signed(),
-            definitions: r.list(|r| Ok(CatalogVersion(r.varint()?)))?,
+            statement_time: Wire::read(r)?,
+            channels: r.list(Reader::string)?,
             transaction: r.option(Wire::read)?,
             sequences: Wire::read(r)?,
             random_seed: r
@@ -466,7 +523,6 @@ impl Wire for ForwardedStatement {
             sequence_values: Wire::read(r)?,
             follower: Wire::read(r)?,
             inbox: Wire::read(r)?,
-            result_types: r.option(Reader::u32)?,
         })
     }
 }
@@ -531,6 +587,9 @@ pub enum ResponseKind {
     /// The request was not executed because its boot ID is wrong or missing. Carries the
     /// recipient's boot ID.
     WrongBootId(BootId),
+    /// The recipient does not know the statement's [handle](super::templates), and has ignored the
+    /// request.
+    UnknownHandle,
     /// A cluster description.
     Text(String),
     Activity(Box<Activity>),
@@ -650,6 +709,7 @@ impl ResponseKind {
                 w.u8(40);
                 status.write(w);
             }
+            ResponseKind::UnknownHandle => w.u8(31),
             ResponseKind::WrongBootId(boot) => {
                 w.u8(19);
                 w.u64(boot.0);
@@ -803,6 +863,7 @@ impl ResponseKind {
             17 => ResponseKind::Registered(Wire::read(r)?),
             18 => ResponseKind::RowsLocked(Wire::read(r)?),
             29 => ResponseKind::SequenceValues(Wire::read(r)?),
+            31 => ResponseKind::UnknownHandle,
             19 => ResponseKind::WrongBootId(BootId(r.u64()?)),
             30 => ResponseKind::LogPosition { term: Term(r.varint()?), committed: Wire::read(r)? },
             tag => return r.unknown_tag(tag),

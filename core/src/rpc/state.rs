@@ -14,6 +14,7 @@ use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
 use super::riders::Riders;
 use super::streams::Streams;
+use super::templates::{ReceivedTemplates, SentTemplates};
 
 /// An instance's outstanding requests and its knowledge of peers.
 pub struct RpcState {
@@ -21,6 +22,8 @@ pub struct RpcState {
     pub request_dedup: RequestDedup,
     pub inflight: InflightRequests,
     pub streams: Rc<Streams>,
+    pub sent_templates: SentTemplates,
+    pub received_templates: ReceivedTemplates,
     /// The peer addresses learned from incoming messages and gossip. They take precedence over
     /// those in the ring.
     pub addresses: AddressBook,
@@ -82,6 +85,8 @@ impl RpcState {
             request_dedup: RequestDedup::new(boot),
             inflight: InflightRequests::default(),
             streams: Rc::new(Streams::new(boot.0)),
+            sent_templates: SentTemplates::new(boot.0),
+            received_templates: ReceivedTemplates::default(),
             addresses: AddressBook::default(),
             leaders: BTreeMap::new(),
             leader_hints: BTreeMap::new(),

@@ -21,6 +21,7 @@ fn record(body: &Body) -> bool {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",
             ShardRequest::Apply { .. } => "apply",
+            ShardRequest::RollBackTo { .. } => "roll back",
             ShardRequest::Decide { .. } => "decide",
             ShardRequest::End { .. } => "end",
             ShardRequest::Delivered { .. } => "delivered",
@@ -92,4 +93,77 @@ fn random_keys_are_routed_exactly_and_without_bias() {
     });
     assert!((125..175).contains(&local), "{local} of 300 rows are local");
     assert!(SENT.take().iter().all(|kind| *kind == "execute"));
+}
+
+#[test]
+fn a_statement_in_a_block_sends_one_request_with_its_locks_and_writes() {
+    let mut world = replica_sets(3);
+    let ids = one_account_per_set(&world, 3);
+    let create = "create table card (id int primary key references account)";
+    world.expect(0, A, &[(create, "CREATE TABLE"), ("begin", "BEGIN")]);
+    let insert = format!("insert into card values ({}), ({})", ids[1], ids[2]);
+    let sent = requests(&mut world, &insert, "INSERT 0 2");
+    assert_eq!(sent.iter().filter(|kind| **kind == "apply").count(), 2, "{sent:?}");
+}
+
+#[test]
+fn a_refused_statement_holds_no_later_lock_while_it_waits() {
+    let (holder, other) = (ConnId(2), ConnId(3));
+    for level in ["serializable", "read committed"] {
+        let mut world = replica_sets(3);
+        let ids = one_account_per_set(&world, 3);
+        let begin = format!("begin isolation level {level}");
+        let lock = |id| format!("select 'locked' from account where id = {id} for update nowait");
+        world.connect(0, holder);
+        world.connect(0, other);
+        world.expect(0, holder, &[("begin", "BEGIN"), (&lock(ids[1]), "SELECT 1")]);
+        world.expect(0, A, &[(&begin, "BEGIN")]);
+        world.nodes[0].drops_outgoing = record;
+        SENT.take();
+        let upsert = format!(
+            "insert into account values ({}), ({}) on conflict (id) do update set balance = 7",
+            ids[1], ids[2]
+        );
+        world.query(0, A, &upsert);
+        world.run(Duration::from_secs(1));
+        assert!(!world.is_ready(0, A), "{:?}", world.response(0, A));
+        let sent = SENT.take();
+        assert!(level != "serializable" || sent.contains(&"roll back"), "{sent:?}");
+        world.expect(0, other, &[(&lock(ids[2]), "SELECT 1")]);
+        world.expect(0, holder, &[("commit", "COMMIT")]);
+        assert!(world.received(0, A, "INSERT 0 2"), "{:?}", world.response(0, A));
+        let count = "select count(*) || ' rows' from account where balance = 7";
+        world.expect(0, A, &[("commit", "COMMIT"), (count, "2 rows")]);
+    }
+}
+
+#[test]
+fn a_forwarded_statement_sends_its_text_once_and_again_if_the_leader_has_forgotten_it() {
+    let mut world = replica_sets(2);
+    let id = one_account_per_set(&world, 2)[1];
+    let update = format!("update account set balance = balance + 1 where id = {id}");
+    let select =
+        format!("select current_setting('TimeZone'), balance from account where id = {id}");
+    world.expect(0, A, &[(&update, "UPDATE 1")]);
+    let forms = |world: &mut World, sql: &str, expected: &str| {
+        world.nodes[0].drops_outgoing = |body| {
+            if let Body::Request(request) = body
+                && let Some(statement) = request.kind.clone().statement_mut()
+            {
+                let form = if statement.template.is_some() { "text" } else { "handle" };
+                SENT.with_borrow_mut(|sent| sent.push(form));
+            }
+            false
+        };
+        world.expect(0, A, &[(sql, expected)]);
+        SENT.take()
+    };
+    assert_eq!(forms(&mut world, &update, "UPDATE 1"), ["handle"]);
+    let leader = world.nodes[1].instance.as_ref().unwrap().state.clone();
+    leader.borrow_mut().rpc.received_templates = Default::default();
+    assert_eq!(forms(&mut world, &update, "UPDATE 1"), ["handle", "text"]);
+    assert_eq!(forms(&mut world, &select, "103"), ["text"]);
+    assert_eq!(forms(&mut world, &select, "UTC"), ["handle"]);
+    world.expect(0, A, &[("set timezone = 'Asia/Tokyo'", "SET")]);
+    assert_eq!(forms(&mut world, &select, "Asia/Tokyo"), ["text"]);
 }

@@ -62,6 +62,10 @@ fn sign_up(n: u32) -> Vec<String> {
     vec![format!("insert into member (team, email) values ({}, 'm{n}')", n * 7 % 300)]
 }
 
+fn sign_up_in_a_block(n: u32) -> Vec<String> {
+    ["begin".into()].into_iter().chain(sign_up(n + 500)).chain(["commit".into()]).collect()
+}
+
 fn audited_insert(n: u32) -> Vec<String> {
     vec![format!("insert into item values ({n})")]
 }
@@ -172,9 +176,10 @@ fn cluster(placement: &str) -> World {
 #[test]
 fn sharded_transactions_stay_within_their_budgets() {
     let mut world = cluster("sharded");
-    let budgets: [(&str, Workload, [f64; 3]); 4] = [
+    let budgets: [(&str, Workload, [f64; 3]); 5] = [
         ("sharded TPC-B", tpcb, [12.0, 4.8, 4.5]),
         ("sharded sign-up", sign_up, [11.0, 4.0, 3.5]),
+        ("sharded sign-up in a block", sign_up_in_a_block, [13.5, 5.2, 3.5]),
         ("sharded index read", index_read, [4.5, 1.3, 0.1]),
         ("sharded ten reads", ten_reads, [17.0, 7.5, 0.1]),
     ];

@@ -143,7 +143,8 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
             if let Event::Peer { msg: Msg { body: Body::Request(request), .. }, .. } = event
                 && let RequestKind::Statement { statement, .. } = &mut request.kind
             {
-                statement.sql = format!("{as_planned_by_leader} from t");
+                let template = std::sync::Arc::make_mut(statement.template.as_mut().unwrap());
+                template.sql = format!("{as_planned_by_leader} from t");
                 changed += 1;
             }
         }

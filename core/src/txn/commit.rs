@@ -19,7 +19,6 @@ use basalt_base::{
     TransactionProgress,
 };
 use basalt_consensus::group::commit_waiters::EntryOutcome;
-use basalt_plan::RowLock;
 use basalt_session::{
     CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
 };
@@ -35,7 +34,7 @@ use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::follower;
 use crate::query::shared_resources::WaitReason;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest, WaitingSession};
+use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
@@ -319,8 +318,7 @@ pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transactio
         let (instance, transaction) = (instance.clone(), transaction.progress(group));
         state.spawn_release(async move {
             let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
-            let (waiter, rows) = (WaitingSession { pid: 0, timeout_ms: None }, Vec::new());
-            let request = ShardRequest::Lock { transaction, waiter, mode: RowLock::Update, rows };
+            let request = ShardRequest::RollBackTo { transaction };
             client::call_leader_once(
                 &instance,
                 group,

@@ -152,7 +152,9 @@ impl RemoteExecutor<'_> {
                 })
             });
             match checked.await? {
-                Ok(parents) => self.lock_constraints(&cache, parents).await?,
+                Ok(parents) => {
+                    self.send_in_order(self.divide(&cache, parents, Vec::new()).await?).await?
+                }
                 Err(error) => return Err(self.confirm_error(&cache, error).await),
             }
             next_turn(self.instance).await;

@@ -29,7 +29,7 @@ use basalt_catalog::catalog::Catalog;
 use basalt_cluster::draft::concurrent_change;
 use basalt_exec::RowSink;
 use basalt_plan::Prepared;
-use basalt_plan::definition_reads::{DefinitionKey, DefinitionReads, TransactionDefinitions};
+use basalt_plan::definition_reads::{DefinitionReads, TransactionDefinitions};
 use basalt_session::{Call, Outcome, SessionContext, Transaction};
 
 use super::coordinator::validate_participants;
@@ -116,23 +116,6 @@ impl State {
         {
             fail(outcome, rows, error);
         }
-    }
-
-    /// Looks up `key`, or returns an empty set if the session's transaction has no need to record it.
-    pub fn unknown_definition(
-        &self,
-        context: &SessionContext,
-        key: DefinitionKey,
-    ) -> SqlResult<DefinitionReads> {
-        let is_needed = context.transaction.as_ref().is_some_and(|own| {
-            let known = own.definitions.borrow();
-            !own.is_read_committed()
-                && known.as_ref().is_none_or(|known| !known.reads.has(&key, self.catalog_version()))
-        });
-        if !is_needed {
-            return Ok(DefinitionReads::default());
-        }
-        Ok(DefinitionReads::new([key], &*self.committed_catalog(context.database)?))
     }
 
     /// Adds `reads` to the session's transaction, if that is serializable.

@@ -45,41 +45,21 @@ pub enum ShardRequest {
         waiter: WaitingSession,
         request: Box<FragmentRequest>,
     },
-    /// Locks and buffers the writes that the attempt's DML fragment has computed on this leader.
-    ApplyWrites { transaction: TransactionProgress, waiter: WaitingSession },
-    /// Buffers one batch of a statement's writes in the transaction. Batches are numbered from 0.
-    BufferWrites {
+    /// Takes the locks and buffers the writes of one batch of a statement. Continues with `then`,
+    /// which is a `Prepare` or a `Validate`, if that succeeds.
+    Apply {
         transaction: TransactionProgress,
-        waiter: WaitingSession,
-        part: u64,
-        is_last: bool,
-        writes: Vec<RowWrite>,
+        batch: ApplyBatch,
+        on_conflict: OnConflict,
+        then: Option<Box<ShardRequest>>,
     },
-    /// Locks and buffers a whole statement's `share`, and continues with `then`, which is a
-    /// `Prepare` or a `Validate`. Fails with `40001` instead of waiting for a lock.
-    Apply { share: StatementShare, then: Box<ShardRequest> },
-    /// Locks the given rows, identified by table, bucket and key, waiting if necessary. With no
-    /// rows, only releases the locks of rolled-back statements.
-    Lock {
-        transaction: TransactionProgress,
-        waiter: WaitingSession,
-        mode: RowLock,
-        rows: Vec<(TableId, (BucketId, Bytes))>,
-    },
-    /// Locks each of the given rows that is available immediately, and reports which were locked.
-    TryLock {
-        transaction: TransactionProgress,
-        mode: RowLock,
-        rows: Vec<(TableId, (BucketId, Bytes))>,
-    },
+    /// Applies the locks and writes that the attempt's DML fragment has computed on this leader.
+    ApplyHeld { transaction: TransactionProgress, waiter: WaitingSession },
+    /// Rolls back the statements that `transaction` no longer includes, and releases their locks.
+    RollBackTo { transaction: TransactionProgress },
     /// Releases the locks that the current statement has taken on the given rows. `number` increases
     /// with each such request of an attempt.
-    Unlock {
-        transaction: TransactionProgress,
-        number: u64,
-        mode: RowLock,
-        rows: Vec<(TableId, (BucketId, Bytes))>,
-    },
+    Unlock { transaction: TransactionProgress, number: u64, mode: RowLock, rows: Vec<RowLocator> },
     /// Precedes a statement's writes to global tables and its exclusive locks on their rows. Fails
     /// if the ring at `ring_index` does not list all copies.
     BeginGlobalWrites { transaction: TransactionProgress, ring_index: LogIndex },
@@ -165,17 +145,56 @@ pub enum ShardRequest {
     },
 }
 
-/// The locks and writes of one statement on one replica set.
+/// The table, bucket and encoded primary key of a row.
+pub type RowLocator = (TableId, (BucketId, Bytes));
+
+/// As many locks and writes of one statement as a leader handles in one turn.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StatementShare {
-    /// The progress of the transaction during the statement.
-    pub transaction: TransactionProgress,
-    /// The parent rows of foreign keys, which are locked `FOR KEY SHARE`.
-    pub parents: Vec<(TableId, (BucketId, Bytes))>,
+pub struct ApplyBatch {
+    /// The rows to lock in `mode` before writing. Only batches up to the first with writes have any.
+    pub locks: Vec<RowLocator>,
+    pub mode: RowLock,
+    /// The writes, which also lock their rows.
     pub writes: Vec<RowWrite>,
+    /// The number of the statement's earlier batches with writes on this replica set.
+    pub part: u64,
+    /// Whether the writes complete the statement on this replica set.
+    pub is_last: bool,
 }
 
-wire_struct!(StatementShare { transaction, parents, writes });
+wire_struct!(ApplyBatch { locks, mode, writes, part, is_last });
+
+/// The action of a leader that cannot take a lock of an [`ApplyBatch`] at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnConflict {
+    Wait(WaitingSession),
+    /// Fail with `40001`. Some locks may have been taken, so the sender must roll back.
+    Refuse,
+    /// Lock the other rows, and respond with `RowsLocked`. The batch must have no writes.
+    Skip,
+}
+
+impl Wire for OnConflict {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            OnConflict::Wait(waiter) => {
+                w.u8(1);
+                waiter.write(w);
+            }
+            OnConflict::Refuse => w.u8(2),
+            OnConflict::Skip => w.u8(3),
+        }
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<OnConflict> {
+        match r.u8()? {
+            1 => Ok(OnConflict::Wait(Wire::read(r)?)),
+            2 => Ok(OnConflict::Refuse),
+            3 => Ok(OnConflict::Skip),
+            tag => r.unknown_tag(tag),
+        }
+    }
+}
 
 /// A coordinator's request for [final votes](super::one_round).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -410,29 +429,23 @@ impl Wire for ShardRequest {
             ShardRequest::Read { transaction, waiter, columns, lookups } => {
                 put!(w, 1, transaction, waiter, columns, lookups)
             }
-            ShardRequest::BufferWrites { transaction, waiter, part, is_last, writes } => {
-                put!(w, 2, transaction, waiter, part, is_last, writes);
-            }
             ShardRequest::ReadUnchecked { transaction, waiter, mode, lookups } => {
                 put!(w, 20, transaction, waiter, mode, lookups)
-            }
-            ShardRequest::Lock { transaction, waiter, mode, rows } => {
-                put!(w, 11, transaction, waiter, mode, rows);
             }
             ShardRequest::Unlock { transaction, number, mode, rows } => {
                 put!(w, 23, transaction, number, mode, rows);
             }
-            ShardRequest::TryLock { transaction, mode, rows } => {
-                put!(w, 21, transaction, mode, rows);
-            }
             ShardRequest::RunFragment { transaction, waiter, request } => {
                 put!(w, 16, transaction, waiter, request)
             }
-            ShardRequest::ApplyWrites { transaction, waiter } => put!(w, 60, transaction, waiter),
+            ShardRequest::ApplyHeld { transaction, waiter } => put!(w, 60, transaction, waiter),
             ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
                 put!(w, 50, transaction, ring_index)
             }
-            ShardRequest::Apply { share, then } => put!(w, 24, share, then),
+            ShardRequest::Apply { transaction, batch, on_conflict, then } => {
+                put!(w, 24, transaction, batch, on_conflict, then)
+            }
+            ShardRequest::RollBackTo { transaction } => put!(w, 11, transaction),
             ShardRequest::Release { transaction } => put!(w, 25, transaction),
             ShardRequest::Delivered { transaction } => put!(w, 26, transaction),
             ShardRequest::DropGlobalTables => put!(w, 51),
@@ -484,19 +497,6 @@ impl Wire for ShardRequest {
                 columns: Wire::read(r)?,
                 lookups: Wire::read(r)?,
             },
-            2 => ShardRequest::BufferWrites {
-                transaction: Wire::read(r)?,
-                waiter: Wire::read(r)?,
-                part: Wire::read(r)?,
-                is_last: Wire::read(r)?,
-                writes: Wire::read(r)?,
-            },
-            11 => ShardRequest::Lock {
-                transaction: Wire::read(r)?,
-                waiter: Wire::read(r)?,
-                mode: Wire::read(r)?,
-                rows: Wire::read(r)?,
-            },
             20 => ShardRequest::ReadUnchecked {
                 transaction: Wire::read(r)?,
                 waiter: Wire::read(r)?,
@@ -506,11 +506,6 @@ impl Wire for ShardRequest {
             23 => ShardRequest::Unlock {
                 transaction: Wire::read(r)?,
                 number: Wire::read(r)?,
-                mode: Wire::read(r)?,
-                rows: Wire::read(r)?,
-            },
-            21 => ShardRequest::TryLock {
-                transaction: Wire::read(r)?,
                 mode: Wire::read(r)?,
                 rows: Wire::read(r)?,
             },
@@ -570,19 +565,22 @@ impl Wire for ShardRequest {
                 waiter: Wire::read(r)?,
                 request: Wire::read(r)?,
             },
-            60 => ShardRequest::ApplyWrites { transaction: Wire::read(r)?, waiter: Wire::read(r)? },
+            60 => ShardRequest::ApplyHeld { transaction: Wire::read(r)?, waiter: Wire::read(r)? },
             50 => ShardRequest::BeginGlobalWrites {
                 transaction: Wire::read(r)?,
                 ring_index: Wire::read(r)?,
             },
             24 => {
-                let share = Wire::read(r)?;
+                let (transaction, batch) = Wire::read(r)?;
+                let on_conflict = Wire::read(r)?;
                 // Check the inner tag first, so that a malformed message cannot nest without bound.
-                match r.clone().u8()? {
-                    3 | 4 => ShardRequest::Apply { share, then: Wire::read(r)? },
-                    tag => return r.unknown_tag(tag),
-                }
+                let then = r.option(|r| match r.clone().u8()? {
+                    3 | 4 => Wire::read(r),
+                    tag => r.unknown_tag(tag),
+                })?;
+                ShardRequest::Apply { transaction, batch, on_conflict, then }
             }
+            11 => ShardRequest::RollBackTo { transaction: Wire::read(r)? },
             25 => ShardRequest::Release { transaction: Wire::read(r)? },
             26 => ShardRequest::Delivered { transaction: Wire::read(r)? },
             51 => ShardRequest::DropGlobalTables,
@@ -629,6 +627,12 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         cleared: vec![TableId(9)],
         rows: writes.clone(),
     };
+    let batch =
+        ApplyBatch { locks: rows.clone(), mode: RowLock::KeyShare, writes, part: 2, is_last: true };
+    let apply = |on_conflict, then| {
+        let batch = batch.clone();
+        ShardRequest::Apply { transaction, batch, on_conflict, then }
+    };
     vec![
         ShardRequest::Read {
             transaction,
@@ -637,16 +641,13 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
             lookups: lookups.clone(),
         },
         ShardRequest::ReadUnchecked { transaction, waiter, mode: RowLock::NoKeyUpdate, lookups },
-        ShardRequest::Apply {
-            share: StatementShare { transaction, parents: rows.clone(), writes: writes.clone() },
-            then: Box::new(ShardRequest::Prepare { transaction, primary: other, offer: None }),
-        },
+        apply(OnConflict::Refuse, Some(Box::new(ShardRequest::Validate { transaction }))),
+        apply(OnConflict::Wait(waiter), None),
+        apply(OnConflict::Skip, None),
+        ShardRequest::RollBackTo { transaction },
         ShardRequest::Release { transaction: id },
         ShardRequest::Delivered { transaction: id },
-        ShardRequest::BufferWrites { transaction, waiter, part: 2, is_last: true, writes },
-        ShardRequest::Lock { transaction, waiter, mode: RowLock::KeyShare, rows: rows.clone() },
-        ShardRequest::Unlock { transaction, number: 2, mode: RowLock::Share, rows: rows.clone() },
-        ShardRequest::TryLock { transaction, mode: RowLock::Update, rows },
+        ShardRequest::Unlock { transaction, number: 2, mode: RowLock::Share, rows },
         ShardRequest::BeginGlobalWrites { transaction, ring_index: LogIndex(8) },
         ShardRequest::DropGlobalTables,
         ShardRequest::ListWaits,
@@ -670,7 +671,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         }),
         ShardRequest::ResolveOutcome { transaction: id },
         ShardRequest::RunFragment { transaction, waiter, request: Box::default() },
-        ShardRequest::ApplyWrites { transaction, waiter },
+        ShardRequest::ApplyHeld { transaction, waiter },
         ShardRequest::Freeze { transaction: id, coverage: coverage.clone() },
         ShardRequest::PinBuckets { transaction: id },
         ShardRequest::ListCommitted { transactions: vec![id], stamp: Some(clock) },

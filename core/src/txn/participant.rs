@@ -1,38 +1,28 @@
 //! The participant side of distributed transactions: a replica set leader's handlers for
 //! [`ShardRequest`]s, including two-phase commit.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
-    TransactionProgress,
+    GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress,
 };
-use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
-use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
 use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost, with_conflict_of};
-use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
-use basalt_storage::inline_key::Key;
-use basalt_types::lock_tag::TableLockMode;
-use basalt_types::{RowWrite, row};
-use bytes::Bytes;
 
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
-use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
-use super::message::{OneRoundOffer, StatementShare};
+use super::lock_wait::{LOCK_POLL_INTERVAL, lock_deferred_parents};
+use super::message::OneRoundOffer;
 use super::remote_read::{ReadMode, read};
-use super::write_admission::{self, WriteDelay};
-use super::{freeze, global_snapshot, one_round};
-use crate::cold::spill::wait_until_spilled;
+use super::write_admission;
+use super::{apply, freeze, global_snapshot, one_round};
 use crate::errors::outcome_unknown;
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
 use crate::rebalance::{destination, migration};
-use crate::rpc::message::{ResponseKind, ShardRequest, WaitingSession};
+use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed};
 
@@ -40,8 +30,6 @@ use crate::wait::{self, respond_when_committed};
 /// wait is bounded because the lock holder may be waiting for this transaction on another replica
 /// set.
 const PREPARE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The cost of buffering one write, in units of scanned rows.
-const WRITE_COST_ROWS: usize = 4;
 
 /// Executes a transaction or bucket migration request on a replica set's leader.
 pub async fn handle_request(
@@ -50,35 +38,23 @@ pub async fn handle_request(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let request = match request {
-        ShardRequest::Apply { share, then } => match instance.borrow_mut().apply_share(&share) {
-            Ok(()) => *then,
-            Err(error) => return ResponseKind::Failed(error),
-        },
+        ShardRequest::Apply { transaction, batch, on_conflict, then } => {
+            let applied = apply::apply(instance, transaction, batch, on_conflict, interrupt).await;
+            match (applied, then) {
+                (Ok(_), Some(then)) => *then,
+                (applied, _) => return applied.unwrap_or_else(ResponseKind::Failed),
+            }
+        }
         request => request,
     };
-    if let ShardRequest::Lock { transaction, rows, .. } = &request
-        && rows.is_empty()
-    {
-        // A request without rows is the notification of a rollback to a savepoint.
-        super::commit::wait_for_rollback(instance, transaction.id).await;
-        super::commit::start_rollback(instance, *transaction);
-        return ResponseKind::Done;
-    }
     if let ShardRequest::Read { transaction, .. }
     | ShardRequest::ReadUnchecked { transaction, .. }
     | ShardRequest::RunFragment { transaction, .. }
-    | ShardRequest::BufferWrites { transaction, part: 0, .. }
-    | ShardRequest::Lock { transaction, .. }
-    | ShardRequest::TryLock { transaction, .. }
     | ShardRequest::Prepare { transaction, .. }
     | ShardRequest::Validate { transaction } = &request
     {
         super::commit::roll_back_in_slices(instance, *transaction).await;
     }
-    let acquirer = |progress, waiter| {
-        let locker = Locker::for_statement(progress);
-        LockAcquirer { instance, locker, waiter, interrupt }
-    };
     let done = match request {
         ShardRequest::Read { transaction, waiter, columns, lookups } => {
             let mode = ReadMode::Checked(&columns);
@@ -92,57 +68,17 @@ pub async fn handle_request(
             return Box::pin(fragment::run(instance, transaction, waiter, &request, interrupt))
                 .await;
         }
-        ShardRequest::BufferWrites {
-            transaction,
-            waiter,
-            part: batch_number,
-            is_last,
-            mut writes,
-        } => {
-            if let Err(error) = wait_until_spilled(instance, transaction.id, interrupt).await {
-                return ResponseKind::Failed(error);
-            }
-            instance.borrow().redirect_to_draft_storage(transaction.id, &mut writes);
-            let buffer = |state: &mut State| {
-                state.try_buffer_writes(transaction, batch_number, is_last, &writes)
-            };
-            acquirer(transaction, waiter).acquire_waiting(buffer).await.map(|()| None)
+        ShardRequest::ApplyHeld { transaction, waiter } => {
+            let applied = Box::pin(apply::apply_held(instance, transaction, waiter, interrupt));
+            applied.await.map(|()| None)
         }
-        ShardRequest::Lock { transaction, waiter, mode, rows } => {
-            let rows = lock_requests(&rows, mode);
-            let mut has_waited = false;
-            let lock = |state: &mut State| {
-                let conflict = state.try_lock(transaction, &rows)?;
-                // Restart now, so that a `DELETE` does not go on to wait for the children of a row
-                // that no longer qualifies.
-                if conflict.is_none() && has_waited && mode == RowLock::Update {
-                    let (transactions, shard) = state.transactions_and_shard()?;
-                    transactions.check_locked_rows(shard, transaction)?;
-                }
-                has_waited = true;
-                Ok(conflict)
-            };
-            acquirer(transaction, waiter).acquire_waiting(lock).await.map(|()| None)
-        }
-        ShardRequest::TryLock { transaction, mode, rows } => {
-            let waiter = WaitingSession { pid: 0, timeout_ms: None };
-            let (rows, mut locked) = (lock_requests(&rows, mode), Vec::new());
-            let lock = |state: &mut State| {
-                state.lock_available_rows(transaction, &rows).map(|free| match free {
-                    Ok(free) => {
-                        locked = free;
-                        None
-                    }
-                    Err(conflict) => Some(conflict),
-                })
-            };
-            match acquirer(transaction, waiter).acquire_waiting(lock).await {
-                Ok(()) => return ResponseKind::RowsLocked(locked),
-                Err(error) => Err(error),
-            }
+        ShardRequest::RollBackTo { transaction } => {
+            super::commit::wait_for_rollback(instance, transaction.id).await;
+            super::commit::start_rollback(instance, transaction);
+            Ok(None)
         }
         ShardRequest::Unlock { transaction, number, mode, rows } => {
-            let rows = lock_requests(&rows, mode).into_iter().map(|row| row.key).collect();
+            let rows = apply::lock_requests(&rows, mode).into_iter().map(|row| row.key).collect();
             instance.borrow_mut().transactions.unlock(transaction, number, mode, &rows);
             Ok(None)
         }
@@ -183,7 +119,6 @@ pub async fn handle_request(
         ShardRequest::Draft(_)
         | ShardRequest::Feed(_)
         | ShardRequest::Sequence(_)
-        | ShardRequest::ApplyWrites { .. }
         | ShardRequest::Apply { .. } => Err(SqlError::internal("misrouted request")),
         ShardRequest::Decide { transaction, others, clock } => {
             if !instance.borrow().is_shard_leader() {
@@ -268,11 +203,6 @@ pub async fn handle_request(
         Ok(index) => respond_when_committed(instance, index, ResponseKind::Done).await,
         Err(error) => ResponseKind::Failed(error),
     }
-}
-
-fn lock_requests(rows: &[(TableId, (BucketId, Bytes))], mode: RowLock) -> Vec<LockRequest> {
-    let keys = rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key)));
-    keys.map(|key| LockRequest::new(key, mode)).collect()
 }
 
 /// Prepares a transaction and responds with a yes vote. The vote waits until the prepare entry is
@@ -464,50 +394,6 @@ impl State {
         }
     }
 
-    /// Redirects the writes of the transaction `id` to the private storage of the tables that it
-    /// has truncated or rewritten.
-    fn redirect_to_draft_storage(&self, id: TransactionId, writes: &mut [RowWrite]) {
-        for write in writes {
-            if let Some(stored) = self.transactions.draft_definition(id, write.table) {
-                write.table = stored.id;
-            }
-        }
-    }
-
-    /// Returns whether the row of `write` was encoded with the definition under which the
-    /// transaction `id` uses its table on this leader. The coordinator's catalog may be stale.
-    fn has_current_version(&self, id: TransactionId, write: &RowWrite) -> bool {
-        let Some(row) = &write.row else { return true };
-        let own = self.transactions.writes_of(id).and_then(|own| own.table(write.table));
-        let table = own.or_else(|| self.shard.as_ref()?.store.table(write.table));
-        table.is_some_and(|table| row::schema_version(row) == Some(table.version.0 as u16))
-    }
-
-    /// Takes the locks of `share` and buffers its writes.
-    ///
-    /// # Errors
-    /// `40001` if that would have to wait.
-    fn apply_share(&mut self, share: &StatementShare) -> SqlResult<()> {
-        let StatementShare { transaction: progress, parents, writes } = share;
-        if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(progress.id).is_some())
-        {
-            // An earlier leader has already prepared the writes.
-            return Ok(());
-        }
-        let mut conflict = None;
-        if !parents.is_empty() {
-            conflict = self.try_lock(*progress, &lock_requests(parents, RowLock::KeyShare))?;
-        }
-        if conflict.is_none() && !writes.is_empty() {
-            conflict = self.try_buffer_writes(*progress, 0, true, writes)?;
-        }
-        if conflict.is_some() {
-            basalt_runtime::sometimes!("transaction: writes sent with the commit are refused");
-            return Err(read_conflict());
-        }
-        Ok(())
-    }
-
     /// Records that all other participants have committed the transaction `id`.
     fn record_delivery(&mut self, id: TransactionId) {
         let now = self.now.mono;
@@ -516,156 +402,6 @@ impl State {
         {
             leader.two_phase.decisions.delivered(now, id);
         }
-    }
-
-    /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
-    /// if the batch must wait.
-    fn try_buffer_writes(
-        &mut self,
-        progress: TransactionProgress,
-        batch_number: u64,
-        is_last: bool,
-        writes: &[RowWrite],
-    ) -> SqlResult<Option<LockConflict>> {
-        let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
-        let uses = tables.iter().map(|table| (*table, TableLockMode::RowExclusive));
-        if let Some((used, _)) = self.blocked_table(Some(progress.id), uses) {
-            return Ok(Some(LockConflict::TableLock(used)));
-        }
-        let store = &self.shard.as_ref().ok_or_else(transaction_lost)?.store;
-        let rows: Vec<_> = writes.iter().flat_map(|write| write_locks(store, write)).collect();
-        if batch_number == 0 {
-            self.begin_statement(progress, tables.iter().copied())?;
-        } else if !self.transactions.is_latest_attempt(progress) {
-            return Err(transaction_lost());
-        }
-        if let Some(conflict) = self.find_conflict(progress, &tables, &rows)? {
-            return Ok(Some(conflict));
-        }
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        let is_redefined = |table: &TableId| {
-            self.transactions.is_redefined_during_attempt(&shard.store, progress.id, *table)
-        };
-        if tables.iter().any(is_redefined)
-            || !writes.iter().all(|w| self.has_current_version(progress.id, w))
-        {
-            basalt_runtime::sometimes!("transaction: write uses a stale table definition");
-            return Err(SqlError::table_changed());
-        }
-        if let Some(id) = shard.ledger.conflicting_writer(writes, Some(progress.id)) {
-            return Ok(Some(LockConflict::Prepared(id)));
-        }
-        self.check_valid(progress)?;
-        self.check_disk_space(writes)?;
-        self.charge_rows(WRITE_COST_ROWS * writes.len());
-        tables.iter().for_each(|table| self.query.sequences.get_mut().forget(*table));
-        let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.record_batch(shard, progress, batch_number, writes)?;
-        if is_last {
-            transactions.end_statement(progress);
-        }
-        Ok(None)
-    }
-
-    /// Locks `rows` for the transaction that `progress` identifies. Returns `None` on success, and
-    /// otherwise the conflict to wait for.
-    fn try_lock(
-        &mut self,
-        progress: TransactionProgress,
-        rows: &[LockRequest],
-    ) -> SqlResult<Option<LockConflict>> {
-        let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
-        self.begin_statement(progress, tables.iter().copied())?;
-        if let Some(conflict) = self.find_conflict(progress, &tables, rows)? {
-            return Ok(Some(conflict));
-        }
-        self.check_valid(progress)?;
-        self.charge_rows(rows.len());
-        let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.lock(progress, rows.iter().cloned());
-        // An empty batch accounts for the memory of the locks.
-        transactions.record_batch(shard, progress, 0, &[]).map(|()| None)
-    }
-
-    /// Locks each of `rows` that is available, adds it to the read set, and returns which were
-    /// locked. Returns a conflict instead if write admission blocks one of the tables.
-    fn lock_available_rows(
-        &mut self,
-        progress: TransactionProgress,
-        rows: &[LockRequest],
-    ) -> SqlResult<Result<Vec<bool>, LockConflict>> {
-        let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
-        self.begin_statement(progress, tables.iter().copied())?;
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        if !rows.iter().all(|row| shard.ledger.owns(row.key.1)) {
-            return Err(SqlError::bucket_not_owned());
-        }
-        if let Some(conflict) = self.find_conflict(progress, &tables, &[])? {
-            return Ok(Err(conflict));
-        }
-        self.check_valid(progress)?;
-        self.charge_rows(rows.len());
-        let (mut locked, mut reads) = (Vec::with_capacity(rows.len()), ReadSet::default());
-        for row in rows {
-            let is_free = self.is_row_available(row, progress.id);
-            if is_free {
-                let (table, bucket, key) = &row.key;
-                // Others may still update a row that is locked `FOR KEY SHARE`.
-                let columns =
-                    if row.mode == RowLock::KeyShare { ColumnSet::NONE } else { ColumnSet::ALL };
-                reads.add_key(*table, *bucket, key.as_slice(), columns);
-                self.transactions.lock(progress, [row.clone()]);
-            }
-            locked.push(is_free);
-        }
-        let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.record_reads(shard, progress, reads)?;
-        Ok(Ok(locked))
-    }
-
-    /// Returns whether the transaction `id` could lock `row` now: no other transaction holds a
-    /// conflicting lock or has prepared a write to it.
-    pub fn is_row_available(&self, row: &LockRequest, id: TransactionId) -> bool {
-        let (table, bucket, key) = &row.key;
-        let is_prepared = self.shard.as_ref().is_some_and(|shard| {
-            let key = Bytes::copy_from_slice(key.as_slice());
-            let write = RowWrite { table: *table, bucket: *bucket, key, row: None };
-            shard.ledger.conflicting_writer(&[write], Some(id)).is_some()
-        });
-        !is_prepared && self.transactions.locks.first_conflict([row.clone()], Some(id)).is_none()
-    }
-
-    /// Returns the conflict that prevents a transaction from locking `rows` in `tables`, if any.
-    /// Fails if a row's bucket is not owned by this replica set.
-    fn find_conflict(
-        &mut self,
-        progress: TransactionProgress,
-        tables: &BTreeSet<TableId>,
-        rows: &[LockRequest],
-    ) -> SqlResult<Option<LockConflict>> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        if !rows.iter().filter_map(|row| bucket_of(&row.key)).all(|at| shard.ledger.owns(at)) {
-            return Err(SqlError::bucket_not_owned());
-        }
-        let uses = tables.iter().map(|table| (*table, TableLockMode::RowShare));
-        if let Some((used, _)) = self.blocked_table(Some(progress.id), uses) {
-            return Ok(Some(LockConflict::TableLock(used)));
-        }
-        if let Some(row) = self.transactions.first_blocked(progress, rows.iter().cloned()) {
-            return Ok(Some(LockConflict::Row(row)));
-        }
-        let tables: Vec<TableId> = tables.iter().copied().collect();
-        let delay = self.write_delay_for_tables(&tables);
-        if delay == Some(WriteDelay::GlobalSnapshot) {
-            self.note_delayed_writer();
-        }
-        // A transaction that holds row locks bypasses exclusive statements, because they may be
-        // waiting for it.
-        let holds_locks =
-            progress.has_other_participants || self.transactions.locks.held_by(progress.id) > 0;
-        let delay =
-            delay.filter(|reason| *reason != WriteDelay::ExclusiveStatement || !holds_locks);
-        Ok(delay.map(|_| LockConflict::Table))
     }
 
     /// Validates a transaction's reads, and checks that its buffered writes are still in owned
@@ -705,7 +441,7 @@ impl State {
     /// # Errors
     /// [`SqlError::statement_outdated`] if restarting the current statement is enough, and
     /// otherwise `40001`.
-    fn check_valid(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+    pub(super) fn check_valid(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         if progress.is_read_committed {
             return Ok(());
         }

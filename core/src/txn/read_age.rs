@@ -44,7 +44,9 @@ impl State {
         revealed: Revealed,
     ) -> Option<ReadReport> {
         let store = &self.shard.as_ref()?.store;
-        let unchanged_since = if progress.is_read_committed {
+        let unchanged_since = if revealed == Revealed::Nothing {
+            Some(Timestamp(0))
+        } else if progress.is_read_committed {
             // Only the reads of a statement that runs user code must agree with earlier ones.
             (progress.snapshot.slots_in_use == 0).then_some(Timestamp(0))
         } else {

@@ -1,8 +1,8 @@
 //! The writes of an autocommit statement that travel with the first phase of its commit.
 //!
-//! A statement normally locks and buffers its writes on one replica set after another, so that it
-//! can wait for locks without causing deadlocks. Most locks are free, though. The first attempt of
-//! a small statement therefore sends each replica set its share together with the `Prepare` or
+//! A statement must lock and buffer its writes on one replica set after another if it is to wait for
+//! locks without causing deadlocks. Most locks are free, though. The first attempt of a small
+//! autocommit statement therefore sends each replica set its share together with the `Prepare` or
 //! `Validate` request:
 //!
 //! ```text
@@ -15,10 +15,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use basalt_base::GroupId;
+use basalt_base::{GroupId, TransactionProgress};
 use basalt_types::RowWrite;
 
-use super::message::{ShardRequest, StatementShare};
+use super::message::{ApplyBatch, OnConflict, ShardRequest};
+
+/// The locks and writes of a statement on one replica set, with the progress of its transaction
+/// during the statement.
+type StatementShare = (TransactionProgress, ApplyBatch);
 
 /// The shares of a statement that its participants have yet to receive.
 #[derive(Debug, Default)]
@@ -32,20 +36,23 @@ impl UnsentWrites {
     /// Returns `request`, preceded by the share of `group` if that has not been sent yet.
     pub fn attach_to(&self, group: GroupId, request: ShardRequest) -> ShardRequest {
         match self.0.borrow_mut().remove(&group) {
-            Some(share) => ShardRequest::Apply { share, then: Box::new(request) },
+            Some((transaction, batch)) => {
+                let (on_conflict, then) = (OnConflict::Refuse, Some(Box::new(request)));
+                ShardRequest::Apply { transaction, batch, on_conflict, then }
+            }
             None => request,
         }
     }
 
     /// Returns whether a share is the first request that its replica set gets for the transaction.
     pub fn has_first_request(&self) -> bool {
-        self.0.borrow().values().any(|share| share.transaction.first_answered.is_none())
+        self.0.borrow().values().any(|(progress, _)| progress.first_answered.is_none())
     }
 
     /// Returns the writes in the share of `group`, or `None` if it also locks other rows.
     pub fn only_writes(&self, group: GroupId) -> Option<Vec<RowWrite>> {
         match self.0.borrow().get(&group) {
-            Some(share) => share.parents.is_empty().then(|| share.writes.clone()),
+            Some((_, batch)) => batch.locks.is_empty().then(|| batch.writes.clone()),
             None => Some(Vec::new()),
         }
     }

@@ -17,7 +17,7 @@ use basalt_core::consensus::raft::{MemberChange, Membership};
 use basalt_core::expr::Expr;
 use basalt_core::rpc::message::{
     Body, Envelope, ForwardedStatement, GroupReport, Hello, Join, JoinReply, Msg, Report, Request,
-    RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull,
+    RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull, StatementTemplate,
 };
 use basalt_core::rpc::stream_message::{Shipment, StreamRef};
 use basalt_core::runtime::memory::MemoryUse;
@@ -96,22 +96,26 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
     let open_transaction = Transaction::begin(transaction, -1);
     open_transaction.advance(GroupId(1), true, None);
     let progress = open_transaction.progress(GroupId(1));
-    let statement = ForwardedStatement {
-        random_seed: Some([7; 32]),
+    let template = StatementTemplate {
         user: UserId(1),
+        session_user: None,
         database: DatabaseId::DEFAULT,
         sql: "SELECT $1".into(),
-        parameters: vec![(SqlType::Int4, Some(Bytes::from_static(&[0, 0, 0, 1])))],
+        parameter_types: vec![SqlType::Int4],
         search_path: vec!["public".into()],
         settings: vec![("a".into(), "b".into())],
-        backend_pid: 5,
+        is_hot_standby: false,
         definitions: vec![CatalogVersion(3)],
+        result_types: 7,
+    };
+    let statement = ForwardedStatement {
+        handle: Some(4),
+        template: Some(template.into()),
+        random_seed: Some([7; 32]),
+        parameters: vec![Some(Bytes::from_static(&[0, 0, 0, 1]))],
+        backend_pid: 5,
         transaction: Some(progress),
-        sequences: None,
-        sequence_values: Default::default(),
-        follower: None,
-        inbox: None,
-        result_types: Some(7),
+        ..ForwardedStatement::default()
     };
     let statement = RequestKind::Statement { group, statement };
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };

@@ -17,6 +17,7 @@ mod runner;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
+use basalt_expr::context::NoRow;
 use basalt_plan::{Plan, explain};
 use basalt_types::Datum;
 use basalt_types::trigger::TriggerEvent;
@@ -48,6 +49,14 @@ impl HostedStatement<'_> {
         events: &mut StatementEvents,
         sink: &mut dyn RowSink,
     ) -> SqlResult<CommandTag> {
+        // `SELECT f(…)` needs no operators. The host evaluates the function.
+        if let Some(expr) = self.prepared.sole_expression()
+            && self.plan.parts.is_empty()
+            && self.prepared.outer_params == 0
+            && !basalt_runtime::buggify!("statement: a function call takes the general path")
+        {
+            return sink.row(&[expr.eval(&NoRow, &self.eval)?]).map(|()| CommandTag::Select(1));
+        }
         let mut runner = Runner::new(self);
         if self.prepared.analyze.is_none() {
             return runner.run(events, sink);
@@ -67,7 +76,8 @@ impl HostedStatement<'_> {
     /// # Errors
     /// As [`HostedStatement::run`].
     pub fn finish(self, events: StatementEvents) -> SqlResult<()> {
-        if events.is_empty() {
+        if events.is_empty() || self.prepared.foreign_keys.is_none() && !events.triggers.has_work()
+        {
             return Ok(());
         }
         let mut writes = StatementWrites::new(self.prepared, ConstraintModes::default());

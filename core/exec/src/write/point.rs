@@ -5,7 +5,7 @@
 //! passes through the same [rules](RowRules) as in the rest of the pipeline, and becomes the only
 //! write. An update of fixed-width columns that no rule reads changes them in the stored encoding.
 
-use basalt_base::SqlResult;
+use basalt_base::{BucketId, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::{ColumnSource, EvalContext, Expr};
 use basalt_plan::hosted::{RowChange, Step};
@@ -14,13 +14,15 @@ use basalt_plan::physical::{Access, LockPhase, TableScan};
 use basalt_plan::{
     Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
 };
-use basalt_types::schema::TableDef;
+use basalt_types::bucket::BucketHasher;
+use basalt_types::schema::{Distribution, TableDef};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
 use super::row_rules::{RowLocation, RowRules};
 use super::unique_key::UniqueKey;
 use super::write_set::Change;
+use crate::key_encoding::{KeyCoercion, coerce_key};
 use crate::operator::{eval_exprs, project};
 use crate::step::{already_modified, is_unchanged};
 use crate::{
@@ -169,6 +171,30 @@ impl<'p> PointWrite<'p> {
         let is_chosen = is_simple
             && !basalt_runtime::buggify!("statement: a point write takes the general path");
         is_chosen.then_some(PointWrite { rules, command, returning })
+    }
+
+    /// Returns the bucket of the statement's row, if its key consists of constants and `params`.
+    pub fn bucket(&self, params: &[Datum]) -> Option<BucketId> {
+        let (Command::Update(lookup, _) | Command::Delete(lookup) | Command::Lock(lookup, _)) =
+            &self.command
+        else {
+            return None;
+        };
+        let table = self.rules.table;
+        let Distribution::Sharded { columns, tier } = &table.distribution else { return None };
+        let mut hasher = BucketHasher::default();
+        for column in columns {
+            let position = table.primary_key.iter().position(|key| key == column)?;
+            let value = match lookup.key.get(position)? {
+                Expr::Param { index, .. } => params.get(*index)?,
+                Expr::Constant { value, .. } => value,
+                _ => return None,
+            };
+            let ty = table.columns[usize::from(*column)].ty;
+            let KeyCoercion::Exact(value) = coerce_key(value.clone(), ty) else { return None };
+            hasher.write(ty, &value).ok()?;
+        }
+        Some(hasher.bucket(tier.buckets))
     }
 
     /// Executes the statement without an [`Execution`](crate::Execution), and sends its `RETURNING`

@@ -164,6 +164,14 @@ impl TriggerQueue {
         position
     }
 
+    /// Returns whether an exclusion constraint or an `AFTER` trigger may be due.
+    pub fn has_work(&self) -> bool {
+        let is_after = |trigger: &BoundTrigger| trigger.def.timing == TriggerTiming::After;
+        self.groups.iter().any(|Group { table, .. }| {
+            !table.exclusions.is_empty() || table.triggers.iter().any(is_after)
+        })
+    }
+
     /// Queues the statement triggers of `group`. They fire once, after its last change.
     pub fn end_group(&mut self, group: usize) {
         let earlier =

@@ -16,7 +16,15 @@ impl Transactions {
 
     /// Returns whether the transaction may still write, that is, whether its read set is valid.
     pub fn may_write(&mut self, shard: &ShardReplica, id: TransactionId) -> bool {
-        self.validity(shard, id) == ReadValidity::Valid
+        // The statement has usually just refreshed the snapshot, which has validated the reads.
+        let is_refreshed = self.open.get(&id).is_some_and(|open| {
+            !open.is_invalidated
+                && !open.is_pinned
+                && (open.snapshot_ts, open.bucket_changes)
+                    == (shard.newest_timestamp(), shard.ledger.changes())
+        });
+        is_refreshed && shard.tables_being_replaced().next().is_none()
+            || self.validity(shard, id) == ReadValidity::Valid
     }
 
     /// Validates the transaction's read set. An unknown transaction counts as invalidated.

@@ -38,6 +38,8 @@ pub enum Revealed {
     Values,
     /// Only whether the rows exist.
     Existence,
+    /// Nothing, because the result would be the same in any state.
+    Nothing,
 }
 
 /// The keys, key ranges and buckets that a transaction has read.
@@ -486,7 +488,7 @@ pub(super) fn newest_change_of_row(
     match (version.filter(|version| version.row.is_some()), revealed) {
         (None, _) => changes.delete,
         (Some(version), Revealed::Values) => version.ts,
-        (Some(version), Revealed::Existence) => version.ts.min(changes.insert),
+        (Some(version), Revealed::Existence | Revealed::Nothing) => version.ts.min(changes.insert),
     }
 }
 

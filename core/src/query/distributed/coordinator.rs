@@ -128,7 +128,7 @@ pub async fn run(
             && !statement.prepared.access.effects.has_lasting_effects
         {
             let unsent = Some(&mut unsent);
-            attempt(instance, statement, &transaction, interrupt, unsent, rows).await
+            run_with(instance, statement, &transaction, interrupt, unsent, rows).await
         } else {
             run_until_valid(instance, statement, &transaction, interrupt, rows).await
         };
@@ -402,10 +402,41 @@ async fn run_once(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    attempt(instance, statement, transaction, interrupt, None, rows).await
+    run_with(instance, statement, transaction, interrupt, None, rows).await
 }
 
 /// Does the work of [`run_once`]. If `unsent` is given, the writes may be left there instead.
+async fn run_with(
+    instance: &InstanceHandle,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    mut unsent: Option<&mut UnsentWrites>,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    loop {
+        let unsent = unsent.as_deref_mut();
+        match attempt(instance, statement, transaction, interrupt, unsent, rows).await? {
+            Some(outcome) => return Ok(outcome),
+            None => rows.restart(),
+        }
+    }
+}
+
+/// Returns whether `statement` may try to send its [shares](super::shares) at once, which it does
+/// only once. A refusal rolls it back, which must lose nothing but its own locks and writes.
+fn may_send_at_once(statement: Statement<'_>, transaction: &Transaction) -> bool {
+    let side_effects = statement.side_effects;
+    !side_effects.has_sent_shares.replace(true)
+        && side_effects.is_reversible()
+        && !statement.prepared.access.effects.has_lasting_effects
+        && !transaction.has_global_snapshot()
+        && !transaction.reads_retained_snapshot()
+        && !transaction.has_draft()
+}
+
+/// Makes one attempt at [`run_with`]. Returns `None` if a leader has refused to wait for a lock, and
+/// the statement has been rolled back.
 async fn attempt(
     instance: &InstanceHandle,
     statement: Statement<'_>,
@@ -413,7 +444,7 @@ async fn attempt(
     interrupt: &Interrupt,
     unsent: Option<&mut UnsentWrites>,
     rows: &mut dyn RowSink,
-) -> SqlResult<ExecOutcome> {
+) -> SqlResult<Option<ExecOutcome>> {
     transaction.next_attempt();
     statement.begin_attempt(instance, interrupt).await?;
     let waiter = WaitingSession::from_context(statement.context);
@@ -467,17 +498,29 @@ async fn attempt(
     };
     interrupt.check()?;
     executor.lock_selected(&cache).await?;
-    if let Some(unsent) = unsent
-        && let Some(shares) = executor.leave_unsent(&cache, &mut outcome)
+    let (locks, writes) = (std::mem::take(&mut outcome.locks), std::mem::take(&mut outcome.writes));
+    let shares = executor.divide(&cache, locks, writes).await?;
+    if let Some(unsent) = unsent.filter(|_| shares.may_go_with_commit()) {
+        statement.side_effects.has_sent_shares.set(true);
+        *unsent = executor.leave_unsent(shares);
+    } else if may_send_at_once(statement, transaction) && executor.gains_by_sending_at_once(&shares)
     {
-        *unsent = shares;
+        match executor.send_at_once(shares).await {
+            // The attempt in order reports the conflict again if it is not a matter of waiting.
+            Err(error) if is_conflict(&error) => {
+                basalt_runtime::sometimes!("statement: runs again to lock in order");
+                free_in_background(instance, cache);
+                return executor.release_statement().await.map(|()| None);
+            }
+            sent => sent?,
+        }
+    } else {
+        executor.send_in_order(shares).await?;
     }
-    executor.lock_constraints(&cache, std::mem::take(&mut outcome.locks)).await?;
-    executor.buffer_writes(&cache, std::mem::take(&mut outcome.writes)).await?;
     executor.apply_held_writes(&cache).await?;
     free_in_background(instance, cache);
     transaction.defer(deferred_checks);
-    Ok(outcome)
+    Ok(Some(outcome))
 }
 
 /// Runs `execution`, of `statement`, to its end in time slices. Fetches the rows that it reads into

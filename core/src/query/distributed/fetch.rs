@@ -1,22 +1,20 @@
-//! The coordinator's requests to replica sets during a distributed statement: fetching rows,
-//! locking rows and buffering writes.
+//! The coordinator's requests to replica sets during a distributed statement: fetching and
+//! locking rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
-use basalt_exec::constraint_locks::{REMOVED_KEYS, is_pseudo_bucket};
-use basalt_exec::{ConstraintLocks, ExecOutcome, KeyProbe};
+use basalt_exec::KeyProbe;
+use basalt_exec::constraint_locks::is_pseudo_bucket;
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::horizon::ReadReport;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::transaction_lost;
-use basalt_shard::write_buffer::size_of_write;
-use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
 use basalt_types::schema::TableDef;
-use bytes::Bytes;
 
-use super::row_cache::{ReadBatch, RemoteRowCache, RowLocator};
+use super::row_cache::{ReadBatch, RemoteRowCache};
+use super::shares::Share;
 use crate::errors;
 use crate::follower::client::call_participant;
 use crate::rebalance::global_copies::locks_all_copies;
@@ -25,15 +23,12 @@ use crate::rpc::message::{
 };
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
-use crate::txn::large_commit::{entry_batch_len, is_large};
-use crate::txn::message::StatementShare;
-use crate::txn::unsent_writes::UnsentWrites;
-use crate::wait::{self, next_turn, unless_interrupted};
+use crate::txn::apply;
+use crate::txn::message::{OnConflict, RowLocator};
+use crate::wait::{self, unless_interrupted};
 
 /// The number of rows that are partitioned by owner, or freed, per turn.
 pub const ROWS_PER_TURN: usize = 5_000;
-/// The maximum number of keys in one lock request.
-pub const LOOKUPS_MAX: usize = 1_000;
 
 /// The context in which a distributed statement sends requests to replica sets.
 pub struct RemoteExecutor<'a> {
@@ -143,37 +138,6 @@ impl RemoteExecutor<'_> {
         Ok(())
     }
 
-    /// Takes the `locks` that a statement's constraint checks rely on, in the order of the replica
-    /// sets.
-    pub async fn lock_constraints(
-        &self,
-        cache: &RemoteRowCache,
-        locks: ConstraintLocks,
-    ) -> SqlResult<()> {
-        // Otherwise, validating the reads that searched for children detects new ones.
-        let checks_removed_keys =
-            self.transaction.is_read_committed() && self.transaction.has_global_snapshot();
-        let (mut parents, mut removed) = (Vec::new(), Vec::new());
-        for (count, (table, bucket, key)) in locks.into_iter().enumerate() {
-            if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
-                next_turn(self.instance).await;
-            }
-            let list = match bucket {
-                REMOVED_KEYS if checks_removed_keys => &mut removed,
-                REMOVED_KEYS => continue,
-                _ => &mut parents,
-            };
-            list.push((table, (bucket, Bytes::from(key))));
-        }
-        // The children were searched for on the replica sets of the global snapshot.
-        for group in
-            cache.owners.groups().iter().filter(|at| self.transaction.has_participant(**at))
-        {
-            self.lock_on(*group, &removed, RowLock::KeyShare).await?;
-        }
-        self.wait_for_locks(cache, parents, RowLock::KeyShare).await
-    }
-
     /// Locks `rows` in the order of their replica sets, waiting if necessary.
     pub(super) async fn wait_for_locks(
         &self,
@@ -181,19 +145,9 @@ impl RemoteExecutor<'_> {
         rows: Vec<RowLocator>,
         mode: RowLock,
     ) -> SqlResult<()> {
-        for (group, found) in self.group_locks(cache, &rows, mode).await? {
-            self.lock_on(group, &found, mode).await?;
-        }
-        Ok(())
-    }
-
-    /// Locks `rows` on the leader of `group`, waiting if necessary.
-    async fn lock_on(&self, group: GroupId, rows: &[RowLocator], mode: RowLock) -> SqlResult<()> {
-        for rows in rows.chunks(LOOKUPS_MAX) {
-            let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
-            let rows = rows.to_vec();
-            self.call(group, ShardRequest::Lock { transaction, waiter, mode, rows }).await?;
-            self.transaction.record_participant(group);
+        for (group, locks) in self.group_locks(cache, &rows, mode).await? {
+            let share = Share { locks, mode, writes: Vec::new() };
+            self.send_share(group, share, OnConflict::Wait(self.waiter)).await?;
         }
         Ok(())
     }
@@ -256,9 +210,10 @@ impl RemoteExecutor<'_> {
         for (group, mut wanted) in self.group_locks(cache, &rows, mode).await? {
             // A global row may have been unavailable on an earlier copy.
             wanted.retain(|row| !unavailable.contains(row));
-            for rows in wanted.chunks(LOOKUPS_MAX) {
-                let transaction = self.transaction.progress(group);
-                let request = ShardRequest::TryLock { transaction, mode, rows: rows.to_vec() };
+            for batch in apply::batches(wanted, mode, Vec::new(), 0) {
+                let (transaction, rows) = (self.transaction.progress(group), batch.locks.clone());
+                let on_conflict = OnConflict::Skip;
+                let request = ShardRequest::Apply { transaction, batch, on_conflict, then: None };
                 match self.call(group, request).await? {
                     ResponseKind::RowsLocked(taken) if taken.len() == rows.len() => {
                         self.transaction.record_response(group);
@@ -299,7 +254,7 @@ impl RemoteExecutor<'_> {
 
     /// Has all copies of the global tables confirm, once per statement, that the list of them in
     /// `cache` is complete. An unavailable copy thus fails the statement before it locks any row.
-    async fn begin_global_writes(&self, cache: &RemoteRowCache) -> SqlResult<()> {
+    pub(super) async fn begin_global_writes(&self, cache: &RemoteRowCache) -> SqlResult<()> {
         if cache.may_write_globally.replace(true) {
             return Ok(());
         }
@@ -311,106 +266,5 @@ impl RemoteExecutor<'_> {
             Ok(())
         };
         wait::join(cache.owners.global_copies().iter().map(begin)).await.into_iter().collect()
-    }
-
-    /// Sends `writes` to the replica sets that own the rows, to be buffered in the transaction.
-    /// `cache` supplies the owners of each bucket.
-    ///
-    /// Buffering a write locks its row, so the replica sets are visited in order, which keeps two
-    /// statements from deadlocking. If all rows are global, the first copy already orders the
-    /// statements, and the other copies are written concurrently.
-    pub async fn buffer_writes(
-        &self,
-        cache: &RemoteRowCache,
-        writes: Vec<RowWrite>,
-    ) -> SqlResult<()> {
-        let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
-        let mut is_all_global = true;
-        for (count, write) in writes.into_iter().enumerate() {
-            if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
-                next_turn(self.instance).await;
-            }
-            if write.bucket != BucketId::GLOBAL {
-                is_all_global = false;
-                by_group.entry(cache.owner(write.bucket)).or_default().push(write);
-                continue;
-            }
-            self.begin_global_writes(cache).await?;
-            for group in cache.owners.global_copies().iter() {
-                by_group.entry(*group).or_default().push(write.clone());
-            }
-        }
-        let mut groups = by_group.into_iter();
-        for (group, writes) in groups.by_ref() {
-            self.buffer_on(group, writes).await?;
-            if is_all_global {
-                break;
-            }
-        }
-        let others = groups.map(|(group, writes)| self.buffer_on(group, writes));
-        wait::join(others).await.into_iter().collect()
-    }
-
-    /// Takes the locks and writes of `outcome` for the commit to deliver, and records them as
-    /// executed. Returns `None`, and leaves them in place, unless they are few and all sharded.
-    pub fn leave_unsent(
-        &self,
-        cache: &RemoteRowCache,
-        outcome: &mut ExecOutcome,
-    ) -> Option<UnsentWrites> {
-        let entry_rows = self.instance.borrow().config.limits.entry_rows;
-        if outcome.writes.is_empty()
-            || outcome.locks.len() > LOOKUPS_MAX
-            || is_large(&outcome.writes, entry_rows)
-            || outcome.writes.iter().any(|write| write.bucket == BucketId::GLOBAL)
-            || !cache.held_writes.borrow().is_empty()
-        {
-            return None;
-        }
-        let mut shares = BTreeMap::new();
-        let empty_share = |group: &GroupId| StatementShare {
-            transaction: self.transaction.progress(*group),
-            parents: Vec::new(),
-            writes: Vec::new(),
-        };
-        // Validating the reads that searched for children makes locks on removed keys unnecessary.
-        let locks = std::mem::take(&mut outcome.locks).into_iter();
-        for (table, bucket, key) in locks.filter(|(_, bucket, _)| *bucket != REMOVED_KEYS) {
-            let share = shares.entry(cache.owner(bucket)).or_insert_with_key(empty_share);
-            share.parents.push((table, (bucket, Bytes::from(key))));
-        }
-        for write in std::mem::take(&mut outcome.writes) {
-            shares
-                .entry(cache.owner(write.bucket))
-                .or_insert_with_key(empty_share)
-                .writes
-                .push(write);
-        }
-        for (group, share) in &shares {
-            self.transaction.record_request(*group);
-            self.transaction.record_participant(*group);
-            if !share.writes.is_empty() {
-                self.transaction.record_execution(*group, true);
-            }
-        }
-        Some(UnsentWrites::new(shares))
-    }
-
-    /// Buffers `writes` on the leader of `group`, in batches of one log entry each.
-    async fn buffer_on(&self, group: GroupId, writes: Vec<RowWrite>) -> SqlResult<()> {
-        self.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
-        let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
-        let (mut part, mut rest) = (0, writes.into_iter());
-        while !rest.as_slice().is_empty() {
-            let entry_rows = self.instance.borrow().config.limits.entry_rows;
-            let batch_len = entry_batch_len(rest.as_slice(), entry_rows);
-            let writes = rest.by_ref().take(batch_len).collect();
-            let is_last = rest.as_slice().is_empty();
-            let request = ShardRequest::BufferWrites { transaction, waiter, part, is_last, writes };
-            self.call(group, request).await?;
-            part += 1;
-        }
-        self.transaction.record_execution(group, true);
-        Ok(())
     }
 }

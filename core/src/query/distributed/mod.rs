@@ -2,14 +2,14 @@
 //!
 //! The session's instance is the [`coordinator`]. It runs the top of the plan with the ordinary
 //! executor, and the rest in [`stages`]: each [`fragment`] runs on the leaders of all replica sets.
-//! A DML fragment leaves [`held_writes`] there, until [`apply_writes`] buffers them.
+//! A DML fragment leaves [`held_writes`] there, until they are [applied](crate::txn::apply).
+//! The coordinator sends its own locks and writes to the replica sets as [`shares`].
 //!
 //! The coordinator reads stored rows itself if it knows their keys or buckets. Its [`reader`] then
 //! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica
 //! sets and round trips that a statement needs. A large query starts [`streaming`] its rows before
 //! it ends.
 
-pub mod apply_writes;
 pub mod coordinator;
 pub mod explain;
 pub mod fetch;
@@ -18,5 +18,6 @@ pub mod held_writes;
 pub mod reader;
 pub mod row_cache;
 mod selected_rows;
+pub mod shares;
 pub mod stages;
 pub mod streaming;

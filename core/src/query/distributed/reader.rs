@@ -14,10 +14,11 @@ use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
 use super::fetch::RemoteExecutor;
-use super::row_cache::{PageKey, RemoteRowCache, RowKey, RowLocator, Urgency};
+use super::row_cache::{PageKey, RemoteRowCache, RowKey, Urgency};
 use super::stages::{StageRunner, receivers};
 use crate::query::fiber::StatementFiber;
 use crate::query::statement::Statement;
+use crate::txn::message::RowLocator;
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
 /// rows and for any that were announced.

@@ -26,6 +26,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::rebalance::bucket_map::BucketMap;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult};
 use crate::state::State;
+use crate::txn::message::RowLocator;
 
 /// The maximum number of reads in one request, which a leader serves in one time slice.
 const BATCH_READS_MAX: usize = SLICE_ROWS;
@@ -534,9 +535,6 @@ impl RowKey {
         RowKey { is_unchecked: true, ..RowKey::checked(table, bucket, key) }
     }
 }
-
-/// The table, bucket and key of a row.
-pub type RowLocator = (TableId, (BucketId, Bytes));
 
 /// The identity of one page of a distributed scan: the scan's parameters and its position.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

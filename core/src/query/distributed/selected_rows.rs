@@ -16,9 +16,11 @@ use std::ops::Range;
 use basalt_base::SqlResult;
 use basalt_plan::{RowLock, RowLocking, WaitPolicy};
 
-use super::fetch::{LOOKUPS_MAX, ROWS_PER_TURN, RemoteExecutor};
-use super::row_cache::{RemoteRowCache, RowLocator};
+use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
+use super::row_cache::RemoteRowCache;
 use crate::rpc::message::ShardRequest;
+use crate::txn::apply::LOCKS_MAX;
+use crate::txn::message::RowLocator;
 use crate::wait::next_turn;
 
 /// The number of round trips up to which rows are locked strictly one after another.
@@ -40,7 +42,7 @@ impl RemoteExecutor<'_> {
         while let Some((_, locking)) = all.get(done) {
             let rest = all[done..].iter();
             if locking.is_ordered {
-                let count = rest.take(LOOKUPS_MAX).take_while(|row| row.1 == *locking).count();
+                let count = rest.take(LOCKS_MAX).take_while(|row| row.1 == *locking).count();
                 done = self.lock_in_order(cache, &all, done..done + count).await?;
                 continue;
             }

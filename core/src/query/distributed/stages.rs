@@ -221,7 +221,7 @@ impl RemoteExecutor<'_> {
             basalt_runtime::sometimes!("statement: writes computed by their owners");
             self.transaction.count_written(size.rows as usize, size.bytes as usize);
             let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
-            self.call(group, ShardRequest::ApplyWrites { transaction, waiter }).await?;
+            self.call(group, ShardRequest::ApplyHeld { transaction, waiter }).await?;
             self.transaction.record_execution(group, true);
         }
         Ok(())

@@ -1,0 +1,247 @@
+//! Handles for forwarded statements, which spare both instances the work that is the same in every
+//! execution.
+//!
+//! The sender gives each [`StatementTemplate`] a handle, and sends the template to each peer once.
+//! The recipient keeps the session and the plan that it has built from the template:
+//!
+//! ```text
+//!   handle 7 = UPDATE … WHERE id = $1, settings; $1 = 5  ──►   plans, executes
+//!   handle 7; $1 = 9                                     ──►   executes
+//!   handle 7; $1 = 2                                     ──►   has restarted, or evicted it
+//!                                                        ◄──   "unknown handle"
+//!   handle 7 = UPDATE … WHERE id = $1, settings; $1 = 2  ──►   plans, executes
+//! ```
+//! Either side may forget a handle at any time, and a sender never reuses one. The repeated request
+//! keeps its ID, so it is still [executed at most once](super::pending_requests).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+
+use basalt_base::{CatalogVersion, InstanceId};
+use basalt_expr::SessionValues;
+use basalt_plan::Prepared;
+use basalt_runtime::PeerAddr;
+use basalt_session::settings::Settings;
+
+use super::request::{ForwardedStatement, RequestKind, StatementTemplate};
+
+/// The size above which a template gets no handle, in bytes.
+const TEMPLATE_BYTES_MAX: usize = 16 << 10;
+/// The total size of the templates that have handles, in bytes.
+const SENT_BYTES_MAX: usize = 1 << 20;
+/// The total size of the templates that are remembered for all senders, in bytes.
+const RECEIVED_BYTES_MAX: usize = 4 << 20;
+/// The size that is charged for a template besides its strings, in bytes. It covers the session.
+const OVERHEAD_BYTES: usize = 1 << 10;
+/// The number of templates with one query ID, which are searched one after another.
+const VARIANTS_MAX: usize = 16;
+
+fn size_of_template(template: &StatementTemplate) -> usize {
+    let settings = template.settings.iter().flat_map(|(name, value)| [name, value]);
+    let strings = settings.chain(&template.search_path).chain([&template.sql]);
+    OVERHEAD_BYTES + strings.map(String::len).sum::<usize>()
+}
+
+/// The templates to which this process has given handles.
+pub struct SentTemplates {
+    /// The templates by handle, oldest first.
+    entries: BTreeMap<u64, SentTemplate>,
+    /// The handles of each query ID, newest first.
+    by_query: BTreeMap<i64, Vec<u64>>,
+    next_handle: u64,
+    bytes: usize,
+}
+
+struct SentTemplate {
+    template: Arc<StatementTemplate>,
+    query_id: i64,
+    /// The instances to which the template has been sent.
+    recipients: BTreeSet<InstanceId>,
+}
+
+impl SentTemplates {
+    /// Creates an empty table. `first` must be random, so that a restart does not reuse handles.
+    pub fn new(first: u64) -> SentTemplates {
+        let (entries, by_query) = Default::default();
+        SentTemplates { entries, by_query, next_handle: first >> 1, bytes: 0 }
+    }
+
+    /// Returns the handle and the template with the given `query_id` for which `is_match` holds.
+    pub fn find(
+        &self,
+        query_id: i64,
+        is_match: impl Fn(&StatementTemplate) -> bool,
+    ) -> Option<(u64, Arc<StatementTemplate>)> {
+        let handles = self.by_query.get(&query_id)?.iter();
+        let mut templates = handles.map(|handle| (*handle, &self.entries[handle].template));
+        let (handle, template) = templates.find(|(_, template)| is_match(template))?;
+        Some((handle, template.clone()))
+    }
+
+    /// Returns a new handle for `template`, or `None` if it is too large. May evict older handles.
+    pub fn insert(&mut self, query_id: i64, template: Arc<StatementTemplate>) -> Option<u64> {
+        let bytes = size_of_template(&template);
+        if bytes > TEMPLATE_BYTES_MAX {
+            return None;
+        }
+        if let Some(handle) = self.by_query.get(&query_id).and_then(|all| all.get(VARIANTS_MAX - 1))
+        {
+            self.remove(*handle);
+        }
+        while self.bytes + bytes > SENT_BYTES_MAX {
+            self.remove(*self.entries.keys().next().expect("the bytes belong to entries"));
+        }
+        self.next_handle += 1;
+        self.bytes += bytes;
+        self.by_query.entry(query_id).or_default().insert(0, self.next_handle);
+        let entry = SentTemplate { template, query_id, recipients: BTreeSet::new() };
+        self.entries.insert(self.next_handle, entry);
+        Some(self.next_handle)
+    }
+
+    fn remove(&mut self, handle: u64) {
+        let entry = self.entries.remove(&handle).expect("the handle is in use");
+        self.bytes -= size_of_template(&entry.template);
+        let variants = self.by_query.get_mut(&entry.query_id).expect("every entry is indexed");
+        variants.retain(|other| *other != handle);
+        if variants.is_empty() {
+            self.by_query.remove(&entry.query_id);
+        }
+    }
+
+    /// Removes the template from `request` if it has been sent to the instance `to` before. Returns
+    /// the complete request in that case.
+    pub fn abbreviate(
+        &mut self,
+        to: InstanceId,
+        request: &mut RequestKind,
+    ) -> Option<Box<RequestKind>> {
+        let handle = request.statement_mut()?.handle?;
+        if self.entries.get_mut(&handle)?.recipients.insert(to) {
+            return None;
+        }
+        let complete = Box::new(request.clone());
+        request.statement_mut()?.template = None;
+        Some(complete)
+    }
+}
+
+/// The templates that other instances have sent, by handle.
+#[derive(Default)]
+pub struct ReceivedTemplates {
+    entries: BTreeMap<u64, ReceivedTemplate>,
+    /// The keys of `entries`, oldest first.
+    order: VecDeque<u64>,
+    bytes: usize,
+}
+
+struct ReceivedTemplate {
+    sender: PeerAddr,
+    template: Arc<StatementTemplate>,
+    resolved: Option<ResolvedTemplate>,
+}
+
+/// The session and the plan that a template has in one version of the catalog.
+#[derive(Clone)]
+pub struct ResolvedTemplate {
+    pub catalog_version: CatalogVersion,
+    pub is_superuser: bool,
+    pub values: SessionValues,
+    pub search_path: Arc<[String]>,
+    pub settings: Settings,
+    /// The plan, for as long as the plan cache keeps it.
+    pub plan: Weak<Prepared>,
+}
+
+impl ReceivedTemplates {
+    /// Remembers the template of a `request` from `sender`, or adds it if the request has only the
+    /// handle. Returns `false` if that handle is unknown.
+    pub fn complete(&mut self, sender: &PeerAddr, request: &mut RequestKind) -> bool {
+        let Some(statement) = request.statement_mut() else { return true };
+        match (statement.handle, &statement.template) {
+            (Some(handle), Some(template)) => self.insert(sender, handle, template),
+            (Some(_), None) if basalt_runtime::buggify!("requests: a handle is forgotten") => {}
+            (Some(handle), None) => {
+                let known = self.entries.get(&handle).filter(|known| known.sender == *sender);
+                statement.template = known.map(|known| known.template.clone());
+            }
+            (None, _) => {}
+        }
+        statement.template.is_some()
+    }
+
+    fn insert(&mut self, sender: &PeerAddr, handle: u64, template: &Arc<StatementTemplate>) {
+        let bytes = size_of_template(template);
+        if bytes > TEMPLATE_BYTES_MAX {
+            return;
+        }
+        let (sender, template) = (sender.clone(), template.clone());
+        self.bytes += bytes;
+        match self.entries.insert(handle, ReceivedTemplate { sender, template, resolved: None }) {
+            Some(old) => self.bytes -= size_of_template(&old.template),
+            None => self.order.push_back(handle),
+        }
+        while self.bytes > RECEIVED_BYTES_MAX {
+            let oldest = self.order.pop_front().and_then(|oldest| self.entries.remove(&oldest));
+            self.bytes -= size_of_template(&oldest.expect("the bytes belong to entries").template);
+        }
+    }
+
+    /// Returns the place for the session and plan of `statement`, if its template is remembered.
+    pub fn resolved(
+        &mut self,
+        statement: &ForwardedStatement,
+    ) -> Option<&mut Option<ResolvedTemplate>> {
+        let known = self.entries.get_mut(&statement.handle?)?;
+        Arc::ptr_eq(&known.template, statement.template.as_ref()?).then_some(&mut known.resolved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_base::GroupId;
+
+    use super::*;
+
+    fn template(sql: String) -> Arc<StatementTemplate> {
+        Arc::new(StatementTemplate { sql, ..StatementTemplate::default() })
+    }
+
+    fn request(handle: Option<u64>, template: Option<Arc<StatementTemplate>>) -> RequestKind {
+        let statement = ForwardedStatement { handle, template, ..ForwardedStatement::default() };
+        RequestKind::Statement { group: GroupId(1), statement }
+    }
+
+    #[test]
+    fn a_handle_is_valid_only_for_its_sender_and_recipient() {
+        let (mut sent, mut received) = (SentTemplates::new(0), ReceivedTemplates::default());
+        let (sender, other) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
+        let select = template("SELECT 1".into());
+        let complete = request(sent.insert(5, select.clone()), Some(select));
+        let (mut first, mut second) = (complete.clone(), complete.clone());
+        assert!(sent.abbreviate(InstanceId(2), &mut first).is_none());
+        assert_eq!(sent.abbreviate(InstanceId(2), &mut second).as_deref(), Some(&complete));
+        assert!(sent.abbreviate(InstanceId(3), &mut complete.clone()).is_none());
+        assert!(!received.complete(&sender, &mut second));
+        assert!(received.complete(&sender, &mut first));
+        assert!(!received.complete(&other, &mut second));
+        assert!(received.complete(&sender, &mut second));
+        assert_eq!(second, complete);
+    }
+
+    #[test]
+    fn both_tables_are_bounded() {
+        let (mut sent, mut received) = (SentTemplates::new(0), ReceivedTemplates::default());
+        assert_eq!(sent.insert(1, template("x".repeat(TEMPLATE_BYTES_MAX))), None);
+        for number in 0..10_000 {
+            let template = template(format!("SELECT {number}"));
+            let handle = sent.insert(number * (number % 2), template.clone());
+            received.complete(&PeerAddr::new("a:1"), &mut request(handle, Some(template)));
+        }
+        assert!(sent.entries.len() <= SENT_BYTES_MAX / OVERHEAD_BYTES);
+        assert_eq!(sent.by_query[&0].len(), VARIANTS_MAX);
+        assert_eq!(sent.by_query.values().flatten().count(), sent.entries.len());
+        assert!(received.entries.len() <= RECEIVED_BYTES_MAX / OVERHEAD_BYTES);
+        assert!(sent.find(9_999, |template| template.sql == "SELECT 9999").is_some());
+    }
+}

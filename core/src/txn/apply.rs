@@ -1,0 +1,370 @@
+//! The locks and writes that a distributed statement sends to a replica set's leader.
+//!
+//! A statement's share for one replica set is divided into [`batches`], and each is one `Apply`
+//! request. A small statement has one batch, with the parents of its foreign keys and its writes:
+//!
+//! ```text
+//!   small   locks and writes
+//!   large   1,000 locks │ the other locks, and writes 0 │ writes 1 │ writes 2, the last
+//! ```
+//! The leader takes the locks of a batch and buffers its writes in one turn. The request's
+//! [`OnConflict`] determines what happens if another transaction is in the way.
+
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult, TableId, TransactionId, TransactionProgress};
+use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_plan::{ColumnSet, RowLock};
+use basalt_session::Interrupt;
+use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
+use basalt_shard::transactions::{read_conflict, transaction_lost};
+use basalt_shard::txn::ReadSet;
+use basalt_storage::inline_key::Key;
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::{RowWrite, row};
+use bytes::Bytes;
+
+use super::commit::roll_back_in_slices;
+use super::large_commit::entry_batch_len;
+use super::lock_wait::{LockAcquirer, LockConflict};
+use super::message::{ApplyBatch, OnConflict, RowLocator, WaitingSession};
+use super::write_admission::WriteDelay;
+use crate::cold::spill::wait_until_spilled;
+use crate::query::distributed::held_writes::HeldWrites;
+use crate::rpc::message::ResponseKind;
+use crate::state::{InstanceHandle, State};
+
+/// The maximum number of rows that one batch locks, apart from those that it writes.
+pub const LOCKS_MAX: usize = 1_000;
+/// The cost of buffering one write, in units of scanned rows.
+const WRITE_COST_ROWS: usize = 4;
+
+/// Divides a statement's `locks` in `mode` and its `writes` into batches, none of which is empty.
+/// The writes of a batch fit in a log entry of `entry_rows` rows.
+pub fn batches(
+    locks: impl IntoIterator<Item = RowLocator>,
+    mode: RowLock,
+    writes: Vec<RowWrite>,
+    entry_rows: usize,
+) -> impl Iterator<Item = ApplyBatch> {
+    let (mut locks_left, mut writes_left) = (locks.into_iter().peekable(), writes.into_iter());
+    let mut next_part = 0;
+    std::iter::from_fn(move || {
+        let locks: Vec<_> = locks_left.by_ref().take(LOCKS_MAX).collect();
+        let mut batch =
+            ApplyBatch { locks, mode, writes: Vec::new(), part: next_part, is_last: false };
+        if locks_left.peek().is_none() && !writes_left.as_slice().is_empty() {
+            let count = entry_batch_len(writes_left.as_slice(), entry_rows);
+            batch.writes.extend(writes_left.by_ref().take(count));
+            batch.is_last = writes_left.as_slice().is_empty();
+            next_part += 1;
+        }
+        (!batch.locks.is_empty() || !batch.writes.is_empty()).then_some(batch)
+    })
+}
+
+/// Takes the locks of `batch` and buffers its writes in the transaction that `progress` identifies.
+/// Returns `Done`, or `RowsLocked` for [`OnConflict::Skip`].
+///
+/// # Errors
+/// `40001` if the statement's reads or the transaction are no longer valid, or the batch is refused,
+/// and the errors of a lock wait.
+pub async fn apply(
+    instance: &InstanceHandle,
+    progress: TransactionProgress,
+    mut batch: ApplyBatch,
+    on_conflict: OnConflict,
+    interrupt: &Interrupt,
+) -> SqlResult<ResponseKind> {
+    if batch.part == 0 {
+        roll_back_in_slices(instance, progress).await;
+    }
+    if !batch.writes.is_empty() {
+        wait_until_spilled(instance, progress.id, interrupt).await?;
+        instance.borrow().redirect_to_draft_storage(progress.id, &mut batch.writes);
+    }
+    let waiter = match on_conflict {
+        OnConflict::Wait(waiter) => waiter,
+        OnConflict::Refuse | OnConflict::Skip => WaitingSession { pid: 0, timeout_ms: None },
+    };
+    let (locks, locker) =
+        (lock_requests(&batch.locks, batch.mode), Locker::for_statement(progress));
+    let (mut response, mut has_waited) = (ResponseKind::Done, false);
+    let attempt = |state: &mut State| {
+        let conflict = match on_conflict {
+            OnConflict::Skip => state
+                .lock_available_rows(progress, &locks)?
+                .map(|locked| response = ResponseKind::RowsLocked(locked))
+                .err(),
+            _ => state.try_apply(progress, &locks, &batch)?,
+        };
+        if conflict.is_some() && on_conflict == OnConflict::Refuse {
+            basalt_runtime::sometimes!("transaction: a batch that would wait is refused");
+            return Err(read_conflict());
+        }
+        // Restart now, so that a `DELETE` does not go on to wait for the children of a row that no
+        // longer qualifies.
+        let is_waiting = matches!(on_conflict, OnConflict::Wait(_));
+        if conflict.is_none() && has_waited && is_waiting && batch.mode == RowLock::Update {
+            let (transactions, shard) = state.transactions_and_shard()?;
+            transactions.check_locked_rows(shard, progress)?;
+        }
+        has_waited = true;
+        Ok(conflict)
+    };
+    LockAcquirer { instance, locker, waiter, interrupt }.acquire_waiting(attempt).await?;
+    Ok(response)
+}
+
+/// Applies the locks and writes that the latest attempt of a transaction has computed on this leader.
+///
+/// # Errors
+/// `40001` if there are none, or as [`apply`].
+pub async fn apply_held(
+    instance: &InstanceHandle,
+    progress: TransactionProgress,
+    waiter: WaitingSession,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let held = instance.borrow_mut().take_held_writes(progress);
+    let HeldWrites { writes, locks, memory: _reservation, .. } =
+        held.ok_or_else(transaction_lost)?;
+    // Otherwise, validating the reads that searched for children detects new ones.
+    let checks_removed_keys = progress.is_read_committed && progress.has_global_snapshot;
+    let locks = locks
+        .into_iter()
+        .filter(|(_, bucket, _)| *bucket != REMOVED_KEYS || checks_removed_keys)
+        .map(|(table, bucket, key)| (table, (bucket, Bytes::from(key))));
+    let entry_rows = instance.borrow().config.limits.entry_rows;
+    for batch in batches(locks, RowLock::KeyShare, writes, entry_rows) {
+        apply(instance, progress, batch, OnConflict::Wait(waiter), interrupt).await?;
+    }
+    Ok(())
+}
+
+/// Returns the requests for locks in `mode` on `rows`.
+pub fn lock_requests(rows: &[RowLocator], mode: RowLock) -> Vec<LockRequest> {
+    let keys = rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key)));
+    keys.map(|key| LockRequest::new(key, mode)).collect()
+}
+
+impl State {
+    /// Takes `locks`, which are those of `batch`, and buffers its writes. Returns the conflict
+    /// instead if that must wait.
+    fn try_apply(
+        &mut self,
+        progress: TransactionProgress,
+        locks: &[LockRequest],
+        batch: &ApplyBatch,
+    ) -> SqlResult<Option<LockConflict>> {
+        if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(progress.id).is_some())
+        {
+            // The batch came with a `Prepare`, which an earlier leader has already executed.
+            return Ok(None);
+        }
+        if !locks.is_empty()
+            && let Some(conflict) = self.try_lock(progress, locks)?
+        {
+            return Ok(Some(conflict));
+        }
+        if batch.writes.is_empty() {
+            return Ok(None);
+        }
+        self.try_buffer_writes(progress, batch.part, batch.is_last, &batch.writes)
+    }
+
+    /// Redirects the writes of the transaction `id` to the private storage of the tables that it
+    /// has truncated or rewritten.
+    fn redirect_to_draft_storage(&self, id: TransactionId, writes: &mut [RowWrite]) {
+        for write in writes {
+            if let Some(stored) = self.transactions.draft_definition(id, write.table) {
+                write.table = stored.id;
+            }
+        }
+    }
+
+    /// Returns whether the row of `write` was encoded with the definition under which the
+    /// transaction `id` uses its table on this leader. The coordinator's catalog may be stale.
+    fn has_current_version(&self, id: TransactionId, write: &RowWrite) -> bool {
+        let Some(row) = &write.row else { return true };
+        let own = self.transactions.writes_of(id).and_then(|own| own.table(write.table));
+        let table = own.or_else(|| self.shard.as_ref()?.store.table(write.table));
+        table.is_some_and(|table| row::schema_version(row) == Some(table.version.0 as u16))
+    }
+
+    /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
+    /// if the batch must wait.
+    fn try_buffer_writes(
+        &mut self,
+        progress: TransactionProgress,
+        batch_number: u64,
+        is_last: bool,
+        writes: &[RowWrite],
+    ) -> SqlResult<Option<LockConflict>> {
+        let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
+        let uses = tables.iter().map(|table| (*table, TableLockMode::RowExclusive));
+        if let Some((used, _)) = self.blocked_table(Some(progress.id), uses) {
+            return Ok(Some(LockConflict::TableLock(used)));
+        }
+        let store = &self.shard.as_ref().ok_or_else(transaction_lost)?.store;
+        let rows: Vec<_> = writes.iter().flat_map(|write| write_locks(store, write)).collect();
+        if batch_number == 0 {
+            self.begin_statement(progress, tables.iter().copied())?;
+        } else if !self.transactions.is_latest_attempt(progress) {
+            return Err(transaction_lost());
+        }
+        if let Some(conflict) = self.find_conflict(progress, &tables, &rows)? {
+            return Ok(Some(conflict));
+        }
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let is_redefined = |table: &TableId| {
+            self.transactions.is_redefined_during_attempt(&shard.store, progress.id, *table)
+        };
+        if tables.iter().any(is_redefined)
+            || !writes.iter().all(|w| self.has_current_version(progress.id, w))
+        {
+            basalt_runtime::sometimes!("transaction: write uses a stale table definition");
+            return Err(SqlError::table_changed());
+        }
+        if let Some(id) = shard.ledger.conflicting_writer(writes, Some(progress.id)) {
+            return Ok(Some(LockConflict::Prepared(id)));
+        }
+        self.check_valid(progress)?;
+        self.check_disk_space(writes)?;
+        self.charge_rows(WRITE_COST_ROWS * writes.len());
+        tables.iter().for_each(|table| self.query.sequences.get_mut().forget(*table));
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.record_batch(shard, progress, batch_number, writes)?;
+        if is_last {
+            transactions.end_statement(progress);
+        }
+        Ok(None)
+    }
+
+    /// Locks `rows` for the transaction that `progress` identifies. Returns `None` on success, and
+    /// otherwise the conflict to wait for.
+    fn try_lock(
+        &mut self,
+        progress: TransactionProgress,
+        rows: &[LockRequest],
+    ) -> SqlResult<Option<LockConflict>> {
+        let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
+        self.begin_statement(progress, tables.iter().copied())?;
+        if let Some(conflict) = self.find_conflict(progress, &tables, rows)? {
+            return Ok(Some(conflict));
+        }
+        self.check_valid(progress)?;
+        self.charge_rows(rows.len());
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.lock(progress, rows.iter().cloned());
+        // An empty batch accounts for the memory of the locks.
+        transactions.record_batch(shard, progress, 0, &[]).map(|()| None)
+    }
+
+    /// Locks each of `rows` that is available, adds it to the read set, and returns which were
+    /// locked. Returns a conflict instead if write admission blocks one of the tables.
+    fn lock_available_rows(
+        &mut self,
+        progress: TransactionProgress,
+        rows: &[LockRequest],
+    ) -> SqlResult<Result<Vec<bool>, LockConflict>> {
+        let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
+        self.begin_statement(progress, tables.iter().copied())?;
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        if !rows.iter().all(|row| shard.ledger.owns(row.key.1)) {
+            return Err(SqlError::bucket_not_owned());
+        }
+        if let Some(conflict) = self.find_conflict(progress, &tables, &[])? {
+            return Ok(Err(conflict));
+        }
+        self.check_valid(progress)?;
+        self.charge_rows(rows.len());
+        let (mut locked, mut reads) = (Vec::with_capacity(rows.len()), ReadSet::default());
+        for row in rows {
+            let is_free = self.is_row_available(row, progress.id);
+            if is_free {
+                let (table, bucket, key) = &row.key;
+                // Others may still update a row that is locked `FOR KEY SHARE`.
+                let columns =
+                    if row.mode == RowLock::KeyShare { ColumnSet::NONE } else { ColumnSet::ALL };
+                reads.add_key(*table, *bucket, key.as_slice(), columns);
+                self.transactions.lock(progress, [row.clone()]);
+            }
+            locked.push(is_free);
+        }
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.record_reads(shard, progress, reads)?;
+        Ok(Ok(locked))
+    }
+
+    /// Returns whether the transaction `id` could lock `row` now: no other transaction holds a
+    /// conflicting lock or has prepared a write to it.
+    pub fn is_row_available(&self, row: &LockRequest, id: TransactionId) -> bool {
+        let (table, bucket, key) = &row.key;
+        let is_prepared = self.shard.as_ref().is_some_and(|shard| {
+            let key = Bytes::copy_from_slice(key.as_slice());
+            let write = RowWrite { table: *table, bucket: *bucket, key, row: None };
+            shard.ledger.conflicting_writer(&[write], Some(id)).is_some()
+        });
+        !is_prepared && self.transactions.locks.first_conflict([row.clone()], Some(id)).is_none()
+    }
+
+    /// Returns the conflict that prevents a transaction from locking `rows` in `tables`, if any.
+    /// Fails if a row's bucket is not owned by this replica set.
+    fn find_conflict(
+        &mut self,
+        progress: TransactionProgress,
+        tables: &BTreeSet<TableId>,
+        rows: &[LockRequest],
+    ) -> SqlResult<Option<LockConflict>> {
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        if !rows.iter().filter_map(|row| bucket_of(&row.key)).all(|at| shard.ledger.owns(at)) {
+            return Err(SqlError::bucket_not_owned());
+        }
+        let uses = tables.iter().map(|table| (*table, TableLockMode::RowShare));
+        if let Some((used, _)) = self.blocked_table(Some(progress.id), uses) {
+            return Ok(Some(LockConflict::TableLock(used)));
+        }
+        if let Some(row) = self.transactions.first_blocked(progress, rows.iter().cloned()) {
+            return Ok(Some(LockConflict::Row(row)));
+        }
+        let tables: Vec<TableId> = tables.iter().copied().collect();
+        let delay = self.write_delay_for_tables(&tables);
+        if delay == Some(WriteDelay::GlobalSnapshot) {
+            self.note_delayed_writer();
+        }
+        // A transaction that holds row locks bypasses exclusive statements, because they may be
+        // waiting for it.
+        let holds_locks =
+            progress.has_other_participants || self.transactions.locks.held_by(progress.id) > 0;
+        let delay =
+            delay.filter(|reason| *reason != WriteDelay::ExclusiveStatement || !holds_locks);
+        Ok(delay.map(|_| LockConflict::Table))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_base::BucketId;
+
+    use super::*;
+
+    #[test]
+    fn locks_precede_the_writes_and_share_a_batch_with_the_first_of_them() {
+        let (table, bucket, key) = (TableId(9), BucketId(1), Bytes::from_static(b"k"));
+        let shapes = |locks: usize, writes: usize| -> Vec<_> {
+            let locks = vec![(table, (bucket, key.clone())); locks];
+            let writes = vec![RowWrite { table, bucket, key: key.clone(), row: None }; writes];
+            batches(locks, RowLock::KeyShare, writes, 10)
+                .map(|batch| (batch.locks.len(), batch.writes.len(), batch.part, batch.is_last))
+                .collect()
+        };
+        assert_eq!(shapes(0, 0), []);
+        assert_eq!(shapes(2, 0), [(2, 0, 0, false)]);
+        assert_eq!(shapes(LOCKS_MAX, 10), [(LOCKS_MAX, 10, 0, true)]);
+        assert_eq!(
+            shapes(LOCKS_MAX + 1, 11),
+            [(LOCKS_MAX, 0, 0, false), (1, 10, 0, false), (0, 1, 1, true)]
+        );
+    }
+}
