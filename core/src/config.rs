@@ -96,9 +96,10 @@ pub struct Limits {
     /// The maximum total size of temporary files, in bytes.
     #[serde(default = "temporary")]
     pub temporary: u64,
-    /// The memory that all running statements may use together, in bytes.
-    #[serde(default = "statements_memory")]
-    pub statements_memory: usize,
+    /// The memory that the statements, transactions, results and prepared statements of all
+    /// sessions may use together, in bytes.
+    #[serde(default = "working_memory")]
+    pub working_memory: usize,
     /// The iteration count for hashing new passwords, like PostgreSQL's `scram_iterations`.
     pub scram_iterations: u32,
     /// The amount of uncommitted log, in bytes, above which new writes wait for replication.
@@ -202,8 +203,8 @@ fn temporary() -> u64 {
 /// The limit on temporary files, as a multiple of the instance's memory limit.
 const TEMPORARY_MEMORY_MULTIPLE: u64 = 16;
 
-fn statements_memory() -> usize {
-    512 << 20
+fn working_memory() -> usize {
+    640 << 20
 }
 
 fn uncommitted_max() -> u64 {
@@ -240,7 +241,7 @@ impl Default for Limits {
             statement_memory: 256 << 20,
             spill_from: spill_from(),
             temporary: temporary(),
-            statements_memory: statements_memory(),
+            working_memory: working_memory(),
             scram_iterations: scram::DEFAULT_ITERATIONS,
             uncommitted: uncommitted_max(),
             slice_rows: slice_rows(),
@@ -268,7 +269,7 @@ impl Limits {
     /// Derives the limits for an instance with `memory` bytes of memory:
     ///
     /// - One statement or transaction may use a quarter of the memory, but at least 16 MiB.
-    /// - All running statements together may use half, but at least 32 MiB.
+    /// - All sessions together may use two and a half times as much, as far as the rows leave room.
     /// - Spilling starts at three quarters of the statement limit, and temporary files may take 16
     ///   times the memory.
     /// - A Raft log is compacted at an eighth of the memory, clamped to between 8 and 128 MiB.
@@ -282,7 +283,7 @@ impl Limits {
             statement_memory,
             spill_from: statement_memory / 4 * 3,
             temporary: memory.saturating_mul(TEMPORARY_MEMORY_MULTIPLE),
-            statements_memory: (fraction(2, 32 << 20) as usize).max(2 * statement_memory),
+            working_memory: statement_memory / 2 * 5,
             cold: ColdLimits::for_memory(memory),
             ..defaults
         }
@@ -321,14 +322,14 @@ mod tests {
     fn limits_scale_with_memory() {
         let bounds = |memory: u64| {
             let limits = Limits::for_memory(memory);
-            let statements = (limits.statement_memory >> 20, limits.statements_memory >> 20);
+            let statements = (limits.statement_memory >> 20, limits.working_memory >> 20);
             (limits.memory >> 20, limits.log_before_snapshot >> 20, statements)
         };
-        assert_eq!(bounds(1 << 30), (1024, 128, (256, 512)));
+        assert_eq!(bounds(1 << 30), (1024, 128, (256, 640)));
         let interval = |data: u64| Limits::for_memory(8 << 30).snapshot_interval(data << 20) >> 20;
         assert_eq!([0, 100, 800, 2048, 7000].map(interval), [128, 128, 800, 2048, 1024]);
-        assert_eq!(bounds(64 << 20), (64, 8, (16, 32)));
-        assert_eq!(bounds(1 << 20), (1, 8, (16, 32)));
-        assert_eq!(bounds(64 << 30), (64 << 10, 128, (16 << 10, 32 << 10)));
+        assert_eq!(bounds(64 << 20), (64, 8, (16, 40)));
+        assert_eq!(bounds(1 << 20), (1, 8, (16, 40)));
+        assert_eq!(bounds(64 << 30), (64 << 10, 128, (16 << 10, 40 << 10)));
     }
 }

@@ -57,6 +57,7 @@
 
 mod advisory;
 mod analyze;
+mod budgets;
 mod clients;
 mod cold;
 pub mod config;

@@ -14,25 +14,33 @@
 //! rows reuse such blocks if they fit. If they do not, and the resident size reaches the limit,
 //! growth is refused as well.
 //!
+//! Sessions reserve their memory in a [hierarchy of budgets](crate::budgets). Each measurement
+//! resizes its root to the capacity that the rows and logs leave. The instance interrupts the
+//! sessions whose memory has been revoked, either by a budget or for a write that does not fit.
+//!
 //! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
 
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_consensus::group::Group;
-use basalt_exec::Memory;
+use basalt_exec::{Budget, Memory};
+use basalt_plan::Prepared;
 use basalt_runtime::AllocatorMemory;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
-use basalt_session::Interrupt;
+use basalt_session::{Interrupt, SessionHandle, StatementMemory};
 use basalt_shard::ShardReplica;
 
 use super::state::{InstanceHandle, State};
 use super::wait;
+use crate::budgets::Budgets;
 use crate::query::shared_resources::MemorySample;
 
 /// The memory, in bytes, that running statements may always use together, even when the instance is
 /// full. It is enough to read and delete rows.
-const STATEMENT_POOL_MIN_BYTES: usize = 16 << 20;
+const WORKING_BYTES_MIN: usize = 16 << 20;
 /// The memory, in bytes, that parsing and planning take at their peak for each token of a
 /// statement.
 const TOKEN_BYTES: usize = 400;
@@ -54,20 +62,18 @@ const DIRECTORY_MEMORY_PERCENT: u64 = 80;
 /// The share of the memory limit, in percent, above which the sessions that hold much memory fail,
 /// so that the others can still write.
 const SHORTAGE_PERCENT: u64 = 75;
-/// The number of prepared statements that a session may have regardless of a shortage of memory.
-const PREPARED_STATEMENTS_MIN: usize = 100;
-/// Sessions and their plans are taken for the cause of a shortage of memory if the uncounted memory
-/// exceeds the limit divided by this number.
-const UNCOUNTED_DIVISOR: u64 = 4;
+/// A session counts as a cause of a shortage of memory if it holds more than the memory limit
+/// divided by this number, and more than the minimum.
+const LARGE_SESSION_DIVISOR: u64 = 32;
+const LARGE_SESSION_BYTES_MIN: u64 = 1 << 20;
 
 impl State {
-    /// Returns the accounted memory of rows, logs and statements, in bytes. Uncommitted writes
+    /// Returns the accounted memory of rows, logs and sessions, in bytes. Uncommitted writes
     /// count twice, because they are also buffered for the disk and the followers.
     pub fn counted_bytes(&self) -> u64 {
         let logs = self.groups().map(|group| group.node().log_bytes() as u64);
         let rows = self.shard.as_ref().map_or(0, |s| s.store.bytes() + s.uncommitted_bytes());
-        let statements = self.query.resources.memory.used() + self.query.resources.results.used();
-        logs.sum::<u64>() + rows + statements as u64
+        logs.sum::<u64>() + rows + self.budgets.instance.used() as u64
     }
 
     fn groups(&self) -> impl Iterator<Item = &Group> {
@@ -84,7 +90,7 @@ impl State {
     }
 
     /// Records `held`, the host's measurement of allocated and resident memory, and resizes the
-    /// statement memory pools to the remaining capacity. Clears the plan cache if no capacity
+    /// instance's budget to the remaining capacity. Clears the plan cache if no capacity
     /// remains.
     pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
         let uncounted =
@@ -96,18 +102,17 @@ impl State {
         }
         let available = usize::try_from(self.memory_use().available(MemoryDemand::Delete))
             .unwrap_or(usize::MAX);
-        let max_bytes = self.config.limits.statements_memory;
-        for pool in [&self.query.resources.memory, &self.query.resources.results] {
-            let capacity = pool.used().saturating_add(available).max(STATEMENT_POOL_MIN_BYTES);
-            pool.set_limit(capacity.min(max_bytes));
-        }
+        let Budgets { instance, plans, .. } = &self.budgets;
+        let capacity = instance.used().saturating_add(available);
+        let capacity = capacity.max(plans.bytes() + WORKING_BYTES_MIN);
+        instance.set_limit(capacity.min(self.config.limits.working_memory));
     }
 
-    /// Returns the memory budget for a time-sliced statement. Operators that can spill use
+    /// Returns an account in `budget` for a time-sliced statement. Operators that can spill use
     /// temporary files above the spill threshold.
-    pub fn statement_memory(&self) -> Memory {
+    pub fn statement_memory(&self, budget: &Rc<Budget>) -> Memory {
         let limits = &self.config.limits;
-        let memory = Memory::new(limits.statement_memory, &self.query.resources.memory);
+        let memory = Memory::new(limits.statement_memory, budget);
         memory.with_spill(&self.temporary, limits.spill_from)
     }
 
@@ -121,10 +126,51 @@ impl State {
         self.check_redundancy()?;
         self.memory_use().admit(wanted).inspect_err(|_| {
             self.memory_sample.pressure_until = self.now.mono + PRESSURE_DURATION;
+            self.revoke_for(wanted);
         })
     }
 
-    /// Checks that there is memory for another session or prepared statement. These are not
+    /// Revokes the memory of the largest session that is waiting for its client, if the sessions are
+    /// the reason that `wanted` does not fit.
+    fn revoke_for(&self, wanted: MemoryRequest) {
+        let (current, sessions) = (self.memory_use(), &self.budgets.instance);
+        let held = current.held - sessions.used() as u64;
+        let fits_alone = MemoryUse { held, ..current }.available(wanted.demand) >= wanted.bytes;
+        if !fits_alone || !self.is_large(sessions) || self.is_reclaiming_memory() {
+            return;
+        }
+        let waiting = self.clients.open.values().filter(|session| session.waits_for_client());
+        let largest = waiting.filter_map(SessionHandle::budget).max_by_key(|budget| budget.used());
+        if let Some(budget) = largest.filter(|budget| self.is_large(budget))
+            && budget.used() as u64 / 2 > wanted.bytes
+        {
+            budget.revoke();
+        }
+    }
+
+    /// Returns whether `budget` holds enough to be the cause of a shortage of memory.
+    fn is_large(&self, budget: &Budget) -> bool {
+        let share = self.config.limits.memory / LARGE_SESSION_DIVISOR;
+        budget.used() as u64 > share.max(LARGE_SESSION_BYTES_MIN)
+    }
+
+    /// Updates the limits of roles, and interrupts the sessions whose memory has been revoked. A
+    /// session on another instance loses its transaction on this one.
+    pub fn enforce_budgets(&mut self) {
+        self.ring.iter().for_each(|ring| self.budgets.refresh(&ring.state.catalog));
+        if !self.budgets.instance.has_revoked_sessions() {
+            return;
+        }
+        for session in self.clients.open.values() {
+            if session.budget().is_some_and(|budget| budget.is_revoked()) {
+                session.reclaim_memory();
+            }
+        }
+        let own_id = self.instance_id();
+        self.transactions.close_revoked(|id| id.instance != own_id);
+    }
+
+    /// Checks that there is memory for another session. An idle session is not
     /// accounted, so the check passes until the host has supplied a measurement.
     ///
     /// # Errors
@@ -144,7 +190,7 @@ impl State {
     /// `53200`.
     #[inline]
     pub fn admit_text(&self, sql: &str) -> SqlResult<()> {
-        let is_short = sql.len() <= STATEMENT_POOL_MIN_BYTES / TOKEN_BYTES;
+        let is_short = sql.len() <= WORKING_BYTES_MIN / TOKEN_BYTES;
         if is_short { Ok(()) } else { self.admit_long_text(sql) }
     }
 
@@ -153,7 +199,7 @@ impl State {
         let token_bytes = |token| if is_blank(token) { BLANK_TOKEN_BYTES } else { TOKEN_BYTES };
         let needed: usize = basalt_parser::split::lexemes(sql).map(token_bytes).sum();
         let available = self.memory_use().available(MemoryDemand::Delete);
-        if needed <= STATEMENT_POOL_MIN_BYTES || needed as u64 <= available {
+        if needed <= WORKING_BYTES_MIN || needed as u64 <= available {
             return Ok(());
         }
         let detail =
@@ -163,18 +209,24 @@ impl State {
             .with_hint("Split the statement, pass its values as arrays, or load them with COPY."))
     }
 
-    /// Checks that a session that has `held` prepared statements may have another.
+    /// Reserves the memory of a named statement with the plan `prepared` in a session's `budget`.
+    /// It is held indefinitely, so a large session gets no more while writes may soon need it.
     ///
     /// # Errors
     /// `53200`.
-    pub fn admit_prepared(&self, held: usize) -> SqlResult<()> {
-        let is_cause = self.memory_sample.uncounted > self.config.limits.memory / UNCOUNTED_DIVISOR;
-        if held >= PREPARED_STATEMENTS_MIN && is_cause && self.is_short_of_memory() {
+    pub fn reserve_statement(
+        &self,
+        budget: &Rc<Budget>,
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<StatementMemory> {
+        if self.is_large(budget) && self.is_short_of_memory() {
+            let detail =
+                format!("Memory is short, and this session holds {} bytes.", budget.used());
             return Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
-                .with_detail(format!("This session has {held} prepared statements."))
+                .with_detail(detail)
                 .with_hint("Deallocate the statements that are no longer needed."));
         }
-        self.admit_session()
+        self.budgets.plans.reserve(budget, prepared)
     }
 
     /// Returns whether memory use is close to the level at which writes fail.
@@ -206,7 +258,8 @@ impl State {
         limits.log_before_snapshot.min(pressure_limit)
     }
 
-    /// Returns whether log compaction, a flush or MVCC garbage collection is about to free memory.
+    /// Returns whether log compaction, a flush, MVCC garbage collection or a revocation is about
+    /// to free memory.
     pub fn is_reclaiming_memory(&self) -> bool {
         let limit = self.log_limit();
         let will_be_compacted = |group: &Group| {
@@ -220,6 +273,7 @@ impl State {
         let has_flushed_recently =
             self.cold.space.has_files() && self.now.mono < self.cold.changed_at + PRESSURE_DURATION;
         self.replication.snapshots.in_progress() > 0
+            || self.budgets.instance.has_revoked_sessions()
             || self.cold.is_flushing
             || has_flushed_recently
             || self.cold_buffer_bytes() > self.cold.unflushable_bytes

@@ -27,6 +27,7 @@ use basalt_storage::disk::DiskHandle;
 
 use crate::advisory::state::AdvisoryState;
 use crate::analyze::state::AnalyzeState;
+use crate::budgets::Budgets;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::config::Config;
@@ -93,6 +94,7 @@ pub struct State {
     pub work: WorkMeter,
     pub phase: Phase,
     pub memory_sample: MemorySample,
+    pub budgets: Budgets,
     pub ring: Option<RingReplica>,
     pub shard: Option<ShardReplica>,
     /// The replica sets in which this instance, as an arbiter, is a witness.
@@ -145,9 +147,8 @@ impl State {
         handler: Handler,
         routine_handler: RoutineHandler,
     ) -> State {
-        let memory = config.limits.statements_memory;
         let statement_rng = rng.fork("statements");
-        let resources = StatementResources::new(statement_rng, memory);
+        let resources = StatementResources::new(statement_rng);
         let disk = DiskHandle::new(spawner.clone());
         let temporary = SpillSpace::new(&disk, config.limits.temporary);
         let work = WorkMeter::default();
@@ -157,6 +158,7 @@ impl State {
             .with_entry_rows(config.limits.entry_rows);
         State {
             memory_sample: MemorySample::default(),
+            budgets: Budgets::new(config.limits.working_memory),
             config,
             handler,
             routine_handler,

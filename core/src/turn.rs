@@ -102,6 +102,7 @@ impl State {
     pub fn run_maintenance(&mut self) {
         self.shard.iter_mut().for_each(ShardReplica::run_maintenance);
         self.build_directories();
+        self.enforce_budgets();
         self.expire_transactions();
         self.expire_streams();
         self.expire_held_writes();

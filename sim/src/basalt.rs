@@ -538,8 +538,9 @@ fn limits(identity: &NodeConfig) -> Limits {
         statement_memory,
         spill_from: size(Limit::SpillBytes, statement_memory / 4 * 3),
         temporary: default.temporary,
-        // As in the default configuration, two maximal statements fit at a time.
-        statements_memory: 2 * statement_memory,
+        // As in the default configuration, two maximal statements fit at a time. Prepared
+        // statements do not shrink with the limit, so they get an allowance.
+        working_memory: statement_memory / 2 * 5 + (256 << 10),
         wal_segment: segment,
         log_before_snapshot,
         catch_up_log: default.catch_up_log,

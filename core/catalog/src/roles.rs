@@ -153,8 +153,12 @@ pub struct Membership {
     pub admin_option: bool,
 }
 
+/// The setting whose default for a role limits the memory of its sessions on each instance.
+pub const MEMORY_LIMIT_SETTING: &str = "basalt.memory_limit";
+
 /// The settings that only a superuser may change.
-pub const SUPERUSER_SETTINGS: [&str; 4] = [
+pub const SUPERUSER_SETTINGS: [&str; 5] = [
+    MEMORY_LIMIT_SETTING,
     "log_min_duration_statement",
     "pg_stat_statements.track",
     "pg_stat_statements.track_utility",
@@ -178,6 +182,12 @@ pub struct SessionDefaults {
 }
 
 impl SessionDefaults {
+    /// Returns the value of the setting `name` for `role` in all databases, if it has one.
+    pub fn for_role(&self, role: UserId, name: &str) -> Option<&str> {
+        let value = |role| self.by_scope.get(&DefaultScope { role, database: None })?.get(name);
+        value(role).or_else(|| value(PUBLIC)).map(String::as_str)
+    }
+
     /// Returns the values that apply to a session of `role` in `database`.
     pub fn for_session(&self, role: UserId, database: DatabaseId) -> BTreeMap<String, String> {
         let scopes =

@@ -19,7 +19,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`operator`], [`time_slice`], [`memory`] | the operator interface, time slices and memory limits |
+//! | [`operator`], [`time_slice`] | the operator interface and time slices |
+//! | [`budget`], [`memory`] | the hierarchy of memory budgets, and the accounts in it |
 //! | [`storage_reader`], [`sink`] | the source of stored rows and the destination of results |
 //! | `scan`, [`point_query`], `count` | scans and their fast paths |
 //! | [`key_encoding`], `key_ranges` | the keys and key ranges that a scan reads |
@@ -53,6 +54,7 @@
 
 mod aggregate;
 mod apply;
+pub mod budget;
 pub mod constraint_errors;
 pub mod constraint_locks;
 pub mod constraint_queries;
@@ -97,9 +99,10 @@ mod window;
 mod write;
 pub mod write_sorter;
 
+pub use budget::Budget;
 pub use constraint_locks::ConstraintLocks;
 pub use host::Host;
-pub use memory::{Memory, Pool};
+pub use memory::Memory;
 pub use prefetch::announce_inserted_nextval;
 pub use sink::{Flow, NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};

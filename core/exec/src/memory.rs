@@ -1,12 +1,13 @@
-//! Memory accounting for query execution, with a limit per statement and a limit per instance.
+//! Memory accounts, which are the leaves of the hierarchy of [budgets](crate::budget).
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::SqlResult;
 use basalt_storage::{SpillFile, SpillSpace};
 use basalt_types::Datum;
 
+use crate::budget::{Budget, out_of_memory};
 use crate::spool::{Spool, SpoolSpace};
 
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
@@ -22,7 +23,7 @@ const MIN_SPILL_DIVISOR: usize = 16;
 pub struct Memory {
     used: Cell<usize>,
     limit: usize,
-    pool: Rc<Pool>,
+    budget: Rc<Budget>,
     spill: Option<Spill>,
     /// Whether reservations may currently exceed the limits.
     overcommits: Cell<bool>,
@@ -55,35 +56,6 @@ impl Spill {
     }
 }
 
-/// A memory budget shared by all statements of an instance, for one kind of use.
-#[derive(Debug)]
-pub struct Pool {
-    used: Cell<usize>,
-    limit: Cell<usize>,
-    /// The name of the pool's consumers in error messages.
-    label: &'static str,
-}
-
-impl Pool {
-    pub fn new(limit: usize, label: &'static str) -> Rc<Pool> {
-        Rc::new(Pool { used: Cell::new(0), limit: Cell::new(limit), label })
-    }
-
-    pub fn used(&self) -> usize {
-        self.used.get()
-    }
-
-    /// Returns whether more than half of the pool is reserved.
-    pub fn is_half_used(&self) -> bool {
-        self.used.get() > self.limit.get() / 2
-    }
-
-    /// Sets the limit in bytes for future reservations. Existing reservations are unaffected.
-    pub fn set_limit(&self, limit: usize) {
-        self.limit.set(limit);
-    }
-}
-
 /// The memory reserved for buffered rows or groups, released gradually as they are emitted.
 #[derive(Debug, Default)]
 pub struct OutputReservation {
@@ -113,12 +85,13 @@ pub fn row_bytes(row: &[Datum]) -> usize {
 }
 
 impl Memory {
-    /// Creates an account that can reserve up to `limit` bytes, subject to the pool's limit.
-    pub fn new(limit: usize, pool: &Rc<Pool>) -> Memory {
+    /// Creates an account that can reserve up to `limit` bytes, subject to `budget`.
+    #[inline]
+    pub fn new(limit: usize, budget: &Rc<Budget>) -> Memory {
         Memory {
             used: Cell::new(0),
             limit,
-            pool: pool.clone(),
+            budget: budget.clone(),
             spill: None,
             overcommits: Cell::new(false),
             waits_for_disk: Cell::new(false),
@@ -126,9 +99,10 @@ impl Memory {
     }
 
     /// Enables spilling to temporary files in `space` once the statement holds more than
-    /// `threshold` bytes.
+    /// `threshold` bytes, or half of its role's limit.
     #[must_use]
     pub fn with_spill(mut self, space: &SpillSpace, threshold: usize) -> Memory {
+        let threshold = threshold.min(self.budget.role_limit() / 2);
         self.spill = Some(Spill { space: space.clone(), threshold });
         self
     }
@@ -147,18 +121,16 @@ impl Memory {
     /// enabled.
     pub fn spool(&self) -> Option<Spool> {
         let Spill { space, threshold } = self.spill.as_ref()?;
-        Some(SpoolSpace::new(&self.pool, space, *threshold).spool())
+        Some(SpoolSpace::new(&self.budget, space, *threshold).spool())
     }
 
     /// Returns whether an operator that holds `held` bytes should spill, because memory is running
     /// short and its share is large enough to matter. Requires temporary files to be enabled.
     pub fn should_spill(&self, held: usize) -> bool {
         let Some(Spill { threshold, .. }) = self.spill else { return false };
-        // Leave a quarter of the pool for other statements.
-        let pool_threshold = self.pool.limit.get() / 4 * 3;
-        let is_under_pressure =
-            self.used.get() > threshold || self.pool.used.get() > pool_threshold;
-        (is_under_pressure && held > threshold / MIN_SPILL_DIVISOR)
+        // Leave a quarter of each budget for other statements.
+        let is_under_pressure = || self.used.get() > threshold || self.budget.exceeds_quarters(3);
+        (held > threshold / MIN_SPILL_DIVISOR && is_under_pressure())
             || (held > 0 && basalt_runtime::buggify!("exec: memory is short"))
     }
 
@@ -193,23 +165,26 @@ impl Memory {
         self.waits_for_disk.take()
     }
 
-    /// Reserves `bytes`. Fails with 53200 if that exceeds the statement's or the pool's limit.
+    /// Reserves `bytes`. Fails with 53200 if that exceeds the account's limit or its budget.
     pub fn reserve(&self, bytes: usize) -> SqlResult<()> {
+        if self.overcommits.get() {
+            self.charge(bytes);
+            return Ok(());
+        }
         let used = self.used.get().saturating_add(bytes);
-        let overcommits = self.overcommits.get();
-        if used > self.limit && !overcommits {
+        if used > self.limit {
             let detail = format!("The statement needs more than {} bytes of memory.", self.limit);
             return Err(out_of_memory().with_detail(detail));
         }
-        let pool_used = self.pool.used.get().saturating_add(bytes);
-        if pool_used > self.pool.limit.get() && !overcommits {
-            let (limit, label) = (self.pool.limit.get(), self.pool.label);
-            let detail = format!("{label} need more than {limit} bytes together.");
-            return Err(out_of_memory().with_detail(detail).with_hint("Retry the statement."));
-        }
+        self.budget.reserve(bytes, used)?;
         self.used.set(used);
-        self.pool.used.set(pool_used);
         Ok(())
+    }
+
+    /// Reserves `bytes` regardless of all limits, for memory that is bounded by other means.
+    pub fn charge(&self, bytes: usize) {
+        self.budget.charge(bytes);
+        self.used.set(self.used.get() + bytes);
     }
 
     /// Reserves memory for a buffered row.
@@ -224,10 +199,13 @@ impl Memory {
     }
 
     /// Releases `bytes`, or all reserved bytes if there are fewer.
+    #[inline]
     pub fn release(&self, bytes: usize) {
         let released = bytes.min(self.used.get());
-        self.used.set(self.used.get() - released);
-        self.pool.used.set(self.pool.used.get() - released);
+        if released > 0 {
+            self.used.set(self.used.get() - released);
+            self.budget.release(released);
+        }
     }
 
     /// Releases any reserved memory above `bytes`.
@@ -236,9 +214,9 @@ impl Memory {
     }
 
     /// Moves up to `bytes` of reserved memory from `other` to this account. Panics if they use
-    /// different pools.
+    /// different budgets.
     pub fn transfer_from(&self, other: &Memory, bytes: usize) {
-        assert!(Rc::ptr_eq(&self.pool, &other.pool), "cannot transfer memory between pools");
+        assert!(Rc::ptr_eq(&self.budget, &other.budget), "the accounts have different budgets");
         let bytes = bytes.min(other.used());
         other.used.set(other.used() - bytes);
         self.used.set(self.used() + bytes);
@@ -248,8 +226,8 @@ impl Memory {
         self.used.get()
     }
 
-    pub fn pool(&self) -> &Rc<Pool> {
-        &self.pool
+    pub fn budget(&self) -> &Rc<Budget> {
+        &self.budget
     }
 }
 
@@ -259,34 +237,28 @@ impl Drop for Memory {
     }
 }
 
-fn out_of_memory() -> SqlError {
-    SqlError::new(SqlState::OutOfMemory, "out of memory")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn statements_share_the_pool_limit() {
-        let pool = Pool::new(100, "All");
-        let one = Memory::new(80, &pool);
+    fn accounts_have_limits_and_share_a_budget() {
+        let budget = Budget::for_instance(110);
+        let one = Memory::new(80, &budget);
         one.reserve(80).unwrap();
         assert!(one.reserve(1).unwrap_err().fields.detail.unwrap().contains("more than 80 bytes"));
-        let other = Memory::new(80, &pool);
+        let other = Memory::new(80, &budget);
         other.reserve(20).unwrap();
-        assert!(
-            other.reserve(1).unwrap_err().fields.detail.unwrap().contains("100 bytes together")
-        );
+        assert!(other.reserve(10).unwrap_err().fields.detail.unwrap().contains("100 of 110"));
         one.release(10);
         other.reserve(10).unwrap();
         drop(one);
-        assert_eq!((pool.used(), other.used()), (30, 30));
-        let third = Memory::new(80, &pool);
+        assert_eq!((budget.used(), other.used()), (30, 30));
+        let third = Memory::new(80, &budget);
         third.transfer_from(&other, usize::MAX);
         third.shrink_to(20);
-        assert_eq!((pool.used(), other.used(), third.used()), (20, 0, 20));
+        assert_eq!((budget.used(), other.used(), third.used()), (20, 0, 20));
         third.release(1_000);
-        assert_eq!(pool.used(), 0);
+        assert_eq!(budget.used(), 0);
     }
 }

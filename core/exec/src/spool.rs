@@ -15,7 +15,8 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_storage::{SpillFile, SpillSpace};
 use bytes::Bytes;
 
-use crate::memory::{Memory, Pool};
+use crate::budget::Budget;
+use crate::memory::Memory;
 use crate::spill_file::to_sql_error;
 
 /// The limits on the target size of a block, in bytes.
@@ -25,30 +26,36 @@ pub const BLOCK_BYTES_MAX: usize = 256 << 10;
 const MEMORY_DIVISOR: usize = 8;
 const BLOCK_DIVISOR: usize = 64;
 
-/// The memory pool and temporary files from which spools are created.
+/// The memory budget and temporary files from which spools are created.
 #[derive(Clone, Debug)]
 pub struct SpoolSpace {
-    pool: Rc<Pool>,
-    /// The temporary files, or `None` if all blocks must fit in the pool.
+    budget: Rc<Budget>,
+    /// The temporary files, or `None` if all blocks must fit in the budget.
     files: Option<SpillSpace>,
     /// The spill threshold of a statement, in bytes.
     spill_bytes: usize,
 }
 
 impl SpoolSpace {
-    /// Creates a space whose spools are charged to `pool` and write to `files`. Their sizes are
+    /// Creates a space whose spools are charged to `budget` and write to `files`. Their sizes are
     /// proportional to `spill_bytes`, the memory at which a statement's operators start to spill.
-    pub fn new(pool: &Rc<Pool>, files: &SpillSpace, spill_bytes: usize) -> SpoolSpace {
-        SpoolSpace { pool: pool.clone(), files: Some(files.clone()), spill_bytes }
+    pub fn new(budget: &Rc<Budget>, files: &SpillSpace, spill_bytes: usize) -> SpoolSpace {
+        SpoolSpace { budget: budget.clone(), files: Some(files.clone()), spill_bytes }
     }
 
-    /// Creates a space without temporary files, whose spools fail once `pool` is exhausted.
-    pub fn in_memory(pool: &Rc<Pool>) -> SpoolSpace {
-        SpoolSpace { pool: pool.clone(), files: None, spill_bytes: usize::MAX }
+    /// Creates a space without temporary files, whose spools fail once `budget` is exhausted.
+    pub fn in_memory(budget: &Rc<Budget>) -> SpoolSpace {
+        SpoolSpace { budget: budget.clone(), files: None, spill_bytes: usize::MAX }
     }
 
-    pub fn pool(&self) -> &Rc<Pool> {
-        &self.pool
+    pub fn budget(&self) -> &Rc<Budget> {
+        &self.budget
+    }
+
+    /// Returns a space with the same files whose spools are charged to `budget`.
+    #[must_use]
+    pub fn charged_to(&self, budget: &Rc<Budget>) -> SpoolSpace {
+        SpoolSpace { budget: budget.clone(), files: self.files.clone(), ..*self }
     }
 
     /// Returns an empty spool.
@@ -60,7 +67,7 @@ impl SpoolSpace {
     pub fn spool_among(&self, count: usize) -> Spool {
         Spool {
             files: self.files.clone(),
-            memory: Memory::new(usize::MAX, &self.pool),
+            memory: Memory::new(usize::MAX, &self.budget),
             memory_bytes: self.spill_bytes / MEMORY_DIVISOR / count.max(1),
             first_block_bytes: self.spill_bytes / BLOCK_DIVISOR,
             blocks: Vec::new(),
@@ -126,7 +133,7 @@ impl Spool {
     pub fn split_off(&mut self) -> Spool {
         let empty = Spool {
             files: self.files.clone(),
-            memory: Memory::new(usize::MAX, self.memory.pool()),
+            memory: Memory::new(usize::MAX, self.memory.budget()),
             blocks: Vec::new(),
             bytes: 0,
             disk: None,
@@ -139,10 +146,11 @@ impl Spool {
     /// Appends a block.
     ///
     /// # Errors
-    /// `53200` if the memory pool cannot hold the block until it is written.
+    /// `53200` if the memory budget cannot hold the block until it is written.
     pub fn push(&mut self, block: Bytes) -> SqlResult<()> {
         self.memory.reserve(block.len())?;
-        let is_full = self.memory.used() > self.memory_bytes || self.memory.pool().is_half_used();
+        let is_full =
+            self.memory.used() > self.memory_bytes || self.memory.budget().exceeds_quarters(2);
         // The first block stays in memory, so that a small result never needs a file.
         if let Some(files) = &self.files
             && is_full
@@ -162,7 +170,7 @@ impl Spool {
     /// committed already.
     pub fn push_last(&mut self, block: Bytes) {
         if !block.is_empty() {
-            drop(self.memory.reserve(block.len()));
+            self.memory.charge(block.len());
             self.blocks.push(Some(block));
         }
     }
@@ -257,8 +265,8 @@ mod tests {
     fn blocks_beyond_the_allowance_go_to_disk_and_come_back_in_any_order() {
         let mut executor = Executor::new();
         let handle = DiskHandle::new(executor.spawner());
-        let pool = Pool::new(10_000, "Results");
-        let space = SpoolSpace::new(&pool, &SpillSpace::new(&handle, 1 << 20), 8 * 300);
+        let budget = Budget::for_instance(10_000);
+        let space = SpoolSpace::new(&budget, &SpillSpace::new(&handle, 1 << 20), 8 * 300);
         let block = |number: usize| Bytes::from(vec![number as u8; 100]);
         let task = async move {
             let mut spool = space.spool();
@@ -269,14 +277,14 @@ mod tests {
                     poll_fn(|_| spool.poll_flush()).await.unwrap();
                 }
             }
-            assert_eq!(pool.used(), 600);
+            assert_eq!(budget.used(), 600);
             for number in [150, 3, 199, 0, 4, 4, 196] {
                 assert_eq!(poll_fn(|_| spool.poll_get(number)).await, Ok(block(number)));
             }
             for number in 0..200 {
                 assert_eq!(poll_fn(|_| spool.poll_pop()).await, Ok(Some(block(number))));
             }
-            assert_eq!((poll_fn(|_| spool.poll_pop()).await, pool.used()), (Ok(None), 0));
+            assert_eq!((poll_fn(|_| spool.poll_pop()).await, budget.used()), (Ok(None), 0));
         };
         ModelDisk::default().block_on(&mut executor, &handle, task).expect("no crash point is set");
     }

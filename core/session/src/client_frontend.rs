@@ -142,7 +142,7 @@ impl<E: Engine> Frontend for ClientFrontend<'_, E> {
 
     fn memory(&self) -> Memory {
         let sessions = &self.session.client.sessions;
-        Memory::new(sessions.limits.result_bytes, &sessions.results)
+        Memory::new(sessions.limits.result_bytes, &self.context().memory)
     }
 
     fn apply_settings(&mut self) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::roles::PUBLIC;
 use basalt_cluster::activity::ActivityCounters;
+use basalt_exec::{Budget, Memory, SpoolSpace};
 use basalt_pgwire::{Connection, ConnectionEvent, Encoding, Frame, Message, Severity, backend};
 use basalt_runtime::{Completion, Mono};
 
@@ -43,6 +44,8 @@ pub(super) struct ClientStream {
     preamble_start: Option<usize>,
     pub shared: Rc<SessionShared>,
     pub sessions: Rc<Sessions>,
+    /// The space for large results, which is charged to the session after login.
+    pub spools: SpoolSpace,
     /// The user whose privileges limit the values that errors at commit may show.
     pub current_user: UserId,
     pub database: DatabaseId,
@@ -78,7 +81,7 @@ pub(super) struct ClientStream {
 impl ClientStream {
     pub fn new(sessions: Rc<Sessions>, shared: Rc<SessionShared>) -> ClientStream {
         let connection = Connection::new(sessions.limits.message_bytes);
-        let out = OutputSegment::new(&sessions.results);
+        let out = OutputSegment::new(sessions.spools.budget());
         ClientStream {
             connection,
             out,
@@ -87,6 +90,7 @@ impl ClientStream {
             database: DatabaseId::DEFAULT,
             counters: Rc::default(),
             shared,
+            spools: sessions.spools.clone(),
             sessions,
             encoding: Encoding::UTF8,
             min_notice_level: 0,
@@ -102,6 +106,13 @@ impl ClientStream {
         }
     }
 
+    /// Charges the results of all later statements to `budget`.
+    pub fn set_budget(&mut self, budget: &Rc<Budget>) {
+        self.spools = self.spools.charged_to(budget);
+        self.out.memory = Memory::new(usize::MAX, budget);
+        self.shared.output.borrow_mut().set_budget(budget);
+    }
+
     /// Waits for the next event to handle. Returns `None` when the session has ended, after sending
     /// the client any fatal error.
     pub async fn next(&mut self, engine: &impl Engine) -> Option<ConnectionEvent> {
@@ -112,6 +123,7 @@ impl ClientStream {
                     | InterruptReason::Terminated
                     | InterruptReason::DatabaseDropped
                     | InterruptReason::LocksLost
+                    | InterruptReason::MemoryRevoked
                     | InterruptReason::NotificationsLost
                     | InterruptReason::LoginTimedOut
                     | InterruptReason::IdleInTransaction
@@ -502,8 +514,8 @@ impl ClientStream {
                 }
                 let (messages, count) = rows.take(wanted - sent).await?;
                 self.out.bytes.extend_from_slice(&messages);
-                // The output limit bounds these bytes even if the pool has no room for them.
-                drop(self.out.memory.reserve(messages.len()));
+                // The output limit bounds these bytes even if the budget has no room for them.
+                self.out.memory.charge(messages.len());
                 (sent, turn_bytes) = (sent + count, turn_bytes + messages.len());
             }
             Ok(sent)
@@ -523,7 +535,7 @@ impl ClientStream {
         if self.out.bytes.len() > SUBMIT_BYTES.min(limit) {
             self.flush();
         }
-        self.shared.output.borrow().pending() > limit
+        self.shared.output.borrow().is_full(limit)
     }
 }
 

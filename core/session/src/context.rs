@@ -7,6 +7,7 @@ use std::sync::Arc;
 use basalt_base::{DatabaseId, UserId};
 use basalt_catalog::databases::DEFAULT_NAME;
 use basalt_catalog::roles::ADMIN;
+use basalt_exec::Budget;
 use basalt_expr::SessionValues;
 use basalt_sysviews::virtual_table::SessionObjects;
 use basalt_types::FormatSettings;
@@ -38,6 +39,8 @@ pub struct SessionContext {
     pub sequences: Rc<RefCell<SessionSequences>>,
     pub reads: Rc<SessionReads>,
     pub routines: Rc<SessionRoutines>,
+    /// The session's memory budget on this instance.
+    pub memory: Rc<Budget>,
     /// Whether the session is on another instance, which must be told of any changes to this copy.
     pub is_remote: bool,
     /// The start time of the client's statement, in microseconds since 2000-01-01 UTC, or `None`
@@ -69,7 +72,12 @@ impl SessionContext {
 
     /// Creates the context of statements that run as `user` without a client. It is in the default
     /// database, and has no search path and no transaction.
-    pub fn detached(user: UserId, values: SessionValues, settings: Settings) -> SessionContext {
+    pub fn detached(
+        user: UserId,
+        values: SessionValues,
+        settings: Settings,
+        memory: Rc<Budget>,
+    ) -> SessionContext {
         SessionContext {
             user,
             superuser: false,
@@ -82,6 +90,7 @@ impl SessionContext {
             sequences: Rc::default(),
             reads: Rc::default(),
             routines: Rc::default(),
+            memory,
             is_remote: false,
             statement_time: None,
             transaction: None,

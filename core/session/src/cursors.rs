@@ -396,7 +396,7 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<SpooledRows> {
         let WireFormat { format, encoding } = wire;
         let formats = ResultFormats::all(format);
-        let mut rows = SpooledRows::new(&self.client.sessions.spools);
+        let mut rows = SpooledRows::new(&self.client.spools);
         let to = RowDestination::Portal(&mut rows);
         let execution = execution(&self.context, &self.settings, prepared, params, &formats);
         let timeout = self.remaining_timeout()?;
@@ -438,11 +438,11 @@ impl<E: Engine> Session<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_exec::{Pool, SpoolSpace};
+    use basalt_exec::{Budget, SpoolSpace};
     use basalt_plan::{Plan, TableAccess};
 
     fn cursor(count: usize, scroll: Option<bool>) -> Cursor {
-        let mut rows = SpooledRows::new(&SpoolSpace::in_memory(&Pool::new(0, "All")));
+        let mut rows = SpooledRows::new(&SpoolSpace::in_memory(&Budget::for_instance(0)));
         rows.push_last(&b"D\0\0\0\x06\0\0".repeat(count));
         let prepared = Prepared {
             text: "".into(),

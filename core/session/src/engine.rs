@@ -27,6 +27,7 @@ use crate::context::SessionContext;
 use crate::listen_notify::{Channels, Notification};
 use crate::login::{Authenticator, Role};
 use crate::output_queue::CommitBarrier;
+use crate::plan_memory::{PlanMemory, StatementMemory};
 use crate::replication_client::ReplicationClient;
 use crate::transaction::Transaction;
 
@@ -223,13 +224,17 @@ pub trait Engine: Authenticator + 'static {
         Ok(())
     }
 
-    /// Checks that there is memory for another prepared statement in a session that has `held`.
+    /// Reserves the memory of a named prepared statement with the plan `prepared` in the session of
+    /// `context`.
     ///
     /// # Errors
-    /// Fails with SQLSTATE 53200 if there is not.
-    fn admit_prepared(&self, held: usize) -> SqlResult<()> {
-        let _ = held;
-        Ok(())
+    /// Fails with SQLSTATE 53200 if it does not fit.
+    fn reserve_statement(
+        &self,
+        context: &SessionContext,
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<StatementMemory> {
+        PlanMemory::default().reserve(&context.memory, prepared)
     }
 
     /// Returns whether this turn's row budget is used up, so that the next statement must wait for
@@ -462,6 +467,8 @@ pub enum InterruptReason {
     DatabaseDropped,
     /// The session's advisory locks were lost and may now be held by other sessions.
     LocksLost,
+    /// Other sessions need the memory that this one holds.
+    MemoryRevoked,
     /// The session listens on a channel and may have missed a notification.
     NotificationsLost,
     /// The client did not authenticate in time.
@@ -475,7 +482,7 @@ pub enum InterruptReason {
 }
 
 impl InterruptReason {
-    /// Returns the error to report: SQLSTATE 57014, 57P01, 25P03, 57P05 or 08006.
+    /// Returns the error to report: SQLSTATE 53200, 57014, 57P01, 25P03, 57P05 or 08006.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
             InterruptReason::Cancelled => {
@@ -491,6 +498,7 @@ impl InterruptReason {
                 SqlState::AdminShutdown,
                 "terminating connection because its database was dropped or replaced by a restore",
             ),
+            InterruptReason::MemoryRevoked => return basalt_exec::budget::revoked_error(),
             InterruptReason::LocksLost => (
                 SqlState::AdminShutdown,
                 "terminating connection because its advisory locks could not be kept",

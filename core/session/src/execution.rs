@@ -52,7 +52,7 @@ pub(super) async fn run<E: Engine>(
     rows_to: RowDestination<'_>,
 ) -> SqlResult<Tag> {
     let (rows, is_kept) = match rows_to {
-        RowDestination::Reply => (&mut SpooledRows::new(&client.sessions.spools), false),
+        RowDestination::Reply => (&mut SpooledRows::new(&client.spools), false),
         RowDestination::Portal(rows) => (rows, true),
     };
     execution.context.routines.has_committed.set(false);

@@ -48,16 +48,17 @@ impl<E: Engine> Session<E> {
                 )
             }
         };
+        let mut memory = None;
         if !name.is_empty() {
             self.wait_for_barriers().await?;
-            let held = self.statements().named_count();
-            self.engine.admit_prepared(held)?;
+            let reserve = |prepared| self.engine.reserve_statement(&self.context, prepared);
+            memory = prepared.as_ref().map(reserve).transpose()?;
         }
         let limit = self.client.sessions.limits.statements;
         let described =
             prepared.as_ref().filter(|_| self.settings.borrow().routing().sends_metadata);
         let metadata = described.map(|prepared| statement_metadata::notice(sql, prepared));
-        self.statements().insert(name, prepared, limit, self.engine.wall())?;
+        self.statements().insert(name, prepared, memory, limit, self.engine.wall())?;
         self.client.begin_preamble();
         if let Some(metadata) = &metadata {
             self.client.notice(metadata);
@@ -286,7 +287,7 @@ impl<E: Engine> Session<E> {
                 PortalState::Suspended { rows, deferred: None, tag };
             return Ok(());
         }
-        let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
+        let mut rows = Box::new(SpooledRows::new(&self.client.spools));
         let is_per_row = calls_per_row(prepared, &deferred_functions(&*self.engine, &self.context))
             || locks_per_row(prepared, wanted);
         let mut prepared = prepared.clone();
@@ -341,13 +342,13 @@ impl<E: Engine> Session<E> {
         };
         // Earlier rows may have been sent, so the statement must not be repeated.
         let without_retry = |error| SqlError { retry_reason: None, ..error };
-        let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
+        let mut rows = Box::new(SpooledRows::new(&self.client.spools));
         // A batch can omit all of its rows.
         while rows.count() == 0 {
             let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
             let batch = Box::pin(deferred.next_batch(&mut frontend, wanted)).await;
             let Some(batch) = batch.map_err(without_retry)? else { break };
-            *rows = SpooledRows::new(&self.client.sessions.spools);
+            *rows = SpooledRows::new(&self.client.spools);
             let formats = &self.portals.get_mut(name)?.formats;
             let execution = execution(&self.context, &self.settings, &batch, &[], formats);
             let to = RowDestination::Portal(&mut rows);

@@ -168,7 +168,9 @@ mod tests {
             style_changes: Default::default(),
         };
         let search_path = Arc::new(["bob".into(), "public".into()]);
-        SessionContext { search_path, ..SessionContext::detached(UserId(1), values, settings) }
+        let memory = basalt_exec::Budget::unlimited();
+        let context = SessionContext::detached(UserId(1), values, settings, memory);
+        SessionContext { search_path, ..context }
     }
 
     #[test]

@@ -18,6 +18,7 @@ use std::task::Poll;
 
 use basalt_base::{SqlResult, SqlState, UserId};
 use basalt_cluster::activity::Backend;
+use basalt_exec::Budget;
 use basalt_runtime::{Completion, Resolver, Spawner};
 use bytes::Bytes;
 
@@ -96,6 +97,27 @@ impl SessionHandle {
     /// session's advisory locks were lost and other sessions may now hold them.
     pub fn lose_locks(&self) {
         self.shared.end(InterruptReason::LocksLost);
+    }
+
+    /// Returns the session's memory budget, or `None` before login.
+    pub fn budget(&self) -> Option<Rc<Budget>> {
+        self.user().map(|_| self.shared.output.borrow().budget().clone())
+    }
+
+    /// Returns whether the session is waiting for its client, and so frees no memory by itself.
+    pub fn waits_for_client(&self) -> bool {
+        !self.shared.executing.get() || self.shared.waits_for_capacity.get()
+    }
+
+    /// Makes the session free its memory: fails its statement with SQLSTATE 53200, or terminates it
+    /// with that error if it is waiting for its client.
+    pub fn reclaim_memory(&self) {
+        if self.waits_for_client() {
+            self.shared.end(InterruptReason::MemoryRevoked);
+        } else {
+            self.shared.interrupt.raise(InterruptReason::MemoryRevoked);
+            self.shared.wake();
+        }
     }
 
     /// Terminates the session if it listens on a channel, because it may have missed a

@@ -1,9 +1,11 @@
 //! The interface through which a new connection is authenticated and admitted to a database.
 
 use std::future::Future;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{DatabaseId, SqlError, SqlResult, UserId};
+use basalt_exec::Budget;
 use basalt_pgwire::scram::Verifier;
 
 use crate::audit::LoginAttempt;
@@ -46,11 +48,17 @@ pub trait Authenticator {
     /// in `database`.
     ///
     /// # Errors
-    /// Fails with SQLSTATE 28000 if the role may not log in, 42501 if it lacks `CONNECT`, or 53300
-    /// if it or the database has too many sessions.
+    /// Fails with SQLSTATE 28000 if the role may not log in, 42501 if it lacks `CONNECT`, 53300
+    /// if it or the database has too many sessions, or 53200 if the instance is out of memory.
     fn admit(&self, user: UserId, database: DatabaseId) -> impl Future<Output = SqlResult<()>> {
         let _ = (user, database);
         async { Ok(()) }
+    }
+
+    /// Returns the memory budget that the sessions of `user` share, or `None` if roles have none.
+    fn role_budget(&self, user: UserId) -> Option<Rc<Budget>> {
+        let _ = user;
+        None
     }
 
     /// Decides whether `user` may open a replication connection.

@@ -99,6 +99,9 @@ impl<E: Engine> Session<E> {
         let user: Arc<str> = user.into();
         let values = session_values(&user, key.pid.cast_signed(), FormatSettings::defaults());
         let values = SessionValues { database: database.name, ..values };
+        let role = engine.role_budget(credentials.id);
+        let memory = role.as_ref().unwrap_or(client.spools.budget()).add_session(superuser);
+        client.set_budget(&memory);
         client.shared.status.logged_in(key.pid, credentials.id, database.id, settings.clone());
         client.enter_database(database.id);
         client.current_user = credentials.id;
@@ -114,6 +117,7 @@ impl<E: Engine> Session<E> {
             sequences: Rc::default(),
             reads: client.shared.reads.clone(),
             routines: Rc::default(),
+            memory,
             is_remote: false,
             statement_time: None,
             transaction: None,

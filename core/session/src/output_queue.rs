@@ -41,7 +41,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use basalt_base::{ConnId, SqlError, SqlState};
-use basalt_exec::{Memory, Pool};
+use basalt_exec::{Budget, Memory};
 use basalt_pgwire::{Severity, backend};
 use basalt_runtime::{Resolver, Spawner};
 use bytes::{Bytes, BytesMut};
@@ -218,9 +218,9 @@ pub struct OutputSegment {
 }
 
 impl OutputSegment {
-    /// Creates an empty segment whose large results are charged to the `results` pool.
-    pub fn new(results: &Rc<Pool>) -> OutputSegment {
-        let memory = Memory::new(usize::MAX, results);
+    /// Creates an empty segment whose large results are charged to `budget`.
+    pub fn new(budget: &Rc<Budget>) -> OutputSegment {
+        let memory = Memory::new(usize::MAX, budget);
         OutputSegment { bytes: Vec::new(), memory, barriers: VecDeque::new() }
     }
 
@@ -275,6 +275,9 @@ impl OutputSegment {
 
 /// The largest buffer capacity that an idle session retains.
 const RETAINED_BYTES: usize = 8 << 10;
+/// A client may leave unread the free memory divided by this number, and at least the minimum.
+const WINDOW_DIVISOR: usize = 64;
+const WINDOW_BYTES_MIN: usize = 64 << 10;
 
 /// The output that can be sent now.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -316,10 +319,10 @@ enum Phase {
 }
 
 impl OutputQueue {
-    pub fn new(ticket: FlushTicket, results: &Rc<Pool>) -> OutputQueue {
+    pub fn new(ticket: FlushTicket, budget: &Rc<Budget>) -> OutputQueue {
         OutputQueue {
             bytes: BytesMut::new(),
-            memory: Memory::new(usize::MAX, results),
+            memory: Memory::new(usize::MAX, budget),
             barriers: VecDeque::new(),
             ticket,
             in_flight: 0,
@@ -327,6 +330,25 @@ impl OutputQueue {
             has_failed_block: false,
             phase: Phase::Open,
         }
+    }
+
+    /// Charges later output to `budget`, which must also be that of the appended segments.
+    pub fn set_budget(&mut self, budget: &Rc<Budget>) {
+        self.memory = Memory::new(usize::MAX, budget);
+    }
+
+    pub fn budget(&self) -> &Rc<Budget> {
+        self.memory.budget()
+    }
+
+    /// Returns whether more output is pending than the client may leave unread. That amount is at
+    /// most `limit` bytes, and shrinks with the free memory, so that any number of clients that do
+    /// not read suspend their statements before they exhaust it.
+    #[inline]
+    pub fn is_full(&self, limit: usize) -> bool {
+        let pending = self.pending();
+        pending > limit
+            || pending > WINDOW_BYTES_MIN && pending > self.budget().free() / WINDOW_DIVISOR
     }
 
     /// Moves the contents of `written` to the end of the queue, leaving it empty for reuse.
@@ -355,8 +377,8 @@ impl OutputQueue {
         assert!(self.is_confirmed(), "rows are released after a reply that may be retracted");
         if self.phase == Phase::Open {
             self.bytes.extend_from_slice(messages);
-            // The output limit bounds these bytes even if the pool has no room for them.
-            drop(self.memory.reserve(messages.len()));
+            // The output limit bounds these bytes even if the budget has no room for them.
+            self.memory.charge(messages.len());
             self.ticket.request();
         }
     }
@@ -563,13 +585,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn unlimited_pool() -> Rc<Pool> {
-        Pool::new(usize::MAX, "All")
+    fn unlimited_budget() -> Rc<Budget> {
+        Budget::unlimited()
     }
 
     fn output() -> (OutputQueue, FlushList) {
         let list = FlushList::default();
-        (OutputQueue::new(list.ticket(ConnId(1)), &unlimited_pool()), list)
+        (OutputQueue::new(list.ticket(ConnId(1)), &unlimited_budget()), list)
     }
 
     fn write(output: &mut OutputQueue, text: &str, barrier: Option<&CommitBarrier>) {
@@ -583,7 +605,7 @@ mod tests {
 
     impl OutputQueue {
         fn segment(&self) -> OutputSegment {
-            OutputSegment::new(self.memory.pool())
+            OutputSegment::new(self.memory.budget())
         }
     }
 
@@ -594,7 +616,7 @@ mod tests {
     #[test]
     fn result_memory_is_released_as_bytes_are_sent() {
         let (mut output, _) = output();
-        let pool = output.memory.pool().clone();
+        let budget = output.memory.budget().clone();
         let barrier = CommitBarrier::new();
         let mut segment = output.segment();
         segment.add_barrier(0, &barrier);
@@ -604,16 +626,16 @@ mod tests {
         segment.bytes.resize(500, 7);
         segment.memory.reserve(400).unwrap();
         segment.truncate(100);
-        assert_eq!((segment.memory.used(), pool.used()), (100, 1_000));
+        assert_eq!((segment.memory.used(), budget.used()), (100, 1_000));
         drop(segment);
         barrier.open();
         assert_eq!(output.drain().bytes.len(), 1_000);
         output.flushed(50);
-        assert_eq!(pool.used(), 900, "they are not sent yet");
+        assert_eq!(budget.used(), 900, "they are not sent yet");
         output.flushed(700);
-        assert_eq!(pool.used(), 250);
+        assert_eq!(budget.used(), 250);
         output.abandon();
-        assert_eq!(pool.used(), 0, "abandoned output is released");
+        assert_eq!(budget.used(), 0, "abandoned output is released");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use basalt_types::Datum;
 
 use super::engine::Tag;
 use crate::deferred_rows::DeferredRows;
+use crate::plan_memory::StatementMemory;
 use crate::result_rows::ResultFormats;
 use crate::spooled_rows::SpooledRows;
 
@@ -29,16 +30,18 @@ struct NamedStatement {
     statement: Statement,
     /// The time of preparation, in microseconds since 2000-01-01.
     prepared_at: i64,
+    _memory: Option<Rc<StatementMemory>>,
 }
 
 impl Statements {
     /// Stores `statement` under `name`, as prepared at `now` (microseconds since 2000-01-01). An
     /// empty name replaces the unnamed statement. Otherwise, fails if the name is in use or `limit`
-    /// named statements already exist.
+    /// named statements already exist. A named statement keeps the reservation `memory`.
     pub fn insert(
         &mut self,
         name: &str,
         statement: Statement,
+        memory: Option<StatementMemory>,
         limit: usize,
         now: i64,
     ) -> SqlResult<()> {
@@ -53,13 +56,9 @@ impl Statements {
         if self.named.len() >= limit {
             return Err(too_many("prepared statements", limit));
         }
-        Rc::make_mut(&mut self.named)
-            .insert(name.to_owned(), NamedStatement { statement, prepared_at: now });
+        let entry = NamedStatement { statement, prepared_at: now, _memory: memory.map(Rc::new) };
+        Rc::make_mut(&mut self.named).insert(name.to_owned(), entry);
         Ok(())
-    }
-
-    pub fn named_count(&self) -> usize {
-        self.named.len()
     }
 
     pub fn get(&self, name: &str) -> SqlResult<&Statement> {

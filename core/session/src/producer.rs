@@ -203,8 +203,8 @@ async fn produce(
     let call = Call { prepared, params, context: &context, interrupt: &channel.interrupt };
     let columns = prepared.columns.as_deref().unwrap_or_default();
     let encoding = ResultEncoding { formats, style: &context.values.style, encoding: *encoding };
-    let (mut buffer, memory) = (Vec::new(), Memory::new(usize::MAX, &sessions.results));
-    let mut rest = SpooledRows::new(&sessions.spools);
+    let (mut buffer, memory) = (Vec::new(), Memory::new(usize::MAX, &context.memory));
+    let mut rest = SpooledRows::new(&sessions.spools.charged_to(&context.memory));
     let writer =
         RowWriter::new(&mut buffer, columns, encoding, sessions.limits.result_bytes, &memory);
     let mut rows = StreamedRows::new(writer.with_overflow(&mut rest, usize::MAX), Some(&*channel));
@@ -250,7 +250,7 @@ impl<E: Engine> Session<E> {
             Producer { owner, prepared: query.prepared.clone(), channel: channel.clone() };
         let (engine, context) = (self.engine.clone(), self.context.clone());
         sessions.spawner.spawn(produce(engine, sessions.clone(), context, query, channel));
-        let mut rows = SpooledRows::new(&sessions.spools);
+        let mut rows = SpooledRows::new(&self.client.spools);
         self.run_producer(Box::new(producer), &mut rows, 1).await.map(|()| rows)
     }
 
@@ -319,7 +319,7 @@ impl<E: Engine> Session<E> {
                 self.advance_producer(u64::MAX).await
             }
             PortalState::Suspended { rows, .. } if is_owner && rows.is_exhausted() => {
-                **rows = SpooledRows::new(&self.client.sessions.spools);
+                **rows = SpooledRows::new(&self.client.spools);
                 self.advance_producer(1).await
             }
             _ => Ok(()),
@@ -329,8 +329,7 @@ impl<E: Engine> Session<E> {
     /// Runs the producer until its owner has `needed` rows. Stops it if the owner has been closed.
     async fn advance_producer(&mut self, needed: u64) -> SqlResult<()> {
         let Some(producer) = self.producer.take() else { return Ok(()) };
-        let (owner, mut rows) =
-            (producer.owner.clone(), SpooledRows::new(&self.client.sessions.spools));
+        let (owner, mut rows) = (producer.owner.clone(), SpooledRows::new(&self.client.spools));
         if producer.channel.is_canceled() || !self.swap_rows(&owner, &mut rows) {
             return self.stop(producer).await;
         }

@@ -349,11 +349,11 @@ impl RowSink for RowWriter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_exec::Pool;
+    use basalt_exec::Budget;
     use basalt_types::row::RowLayout;
 
     fn unlimited_memory() -> Memory {
-        Memory::new(usize::MAX, &Pool::new(usize::MAX, "All"))
+        Memory::new(usize::MAX, &Budget::unlimited())
     }
 
     fn plain(formats: &ResultFormats) -> ResultEncoding<'_> {
@@ -417,11 +417,11 @@ mod tests {
     }
 
     #[test]
-    fn large_results_are_charged_to_the_pool_until_dropped() {
+    fn large_results_are_charged_to_the_budget_until_dropped() {
         let columns = [column(SqlType::Text)];
         let formats = ResultFormats::default();
-        let pool = Pool::new(1 << 20, "Results");
-        let memory = Memory::new(usize::MAX, &pool);
+        let budget = Budget::for_instance(1 << 20);
+        let memory = Memory::new(usize::MAX, &budget);
         let mut out = b"earlier".to_vec();
         let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 10 << 20, &memory);
         let row = [Datum::text("x".repeat(10_000))];
@@ -430,13 +430,13 @@ mod tests {
         let error = writer.row(&row).unwrap_err();
         assert_eq!(error.state, SqlState::OutOfMemory);
         writer.restart();
-        assert_eq!(pool.used(), 7, "only the remaining bytes stay charged");
+        assert_eq!(budget.used(), 7, "only the remaining bytes stay charged");
         for _ in 0..50 {
             writer.row(&row).unwrap();
         }
-        assert!(memory.used() <= out.len() && pool.used() > 400_000, "{}", pool.used());
+        assert!(memory.used() <= out.len() && budget.used() > 400_000, "{}", budget.used());
         drop(memory);
-        assert_eq!(pool.used(), 0);
+        assert_eq!(budget.used(), 0);
     }
 
     /// Checks that a row that repeats one long value fails as soon as it reaches the size limit,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use basalt_base::{ConnId, DatabaseId, InstanceId, SqlState};
 use basalt_cluster::activity::{ActivityCounters, Backend};
-use basalt_exec::{Pool, SpoolSpace};
+use basalt_exec::SpoolSpace;
 use basalt_pgwire::CancelKey;
 use basalt_runtime::{ConnKind, Rng, Spawner};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ pub struct SessionLimits {
     pub message_bytes: usize,
     /// The amount of unprocessed input above which reading is paused.
     pub input_bytes: usize,
-    /// The amount of unsent output above which the next message waits.
+    /// The largest amount of unsent output, above which the next message waits.
     pub output_bytes: usize,
     /// The maximum size of the result rows that are being encoded, and thus of one row. A larger one
     /// fails with SQLSTATE 54000.
@@ -61,9 +61,7 @@ impl Default for SessionLimits {
 pub struct Sessions {
     pub(super) spawner: Spawner,
     pub(super) limits: SessionLimits,
-    /// The memory pool for results that clients have not read yet.
-    pub(super) results: Rc<Pool>,
-    /// The space for large results, whose memory is part of `results`.
+    /// The space for large results, with the instance's memory budget.
     pub(super) spools: SpoolSpace,
     pub(super) rng: RefCell<Rng>,
     flush: FlushList,
@@ -100,8 +98,7 @@ struct RegisteredSession {
 }
 
 impl Sessions {
-    /// Creates the registry. The pool of `spools` limits the total memory of unread results, beyond
-    /// which statements fail with SQLSTATE 53200.
+    /// Creates the registry. The budget of `spools` is that of the instance.
     pub fn new(
         instance: InstanceId,
         spawner: Spawner,
@@ -115,7 +112,6 @@ impl Sessions {
         Rc::new(Sessions {
             spawner,
             limits,
-            results: spools.pool().clone(),
             spools,
             rng: RefCell::new(rng),
             flush: FlushList::default(),
@@ -168,7 +164,7 @@ impl Sessions {
         now: i64,
     ) -> SessionHandle {
         let ticket = self.flush.ticket(conn);
-        let output = OutputQueue::new(ticket.clone(), &self.results);
+        let output = OutputQueue::new(ticket.clone(), self.spools.budget());
         let status = SessionActivity::new(remote, now);
         let shared = Rc::new(SessionShared::new(ticket, output, self.limits.input_bytes, status));
         let handle = SessionHandle { shared };

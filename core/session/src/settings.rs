@@ -16,6 +16,7 @@
 
 mod definitions;
 mod ignored;
+mod memory_limit;
 mod modes;
 mod replicas;
 mod routines;
@@ -29,6 +30,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::roles::MEMORY_LIMIT_SETTING;
 use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_parser::{ForwardMode, SetScope};
 use basalt_pgwire::Encoding;
@@ -42,6 +44,7 @@ use crate::follower_reads::{ReadPreference, Staleness};
 use definitions::{SETTINGS, Setting};
 
 pub use definitions::SERVER_VERSION;
+pub use memory_limit::{memory_limit_scope_error, parse_memory_limit};
 pub use routines::CallerSettings;
 pub use tracking::{ClusterLogThreshold, TrackingSettings};
 pub use value::split_list;
@@ -242,6 +245,9 @@ impl Settings {
     /// for the current transaction (`SET LOCAL`), depending on `scope`.
     pub fn set_for(&mut self, scope: SetScope, name: &str, values: &[String]) -> SqlResult<()> {
         if is_custom(name) {
+            if self.has_started && name.eq_ignore_ascii_case(MEMORY_LIMIT_SETTING) {
+                return Err(memory_limit_scope_error());
+            }
             let value = values.join(", ");
             check_custom_size(self.overrides.current.custom_bytes() + name.len() + value.len())?;
             self.define_custom(name)?;

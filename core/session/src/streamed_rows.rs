@@ -50,7 +50,7 @@ pub(crate) struct ClientOutlet<'a> {
 
 impl Outlet for ClientOutlet<'_> {
     fn flow(&self) -> Flow {
-        let is_full = self.shared.output.borrow().pending() > self.output_bytes;
+        let is_full = self.shared.output.borrow().is_full(self.output_bytes);
         self.shared.waits_for_capacity.set(is_full);
         if is_full { Flow::Paused } else { Flow::Open }
     }

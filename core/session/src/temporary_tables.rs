@@ -196,7 +196,7 @@ impl<E: Engine> Session<E> {
         let columns = prepared.columns.as_deref().unwrap_or_default();
         let presentation =
             ResultEncoding { formats: &formats, style: &context.values.style, encoding };
-        let memory = Memory::new(usize::MAX, &self.client.sessions.results);
+        let memory = Memory::new(usize::MAX, &self.context.memory);
         let mut buffer = Vec::new();
         let limit = self.client.sessions.limits.result_bytes;
         let mut rows = RowWriter::new(&mut buffer, columns, presentation, limit, &memory);

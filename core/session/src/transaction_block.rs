@@ -123,7 +123,7 @@ impl<E: Engine> Session<E> {
             settings,
             channel_actions: Vec::new(),
             channel_action_bytes: 0,
-            memory: Memory::new(usize::MAX, &self.client.sessions.results),
+            memory: Memory::new(usize::MAX, &self.context.memory),
         });
     }
 

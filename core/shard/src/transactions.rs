@@ -637,6 +637,13 @@ impl Transactions {
         self.table_locks.release(id);
     }
 
+    /// Closes the transactions that `may_close` accepts and whose session's memory is revoked.
+    pub fn close_revoked(&mut self, may_close: impl Fn(TransactionId) -> bool) {
+        let revoked = self.open.iter().filter(|(_, open)| open.memory.budget().is_revoked());
+        let revoked: Vec<TransactionId> = revoked.map(|(id, _)| *id).collect();
+        revoked.into_iter().filter(|id| may_close(*id)).for_each(|id| self.close(id));
+    }
+
     /// Closes the transactions for which `is_over` returns `true`.
     pub fn close_if(&mut self, is_over: impl Fn(TransactionId) -> bool) {
         let over: Vec<TransactionId> =

@@ -25,7 +25,7 @@ const REJECTED_CLIENTS_MAX: usize = 100;
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens a session for a new connection, or rejects the connection if the instance is at its
-/// connection or memory limit, starting up or shutting down.
+/// connection limit, starting up or shutting down.
 ///
 /// The admin socket is accepted as soon as any catalog is available, even a stale one, so that an
 /// operator can diagnose an unhealthy cluster.
@@ -43,14 +43,6 @@ pub fn on_accept(
         // PostgreSQL reports 53300, but multi-host clients fail over to the next host only on
         // 57P03.
         let error = SqlError::new(SqlState::CannotConnectNow, "sorry, too many clients already");
-        reject(shared, state, conn, error);
-        return;
-    }
-    if kind == ConnKind::Postgres
-        && let Err(error) = state.admit_session()
-    {
-        tracing::warn!(remote, "connection rejected: out of memory");
-        state.monitor.collector.metrics.connections_refused += 1;
         reject(shared, state, conn, error);
         return;
     }
@@ -168,7 +160,7 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
         state.spawner.clone(),
         state.rng.fork("sessions"),
         limits,
-        state.spool_space(),
+        state.spool_space(&state.budgets.instance),
     )
 }
 

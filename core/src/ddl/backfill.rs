@@ -112,7 +112,7 @@ pub async fn fill_from(
         // Leave most of the free memory for the rows that are written.
         let free = usize::try_from(state.memory_use().available(MemoryDemand::Delete));
         let usable = state.config.limits.statement_memory.min(free.unwrap_or(usize::MAX));
-        (state.statement_memory(), SORTED_BYTES_MAX.min(usable / 4))
+        (state.statement_memory(&state.budgets.instance), SORTED_BYTES_MAX.min(usable / 4))
     };
     let (mut sorter, mut target) = (WriteSorter::default(), table.id);
     for group in groups {
@@ -294,7 +294,7 @@ impl State {
         let side_effects = &SideEffects::default();
         let statement = Statement { prepared, params, context, side_effects, receipt: None };
         let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
-        let (slice, memory) = (&Slice::unlimited(), &self.statement_memory());
+        let (slice, memory) = (&Slice::unlimited(), &self.statement_memory(&context.memory));
         let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
         self.charge_rows(rows.len());
         let calls = CallContext::new(CallMode::DryRun(self), statement);

@@ -9,7 +9,7 @@ use basalt_catalog::access::{
 };
 use basalt_catalog::ddl::Namespace;
 use basalt_catalog::ddl::namespaces;
-use basalt_catalog::roles::{PUBLIC_NAME, Verifier};
+use basalt_catalog::roles::{MEMORY_LIMIT_SETTING, PUBLIC_NAME, Verifier};
 use basalt_cluster::homes::{REPLICASETS_SETTING, parse_replica_sets};
 use basalt_cluster::password::check_password;
 use basalt_cluster::{RingEntry, RingState};
@@ -20,7 +20,9 @@ use basalt_parser::{
 use basalt_pgwire::scram;
 use basalt_runtime::Rng;
 use basalt_session::SessionContext;
-use basalt_session::settings::{LoginInfo, NO_ROLE, Settings};
+use basalt_session::settings::{
+    LoginInfo, NO_ROLE, Settings, memory_limit_scope_error, parse_memory_limit,
+};
 use basalt_types::privilege::AclKind;
 use basalt_types::{Datum, SqlType, TextContext, text_format};
 
@@ -179,6 +181,12 @@ impl Translator<'_> {
                 return Err(SqlError::new(SqlState::CantChangeRuntimeParam, message));
             }
         }
+        if let (Some(MEMORY_LIMIT_SETTING), Some(value)) = (name.as_deref(), &value) {
+            parse_memory_limit(value)?;
+            if database.is_some() {
+                return Err(memory_limit_scope_error());
+            }
+        }
         Ok(DefaultChange { role, database, name, value })
     }
 
@@ -188,6 +196,7 @@ impl Translator<'_> {
         let mut session = Settings::new(&LoginInfo { user: PUBLIC_NAME, superuser: false });
         session.set_superuser(self.ring.catalog.is_superuser(self.context.user));
         let name = name.to_lowercase();
+        session.check_privilege(&name)?;
         let SetValue::Values(values) = value else {
             session.reset(SetScope::Session, &name)?;
             let canonical = session.show(&name).map_or(name.as_str(), |(canonical, _)| canonical);

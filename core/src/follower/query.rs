@@ -218,7 +218,7 @@ impl State {
     /// # Errors
     /// `40001` if this instance is not following, or a later attempt has arrived.
     pub fn open_on_follower(&mut self, progress: TransactionProgress) -> SqlResult<()> {
-        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        let memory = Memory::new(self.config.limits.statement_memory, &self.budgets.instance);
         let now = self.now.mono;
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.open_on_follower(shard, progress, now, memory)

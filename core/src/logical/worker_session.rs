@@ -67,7 +67,8 @@ pub async fn run<T>(
         (subscription.database, session_values(&user, 0, settings.text_style()));
     settings.set_ctype(catalog.databases.ctype(database));
     values.database = catalog.databases.name(database).into();
-    let context = SessionContext::detached(subscription.owner, values, settings);
+    let memory = instance.borrow().budgets.guest(&catalog, 0, subscription.owner, &user);
+    let context = SessionContext::detached(subscription.owner, values, settings, memory);
     SqlHost::run(
         instance,
         interrupt,

@@ -149,10 +149,7 @@ impl Instance {
             ) + shard.map_or(0, |s| s.ledger.staged_attempts().len() as u64),
             unowned_rows: shard.map_or(0, unowned_rows),
             locked_rows: state.transactions.locks.count() as u64,
-            statement_bytes: {
-                let workbench = &state.query.resources;
-                (workbench.memory.used() + workbench.results.used()) as u64
-            },
+            statement_bytes: state.budgets.statement_bytes() as u64,
             uncommitted_bytes: shard.map_or(0, ShardReplica::uncommitted_bytes),
             gc_pins: of_store(Store::pins),
             superseded: of_store(Store::superseded),

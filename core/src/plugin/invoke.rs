@@ -60,11 +60,12 @@ pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResul
     settings.set_ctype(catalog.databases.ctype(database));
     values.database = catalog.databases.name(database).into();
     settings.set_startup("search_path", &schemas.map(basalt_types::quote_identifier).join(", "))?;
+    let memory = state.budgets.guest(catalog, 0, role.id, &name);
     Ok(SessionContext {
         superuser,
         database,
         search_path: schemas.map(str::to_owned).into(),
-        ..SessionContext::detached(role.id, values, settings)
+        ..SessionContext::detached(role.id, values, settings, memory)
     })
 }
 

@@ -109,7 +109,7 @@ pub fn run(
     loop {
         let prepared = plan(host, &params)?;
         let datums = to_datums(&prepared.params, params)?;
-        let mut rows = ValueSink::new(host.instance, prepared.columns.as_deref().unwrap_or(&[]));
+        let mut rows = ValueSink::new(host, prepared.columns.as_deref().unwrap_or(&[]));
         let result = host.execute(&prepared, &datums, &mut rows);
         let values = rows.values;
         let is_autocommit = host.context.transaction.is_none();
@@ -179,10 +179,9 @@ struct ValueSink<'a> {
 }
 
 impl<'a> ValueSink<'a> {
-    fn new(instance: &InstanceHandle, columns: &'a [ResultColumn]) -> ValueSink<'a> {
-        let state = instance.borrow();
-        let memory =
-            Memory::new(state.config.limits.statement_memory, &state.query.resources.results);
+    fn new(host: &SqlHost<'_>, columns: &'a [ResultColumn]) -> ValueSink<'a> {
+        let state = host.instance.borrow();
+        let memory = Memory::new(state.config.limits.statement_memory, &host.context.memory);
         ValueSink { columns, values: Vec::with_capacity(columns.len()), memory: Some((memory, 0)) }
     }
 

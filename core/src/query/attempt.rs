@@ -148,7 +148,7 @@ impl<'a> StatementAttempt<'a> {
         let transaction_progress =
             transaction_progress.map(|transaction| transaction.progress(state.own_group()));
         let snapshot = match transaction_progress {
-            Some(progress) => Some(state.begin_local_statement(progress, prepared)?),
+            Some(progress) => Some(state.begin_local_statement(progress, statement)?),
             None => None,
         };
         state.check_local_global_writes(&prepared.access, transaction_progress)?;
@@ -215,8 +215,9 @@ impl<'a> StatementAttempt<'a> {
     }
 
     fn create_execution(&mut self, state: &State) -> SqlResult<()> {
-        let Statement { prepared, params, .. } = self.statement;
-        let mut execution = Box::new(Execution::new(prepared, params, state.statement_memory())?);
+        let Statement { prepared, params, context, .. } = self.statement;
+        let memory = state.statement_memory(&context.memory);
+        let mut execution = Box::new(Execution::new(prepared, params, memory)?);
         if let Some(progress) = &self.transaction {
             execution.set_constraint_modes(state.transactions.constraint_modes(progress.id));
         }
@@ -306,7 +307,8 @@ impl State {
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<ExecOutcome>> {
         let resources = &self.query.resources;
-        let memory = Memory::new(self.config.limits.statement_memory, &resources.memory);
+        let memory =
+            Memory::new(self.config.limits.statement_memory, &attempt.statement.context.memory);
         self.without_waiting(attempt, |reader, eval, slice| {
             Poll::Ready(point.execute(reader, eval, (&memory, slice), &resources.point, sink))
         })
@@ -383,18 +385,18 @@ impl State {
             .is_some_and(|progress| self.transactions.has_pinned_snapshot(progress.id))
     }
 
-    /// Begins the statement `prepared` of a transaction with the tables that it is certain to use,
-    /// and returns its snapshot.
+    /// Begins a statement of a transaction with the tables that it is certain to use, and returns
+    /// its snapshot.
     fn begin_local_statement(
         &mut self,
         progress: TransactionProgress,
-        prepared: &Prepared,
+        Statement { prepared, context, .. }: Statement<'_>,
     ) -> SqlResult<Timestamp> {
         let (access, parent) = (&prepared.access, prepared.insert_only_partitioned_table());
         let writes = access.relations.unconditional_writes().iter();
         let writes = writes.filter(|table| Some(**table) != parent);
         let tables = access.relations.unconditional_reads().iter().chain(writes).copied();
-        let snapshot = self.begin_statement(progress, tables)?;
+        let snapshot = self.begin_statement_in(Some(&context.memory), progress, tables)?;
         self.transactions.hold_row_exclusive(progress, &access.effects.advanced_sequences);
         self.transactions.hold_row_exclusive(progress, parent.as_slice());
         Ok(snapshot)

@@ -90,6 +90,11 @@ impl Authenticator for InstanceEngine {
         login::admit(&self.instance, user, database)
     }
 
+    fn role_budget(&self, user: UserId) -> Option<std::rc::Rc<basalt_exec::Budget>> {
+        let state = self.instance.borrow();
+        Some(state.budgets.role(&state.ring.as_ref()?.state.catalog, user))
+    }
+
     fn admit_replication(&self, user: UserId) -> SqlResult<()> {
         let state = self.instance.borrow();
         let ring = RingView::new(state.ring.as_ref(), None)?;
@@ -348,8 +353,12 @@ impl Engine for InstanceEngine {
         self.instance.borrow().admit_text(sql)
     }
 
-    fn admit_prepared(&self, held: usize) -> SqlResult<()> {
-        self.instance.borrow().admit_prepared(held)
+    fn reserve_statement(
+        &self,
+        context: &SessionContext,
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<basalt_session::StatementMemory> {
+        self.instance.borrow().reserve_statement(&context.memory, prepared)
     }
 
     fn turn_is_full(&self) -> bool {

@@ -238,7 +238,10 @@ async fn run_request(
     }
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let types = columns.iter().map(|column| column.ty).collect();
-    let rows = RefCell::new(ResultWriter::new(types, instance.borrow().spool_space().spool()));
+    let rows = RefCell::new(ResultWriter::new(
+        types,
+        instance.borrow().spool_space(&context.memory).spool(),
+    ));
     let sequences = prepared.access.effects.uses_sequences.then_some(&*context.sequences);
     let statement = Statement {
         prepared: &prepared,

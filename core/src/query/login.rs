@@ -93,7 +93,8 @@ fn find_database<'a>(
 /// connection limits count the sessions on all instances that respond.
 ///
 /// # Errors
-/// `28000` without `LOGIN`, `53300` above a connection limit, and `42501` without `CONNECT`.
+/// `28000` without `LOGIN`. Unless the role is a superuser, also `53200` if the instance is out of
+/// memory, `53300` above a connection limit, and `42501` without `CONNECT`.
 pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId) -> SqlResult<()> {
     let ring = instance.borrow().ring.as_ref().ok_or_else(starting)?.in_database(database);
     let (catalog, def) = (&ring.catalog, ring.catalog.database()?);
@@ -104,6 +105,12 @@ pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId
     };
     if role.is_superuser() {
         return Ok(());
+    }
+    let admitted = instance.borrow().admit_session();
+    if admitted.is_err() {
+        tracing::warn!(role = name, "connection rejected: out of memory");
+        instance.borrow_mut().monitor.collector.metrics.connections_refused += 1;
+        return admitted;
     }
     let sessions = match role.connection_limit >= 0 || def.connection_limit >= 0 {
         true => collect_from_all(instance).await.0.backends,

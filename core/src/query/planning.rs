@@ -346,7 +346,9 @@ impl State {
         let mut settings = self.query.resources.forwarded_settings.build(&login, changed)?;
         settings.set_ctype(ring.state.catalog.databases.ctype(forwarded.database));
         let values = session_values(&name, forwarded.backend_pid, settings.text_style());
+        let (catalog, pid) = (&ring.state.catalog, forwarded.backend_pid);
         Ok(SessionContext {
+            memory: self.budgets.guest(catalog, pid, forwarded.user, &session_user),
             user: forwarded.user,
             superuser,
             database: forwarded.database,

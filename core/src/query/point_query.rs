@@ -103,7 +103,8 @@ impl State {
     ) -> Option<StatementResult> {
         let group = self.own_group();
         let progress = transaction.progress(group);
-        let at = match self.begin_statement(progress, call.prepared.access.tables()) {
+        let tables = call.prepared.access.tables();
+        let at = match self.begin_statement_in(Some(&call.context.memory), progress, tables) {
             Ok(at) => at,
             Err(error) => return Some((Err(error), None)),
         };

@@ -261,7 +261,7 @@ impl State {
             access: RefCell::default(),
             missing_sequence: None,
         };
-        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        let memory = Memory::new(self.config.limits.statement_memory, &statement.context.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
         let time = self.now.wall.since_2000();

@@ -4,22 +4,19 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_base::LogIndex;
-use basalt_exec::{PointScratch, Pool, point_query};
+use basalt_exec::{PointScratch, point_query};
 use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::{Mono, Rng};
 use basalt_session::CommitBarrier;
 
 use super::forwarded_settings::ForwardedSettings;
 
-/// The resources shared by all statements: the plan cache, memory pools, a key buffer and the
+/// The resources shared by all statements: the plan cache, a key buffer and the
 /// generator for `random()`.
 #[derive(Debug)]
 pub struct StatementResources {
     pub plans: PlanCache,
     pub forwarded_settings: ForwardedSettings,
-    pub memory: Rc<Pool>,
-    /// The memory pool for results that clients have not read yet.
-    pub results: Rc<Pool>,
     pub key: point_query::KeyBuffer,
     pub point: PointScratch,
     pub rng: Rc<RefCell<Rng>>,
@@ -29,14 +26,10 @@ pub struct StatementResources {
 }
 
 impl StatementResources {
-    /// Creates the resources. `memory` is the limit, in bytes, of both the statement pool and the
-    /// result pool.
-    pub fn new(rng: Rng, memory: usize) -> StatementResources {
+    pub fn new(rng: Rng) -> StatementResources {
         StatementResources {
             plans: PlanCache::new(CacheLimits::default()),
             forwarded_settings: ForwardedSettings::default(),
-            memory: Pool::new(memory, "Running statements"),
-            results: Pool::new(memory, "Results that clients have not read yet"),
             key: point_query::KeyBuffer::default(),
             point: PointScratch::default(),
             rng: Rc::new(RefCell::new(rng)),

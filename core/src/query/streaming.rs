@@ -99,7 +99,7 @@ impl State {
 
     /// Returns whether the instance needs the memory that suspended queries hold.
     pub fn needs_query_memory(&self) -> bool {
-        self.is_under_memory_pressure() || self.query.resources.memory.is_half_used()
+        self.is_under_memory_pressure() || self.budgets.instance.exceeds_quarters(3)
     }
 
     /// Returns whether no check at the end of `attempt` can reject the rows that it has produced.
@@ -135,7 +135,10 @@ impl State {
                 || versions > RETAINED_VERSIONS_MAX
                 || versions as u64 * shard.store.garbage_bytes_per_write() > RETAINED_BYTES_MAX
         });
-        !holds_back_others && !self.needs_query_memory() && self.check_attempt(attempt).is_none()
+        !holds_back_others
+            && !attempt.statement.context.memory.is_revoked()
+            && !self.needs_query_memory()
+            && self.check_attempt(attempt).is_none()
     }
 
     /// Completes `attempt` before its last row.

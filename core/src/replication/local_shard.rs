@@ -274,7 +274,7 @@ impl State {
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
         let reader = reader.with_overlay(own).with_coverage(coverage);
-        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        let memory = Memory::new(self.config.limits.statement_memory, &self.budgets.instance);
         self.with_reader(&reader, &memory, &Slice::unlimited(), body)
     }
 

@@ -98,7 +98,7 @@ impl Frontend for HostFrontend<'_, '_> {
     }
 
     fn memory(&self) -> Memory {
-        self.host.instance.borrow().statement_memory()
+        self.host.instance.borrow().statement_memory(&self.host.context.memory)
     }
 
     fn apply_settings(&mut self) {

@@ -91,7 +91,8 @@ impl SqlHost<'_> {
             .as_ref()
             .ok_or_else(|| SqlError::internal("the statement is not hosted"))?;
         let CopyEvents { events, memory, is_last, .. } = batch;
-        let memory = &*memory.get_or_insert_with(|| self.instance.borrow().statement_memory());
+        let memory = &*memory
+            .get_or_insert_with(|| self.instance.borrow().statement_memory(&self.context.memory));
         let steps_before = self.draft_steps();
         let outer_tables = self.frames.tables_in_use.len();
         self.frames.tables_in_use.extend(plan.tables.iter().map(|changed| changed.table.clone()));
@@ -215,7 +216,8 @@ impl SqlHost<'_> {
         rows: &[Bytes],
     ) -> SqlResult<Vec<RowWrite>> {
         self.frames.is_in_schema_change = true;
-        let (slice, memory) = (&Slice::unlimited(), &self.instance.borrow().statement_memory());
+        let (slice, memory) =
+            (&Slice::unlimited(), &self.instance.borrow().statement_memory(&self.context.memory));
         let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
         let mut writes = Vec::new();
         for row in rows {
@@ -517,7 +519,7 @@ impl StatementHost for Callbacks<'_, '_> {
             let message = "cannot fire deferred trigger within security-restricted operation";
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
         }
-        let memory = || host.instance.borrow().statement_memory();
+        let memory = || host.instance.borrow().statement_memory(&host.context.memory);
         transaction.deferred_triggers.borrow_mut().push(
             transaction.completed_statements(),
             trigger,

@@ -80,7 +80,7 @@ impl RoutineHost for SqlHost<'_> {
     }
 
     fn memory(&self) -> Memory {
-        self.instance.borrow().statement_memory()
+        self.instance.borrow().statement_memory(&self.context.memory)
     }
 
     fn notice(&mut self, severity: &'static str, message: SqlError) {

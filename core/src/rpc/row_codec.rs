@@ -123,12 +123,12 @@ impl RowSink for ResultWriter {
 #[cfg(test)]
 mod tests {
     use basalt_base::SqlState;
-    use basalt_exec::{Pool, SpoolSpace};
+    use basalt_exec::{Budget, SpoolSpace};
 
     use super::*;
 
     fn written(rows: &[Vec<Datum>], types: &[SqlType]) -> Bytes {
-        let spool = SpoolSpace::in_memory(&Pool::new(usize::MAX, "All")).spool();
+        let spool = SpoolSpace::in_memory(&Budget::unlimited()).spool();
         let mut writer = ResultWriter::new(types.to_vec(), spool);
         rows.iter().for_each(|row| writer.row(row).unwrap());
         writer.finish().pop_small(usize::MAX).unwrap()
@@ -158,10 +158,10 @@ mod tests {
 
     #[test]
     fn results_share_a_memory_limit_and_a_restart_releases_theirs() {
-        let pool = Pool::new(3 << 20, "Results");
+        let budget = Budget::for_instance(3 << 20);
         let row = [Datum::text("x".repeat(1 << 20))];
         let writer =
-            || ResultWriter::new(vec![SqlType::Text], SpoolSpace::in_memory(&pool).spool());
+            || ResultWriter::new(vec![SqlType::Text], SpoolSpace::in_memory(&budget).spool());
         let (mut first, mut second) = (writer(), writer());
         first.row(&row).unwrap();
         second.row(&row).unwrap();
@@ -170,8 +170,8 @@ mod tests {
         first.row(&row).unwrap();
         assert!(second.finish().is_empty());
         let spool = first.finish();
-        assert!((2 << 20..3 << 20).contains(&pool.used()), "{}", pool.used());
+        assert!((2 << 20..3 << 20).contains(&budget.used()), "{}", budget.used());
         drop(spool);
-        assert_eq!(pool.used(), 0);
+        assert_eq!(budget.used(), 0);
     }
 }

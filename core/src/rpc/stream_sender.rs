@@ -3,7 +3,7 @@
 
 use std::task::Poll;
 
-use basalt_exec::{Spool, SpoolSpace};
+use basalt_exec::{Budget, Spool, SpoolSpace};
 
 use super::message::ResponseKind;
 use super::stream_message::{Shipment, StreamRef, StreamRequest};
@@ -47,9 +47,9 @@ pub async fn handle_request(instance: &InstanceHandle, request: StreamRequest) -
 
 impl State {
     /// Returns the space in which statements buffer their results and the rows of their motions.
-    pub fn spool_space(&self) -> SpoolSpace {
-        let results = &self.query.resources.results;
-        SpoolSpace::new(results, &self.temporary, self.config.limits.spill_from)
+    /// Its memory is charged to `budget`.
+    pub fn spool_space(&self, budget: &std::rc::Rc<Budget>) -> SpoolSpace {
+        SpoolSpace::new(budget, &self.temporary, self.config.limits.spill_from)
     }
 
     /// Prepares the blocks of `spool` for a receiver. The shipment includes the first block if that

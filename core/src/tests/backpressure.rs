@@ -19,7 +19,7 @@ fn two_clients() -> World {
     let mut world = World::new();
     world.add(1);
     world.kill(0);
-    world.nodes[0].config.limits.statements_memory = 40 << 20;
+    world.nodes[0].config.limits.working_memory = 40 << 20;
     world.start(0);
     world.run(Duration::from_secs(1));
     for conn in [STALLED, OTHER] {
@@ -30,7 +30,7 @@ fn two_clients() -> World {
 }
 
 fn buffered_bytes(world: &World) -> usize {
-    world.state(0, |s| s.query.resources.results.used())
+    world.state(0, |s| s.budgets.statement_bytes())
 }
 
 /// Asserts that the stalled client's result is still buffered, partly on disk, and that this does

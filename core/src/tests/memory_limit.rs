@@ -6,7 +6,7 @@ use super::*;
 const CONN: ConnId = ConnId(7);
 const HEADROOM_BYTES: u64 = 1 << 20;
 
-fn set_memory(world: &World, at: usize, bytes: u64) {
+pub(super) fn set_memory(world: &World, at: usize, bytes: u64) {
     let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
     instance.borrow_mut().config.limits.memory = bytes;
 }
@@ -117,6 +117,11 @@ fn update_beside_an_idle_transaction(rows: usize) {
     world.expect(0, IDLE, &[(read, "C40001")]);
 }
 
+/// Returns a `PREPARE` statement whose plan is its own, and is charged about 100 kB.
+pub(super) fn prepare_large(number: usize) -> String {
+    format!("prepare p{number} as select {number}, '{}'", "x".repeat(50_000))
+}
+
 #[test]
 fn a_session_that_leaks_prepared_statements_fails_before_others_cannot_write() {
     const LEAKING: ConnId = ConnId(8);
@@ -124,9 +129,7 @@ fn a_session_that_leaks_prepared_statements_fails_before_others_cannot_write() {
     world.connect(0, CONN);
     world.connect(0, LEAKING);
     world.expect(0, CONN, &[("create table t (id int primary key)", "CREATE")]);
-    for number in 0..100 {
-        world.expect(0, LEAKING, &[(&format!("prepare p{number} as select 1"), "PREPARE")]);
-    }
+    (0..100).for_each(|number| world.expect(0, LEAKING, &[(&prepare_large(number), "PREPARE")]));
     set_memory(&world, 0, 100 << 20);
     let measured = basalt_runtime::AllocatorMemory { allocated: 78 << 20, resident: 78 << 20 };
     world.nodes[0].instance.as_ref().unwrap().state.borrow_mut().record_memory_sample(measured);
@@ -177,7 +180,7 @@ fn the_variables_of_a_call_stack_count_toward_the_memory_of_a_statement() {
         for i in 1..40 loop s := s || 'x'; end loop; end $$";
     world.expect(0, CONN, &[(&nest("s || 'x'"), "C53200"), (&nest("s"), "length 500000")]);
     world.expect(0, CONN, &[(replace, "DO")]);
-    assert_eq!(world.state(0, |state| state.query.resources.memory.used()), 0);
+    assert_eq!(world.state(0, |state| state.budgets.statement_bytes()), 0);
 }
 
 #[test]

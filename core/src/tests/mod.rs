@@ -54,6 +54,7 @@ mod locks_on_demand;
 mod long_statements;
 mod lost_responses;
 mod membership;
+mod memory_budgets;
 mod memory_limit;
 mod missed_notifications;
 mod motions;

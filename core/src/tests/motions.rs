@@ -54,7 +54,7 @@ fn assert_nothing_held(world: &World) {
     for at in 0..world.nodes.len() {
         let held = world.usage(at);
         assert_eq!((held.streams, held.requests, held.serving), (0, 0, 0), "instance {at}");
-        assert_eq!(world.state(at, |s| s.query.resources.results.used()), 0, "instance {at}");
+        assert_eq!(world.state(at, |s| s.budgets.statement_bytes()), 0, "instance {at}");
     }
 }
 
@@ -277,7 +277,7 @@ fn forwarded_result_is_streamed_through_temporary_files() {
         &[(ORDERS.replace(" distributed by (account)", "").as_str(), "INSERT 0 3000")],
     );
     shrink_spools(&world);
-    (0..3).for_each(|at| world.state(at, |s| s.query.resources.results.set_limit(4 << 20)));
+    (0..3).for_each(|at| world.state(at, |s| s.budgets.instance.set_limit(4 << 20)));
     let large = "select repeat(note, 30) from orders";
     world.nodes[leader].drops_outgoing = drop_one_batch;
     BATCHES_TO_PASS.set(3);

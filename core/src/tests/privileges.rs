@@ -10,7 +10,7 @@ const ANN: ConnId = ConnId(2);
 
 /// Returns one instance on which `admin` has run `statements`, with an open session of the new user
 /// `ann`.
-fn with_ann(statements: &[(&str, &str)]) -> World {
+pub(super) fn with_ann(statements: &[(&str, &str)]) -> World {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
@@ -22,7 +22,7 @@ fn with_ann(statements: &[(&str, &str)]) -> World {
 }
 
 /// Logs in as `ann` with her password on the instance `at`. Returns the SQLSTATE of a failure.
-fn log_in(world: &mut World, at: usize, conn: ConnId) -> Result<(), String> {
+pub(super) fn log_in(world: &mut World, at: usize, conn: ConnId) -> Result<(), String> {
     let login =
         Login { user: "ann", database: "basalt", password: Some("Secret-word1"), nonce: "n" };
     let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: "x".into() };

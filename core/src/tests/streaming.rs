@@ -101,7 +101,7 @@ fn resume(world: &mut World, text: &str) {
 
 fn assert_nothing_held(world: &mut World) {
     world.run(Duration::from_secs(1));
-    let memory = |s: &State| s.query.resources.results.used() + s.query.resources.memory.used();
+    let memory = |s: &State| s.budgets.statement_bytes();
     assert_eq!((total(world, |s| memory(s) as u64), temporary_files(world)), (0, 0));
     assert_eq!(total(world, |s| (s.rpc.streams.count() + s.rpc.inflight.len()) as u64), 0);
 }
@@ -122,7 +122,7 @@ fn waiting_query_runs_to_its_end_if_it_retains_too_many_versions() {
     let mut world = one_instance();
     stall(&mut world);
     world.expect(0, OTHER, &[("update t set v = 1", "UPDATE"); 6]);
-    assert!(world.state(0, |s| s.query.resources.results.used()) > 0);
+    assert!(world.state(0, |s| s.budgets.statement_bytes()) > 0);
     world.expect(0, OTHER, &[("truncate t", "TRUNCATE")]);
     resume(&mut world, COMPLETE);
     assert!(!world.received(0, READER, "v1"));

@@ -142,7 +142,7 @@ impl RemoteExecutor<'_> {
             self.interrupt.check()?;
             let (internal, memory) = {
                 let state = self.instance.borrow();
-                (state.internal_context(), state.statement_memory())
+                (state.internal_context(), state.statement_memory(&state.budgets.instance))
             };
             let checked = host.run_unlimited(|fiber| {
                 let reader =

@@ -290,8 +290,7 @@ pub async fn pin_buckets(
     }
     let shard = state.shard.as_mut().ok_or_else(transaction_lost)?;
     if let Some(progress) = by_stamp {
-        let memory =
-            || Memory::new(state.config.limits.statement_memory, &state.query.resources.memory);
+        let memory = || Memory::new(state.config.limits.statement_memory, &state.budgets.instance);
         state.transactions.open_for_stamp(shard, progress, state.now.mono, memory)?;
     }
     // A commit in one round is acknowledged while it is still prepared, possibly by an earlier

@@ -47,9 +47,20 @@ impl State {
         progress: TransactionProgress,
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<Timestamp> {
+        self.begin_statement_in(None, progress, tables)
+    }
+
+    /// Like [`State::begin_statement`]. If the statement opens its transaction on this instance, the
+    /// transaction is charged to the budget of its `session`, or to the instance's for `None`.
+    pub fn begin_statement_in(
+        &mut self,
+        session: Option<&std::rc::Rc<basalt_exec::Budget>>,
+        progress: TransactionProgress,
+        tables: impl Iterator<Item = TableId>,
+    ) -> SqlResult<Timestamp> {
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let memory =
-            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        let budget = session.unwrap_or(&self.budgets.instance);
+        let memory = || Memory::new(self.config.limits.statement_memory, budget);
         let before = shard.store.work().units(WorkKind::Validate);
         let at = self.transactions.begin_statement(shard, progress, tables, self.now.mono, memory);
         // Charge the snapshot refresh to the turn, because it examines every write since the
@@ -86,8 +97,7 @@ impl State {
     /// The errors of [`State::begin_statement`].
     pub fn pin_global_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let memory =
-            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        let memory = || Memory::new(self.config.limits.statement_memory, &self.budgets.instance);
         self.transactions.pin_snapshot(shard, progress, self.now.mono, memory)
     }
 

@@ -15,7 +15,7 @@ use basalt_catalog::ddl::{
 };
 use basalt_exec::operator::open;
 use basalt_exec::{
-    CommandTag, CteRows, ExecContext, ExecOutcome, Execution, Memory, Pool, Reader, ScanPosition,
+    Budget, CommandTag, CteRows, ExecContext, ExecOutcome, Execution, Memory, Reader, ScanPosition,
     ScanRequest, ScanSink, ScanSource, Slice, VirtualRows, point_query,
 };
 use basalt_expr::function::Function;
@@ -268,7 +268,7 @@ impl TestDb {
     pub fn batches(&self, text: &str) -> Vec<usize> {
         let prepared = self.prepare(text).unwrap();
         let Plan::Query(plan) = &prepared.plan else { panic!("{text} is not a query") };
-        let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
+        let memory = Memory::new(self.memory_limit, &Budget::unlimited());
         // Allocate slots for the correlated parameters.
         let params = vec![Datum::Null; prepared.outer_params];
         self.with_eval(&params, &self.rng, |eval| {
@@ -299,7 +299,7 @@ impl TestDb {
         rng: &RefCell<Rng>,
         slice: impl FnMut() -> Slice,
     ) -> TestResult {
-        let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
+        let memory = Memory::new(self.memory_limit, &Budget::unlimited());
         self.run_with(memory, prepared, params, rng, slice, || {})
     }
 
@@ -314,7 +314,7 @@ impl TestDb {
     ) -> TestResult {
         let mut disk = ModelDisk::default();
         let handle = DiskHandle::new(Executor::new().spawner());
-        let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
+        let memory = Memory::new(self.memory_limit, &Budget::unlimited());
         let memory = memory.with_spill(&SpillSpace::new(&handle, u64::MAX), threshold);
         let mut work = || {
             for (id, op) in handle.take_ops() {

@@ -137,8 +137,7 @@ impl<E: Engine> Session<E> {
         backend::copy_response(&mut self.client.out.bytes, direction, format, columns)?;
         self.client.flush();
         let mut input = CopyParser::new(copy, encoding);
-        let mut loader =
-            CopyLoader::new(copy, Memory::new(usize::MAX, &self.client.sessions.results));
+        let mut loader = CopyLoader::new(copy, Memory::new(usize::MAX, &self.context.memory));
         let mut batch = BatchBuilder::new(copy);
         let mut is_done = false;
         while !is_done {

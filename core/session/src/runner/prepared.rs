@@ -75,10 +75,10 @@ pub(super) async fn prepare(
         Arc::make_mut(&mut planned).catalog_version = CatalogVersion(0);
     }
     frontend.settle().await?;
-    let held = frontend.context().routines.statements.borrow().named_count();
-    frontend.engine().admit_prepared(held)?;
+    let memory = frontend.engine().reserve_statement(frontend.context(), &planned)?;
     let (limit, now) = (frontend.statements_max(), frontend.engine().wall());
-    frontend.context().routines.statements.borrow_mut().insert(name, Some(planned), limit, now)
+    let statements = &frontend.context().routines.statements;
+    statements.borrow_mut().insert(name, Some(planned), Some(memory), limit, now)
 }
 
 /// Executes `EXECUTE name (arguments)`. `explain` is a leading `EXPLAIN` with its options.

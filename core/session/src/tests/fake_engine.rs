@@ -8,7 +8,7 @@ use std::sync::Arc;
 use basalt_base::{
     CatalogVersion, InstanceId, SqlError, SqlResult, SqlState, TransactionId, UserId,
 };
-use basalt_exec::{Memory, Pool, RowSink};
+use basalt_exec::{Budget, Memory, RowSink};
 use basalt_expr::EvalContext;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::step_budget::StepBudget;
@@ -106,7 +106,7 @@ impl FakeEngine {
             regex_cache: &RegexCache::default(),
             case_operand: None,
         };
-        let memory = Memory::new(1 << 20, &Pool::new(1 << 20, "All"));
+        let memory = Memory::new(1 << 20, &Budget::for_instance(1 << 20));
         let outcome = basalt_exec::execute(call.prepared, &*self.db.borrow(), eval, memory, rows);
         let writes = matches!(call.prepared.plan, Plan::Insert(_) | Plan::Update(_));
         let barrier = self.barrier.borrow().clone().filter(|_| writes);

@@ -21,7 +21,7 @@
 use std::rc::Rc;
 
 use basalt_base::{ConnId, InstanceId};
-use basalt_exec::Pool;
+use basalt_exec::Budget;
 use basalt_pgwire::client::{self, BindRequest};
 use basalt_pgwire::transcript::transcript;
 use basalt_pgwire::{CancelKey, Format};
@@ -47,7 +47,7 @@ impl World {
         let executor = Executor::new();
         let spawner = executor.spawner();
         let results =
-            basalt_exec::SpoolSpace::in_memory(&Pool::new(2 * limits.result_bytes, "Results"));
+            basalt_exec::SpoolSpace::in_memory(&Budget::for_instance(2 * limits.result_bytes));
         let sessions =
             Sessions::new(InstanceId(0), spawner.clone(), Rng::from_u64(3), limits, results);
         let engine = FakeEngine::new(spawner);

@@ -439,8 +439,10 @@ async fn attempt(
         .transaction
         .as_ref()
         .map_or_else(ConstraintModes::default, |of| of.constraint_modes());
-    let (prepared, memory) =
-        (distributed.as_ref().unwrap_or(statement.prepared), instance.borrow().statement_memory());
+    let (prepared, memory) = (
+        distributed.as_ref().unwrap_or(statement.prepared),
+        instance.borrow().statement_memory(&statement.context.memory),
+    );
     let mut execution = Execution::new(prepared, statement.params, memory)?;
     execution.set_constraint_modes(constraint_modes);
     let stream = ResultStream::new(&executor, statement, prepared, &cache);

@@ -200,8 +200,9 @@ impl FragmentRunner<'_> {
         snapshot: &FragmentSnapshot,
     ) -> SqlResult<FinishedFragment> {
         let FragmentRunner { instance, request, .. } = self;
+        let budget = &instance.borrow().budgets.instance.clone();
         let (memory, space) =
-            (instance.borrow().statement_memory(), instance.borrow().spool_space());
+            (instance.borrow().statement_memory(budget), instance.borrow().spool_space(budget));
         let mut execution = Execution::of_fragment(fragment, memory, request.is_instrumented)?;
         let inputs = request.inputs.iter().map(|input| Some(self.open(input))).collect();
         let (inputs, (reads, observed, error_locks)) = (RefCell::new(inputs), Default::default());
@@ -498,7 +499,8 @@ impl State {
         }
         (response.count, response.sent) = (outcome.tag.to_wire().1, sender.traffic());
         if !outcome.writes.is_empty() {
-            let held = HeldWrites::new(progress, outcome, self.statement_memory())?;
+            let held =
+                HeldWrites::new(progress, outcome, self.statement_memory(&self.budgets.instance))?;
             response.writes = held.size;
             self.query.held_writes.insert(progress.id, held);
         }

@@ -188,7 +188,10 @@ impl Reader for DistributedReader<'_> {
 impl Coordinator for DistributedReader<'_> {
     fn sender(&self, kind: &MotionKind) -> MotionSender {
         let receivers = receivers(self.cache, matches!(kind, MotionKind::Repartition(_)));
-        MotionSender::new(kind, receivers.into(), &self.executor.instance.borrow().spool_space())
+        let state = self.executor.instance.borrow();
+        let budget = self.statement.map(|(statement, _)| &statement.context.memory);
+        let space = state.spool_space(budget.unwrap_or(&state.budgets.instance));
+        MotionSender::new(kind, receivers.into(), &space)
     }
 
     fn gather(&self, stage: Stage<'_>) -> SqlResult<Gathered> {

@@ -1,0 +1,344 @@
+//! The hierarchy of budgets for working memory, which is all memory except that of stored rows and
+//! logs.
+//!
+//! ```text
+//!   instance ─┬─ role ─┬─ session ─┬─ statement     each leaf is a `Memory` account
+//!             │        │           ├─ transaction
+//!             │        │           ├─ unread results and cursors
+//!             │        │           └─ prepared statements
+//!             │        └─ session ...
+//!             ├─ role ...
+//!             └─ work without a session
+//! ```
+//! A reservation counts toward every budget above its account. Two rules make a shortage fall on the
+//! session that causes it:
+//!
+//! - A session may hold at most [`HELD_PER_FREE`] times the memory that remains free in each budget
+//!   above it. A large consumer therefore fails first, and leaves room for the small ones
+//!   (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches").
+//! - If a request does not fit and another session holds much more, the memory of that session is
+//!   *revoked*, and the request is granted on credit. A revoked session can reserve nothing until it
+//!   has freed half of its memory, and the instance must interrupt it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+
+/// The highest ratio of a session's memory to the free memory of a budget above it.
+pub const HELD_PER_FREE: usize = 8;
+/// Memory is revoked only from a session that holds at least the limit divided by this number.
+const REVOCABLE_DIVISOR: usize = 16;
+/// A budget may exceed its limit by the limit divided by this number until revoked memory is freed.
+const CREDIT_DIVISOR: usize = 8;
+/// The memory, in bytes, that a superuser's session can reserve whatever the others hold.
+const SUPERUSER_BYTES: usize = 1 << 20;
+
+/// The memory budget of an instance, a role or a session.
+#[derive(Debug)]
+pub struct Budget {
+    owner: Owner,
+    parent: Option<Rc<Budget>>,
+    children: RefCell<Vec<Weak<Budget>>>,
+    /// The bytes reserved by all accounts below this budget.
+    used: Cell<usize>,
+    limit: Cell<usize>,
+    /// The use up to which every request satisfies this budget's rules, which then need no check.
+    unchecked: Cell<usize>,
+    /// The bytes that a session held when its memory was revoked.
+    revoked_bytes: Cell<Option<usize>>,
+    /// Whether a session below the instance's budget may be revoked.
+    has_revoked: Cell<bool>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Owner {
+    Instance,
+    Role,
+    Session { is_superuser: bool },
+}
+
+impl Budget {
+    /// Creates the root of a hierarchy, with a limit of `limit` bytes.
+    pub fn for_instance(limit: usize) -> Rc<Budget> {
+        let budget = Budget::new(Owner::Instance, None);
+        budget.set_limit(limit);
+        budget
+    }
+
+    /// Creates a root that refuses nothing.
+    pub fn unlimited() -> Rc<Budget> {
+        Budget::for_instance(usize::MAX)
+    }
+
+    /// Creates the budget of a role below this one. It has no limit of its own until one is set.
+    pub fn add_role(self: &Rc<Budget>) -> Rc<Budget> {
+        self.add_child(Owner::Role)
+    }
+
+    /// Creates the budget of a session below this one.
+    pub fn add_session(self: &Rc<Budget>, is_superuser: bool) -> Rc<Budget> {
+        self.add_child(Owner::Session { is_superuser })
+    }
+
+    fn new(owner: Owner, parent: Option<Rc<Budget>>) -> Rc<Budget> {
+        Rc::new(Budget {
+            owner,
+            parent,
+            children: RefCell::default(),
+            used: Cell::new(0),
+            limit: Cell::new(usize::MAX),
+            unchecked: Cell::new(usize::MAX),
+            revoked_bytes: Cell::new(None),
+            has_revoked: Cell::new(false),
+        })
+    }
+
+    fn add_child(self: &Rc<Budget>, owner: Owner) -> Rc<Budget> {
+        assert!(!self.is_session(), "a session has accounts, not budgets");
+        let child = Budget::new(owner, Some(self.clone()));
+        let children = &mut *self.children.borrow_mut();
+        if children.len() == children.capacity() {
+            children.retain(|child| child.strong_count() > 0);
+        }
+        children.push(Rc::downgrade(&child));
+        child
+    }
+
+    /// Returns the bytes that are reserved below this budget.
+    pub fn used(&self) -> usize {
+        self.used.get()
+    }
+
+    /// Sets the limit in bytes for future reservations. Existing reservations are unaffected.
+    pub fn set_limit(&self, limit: usize) {
+        assert!(!self.is_session(), "a session is limited by the budgets above it");
+        self.limit.set(limit);
+        self.unchecked.set(limit - limit.div_ceil(HELD_PER_FREE));
+    }
+
+    /// Returns the limit in bytes of a session's role, and `usize::MAX` if there is none.
+    #[inline]
+    pub fn role_limit(&self) -> usize {
+        let role = self.parent.as_ref().filter(|parent| parent.owner == Owner::Role);
+        role.map_or(usize::MAX, |role| role.limit.get())
+    }
+
+    /// Returns the fewest bytes that are free in this budget or one above it.
+    pub fn free(&self) -> usize {
+        let free = |budget: &Budget| budget.limit.get().saturating_sub(budget.used());
+        self.path().map(free).min().unwrap_or(0)
+    }
+
+    /// Returns whether more than `quarters` quarters of this budget or one above it are reserved.
+    pub fn exceeds_quarters(&self, quarters: usize) -> bool {
+        self.path().any(|budget| budget.used() > budget.limit.get() / 4 * quarters)
+    }
+
+    /// Iterates over this budget and those above it.
+    #[inline]
+    fn path(&self) -> impl Iterator<Item = &Budget> {
+        std::iter::successors(Some(self), |budget| budget.parent.as_deref())
+    }
+
+    fn is_session(&self) -> bool {
+        matches!(self.owner, Owner::Session { .. })
+    }
+
+    /// Reserves `bytes` for an account that then holds `account_bytes`.
+    #[inline]
+    pub(crate) fn reserve(&self, bytes: usize, account_bytes: usize) -> SqlResult<()> {
+        if self.charge(bytes) { self.arbitrate(bytes, account_bytes) } else { Ok(()) }
+    }
+
+    /// Reserves `bytes` regardless of the limits. Returns whether the rules may be violated.
+    #[inline]
+    pub(crate) fn charge(&self, bytes: usize) -> bool {
+        let mut needs_check = false;
+        for budget in self.path() {
+            budget.used.set(budget.used() + bytes);
+            needs_check |= budget.used() > budget.unchecked.get();
+        }
+        needs_check
+    }
+
+    #[inline]
+    pub(crate) fn release(&self, bytes: usize) {
+        self.path().for_each(|budget| budget.used.set(budget.used() - bytes));
+    }
+
+    /// Decides whether the `bytes` that were just charged may stay, and releases them otherwise.
+    #[cold]
+    fn arbitrate(&self, bytes: usize, account_bytes: usize) -> SqlResult<()> {
+        let held = if self.is_session() { self.used() } else { account_bytes };
+        self.release(bytes);
+        if self.is_revoked() {
+            return Err(revoked_error());
+        }
+        self.charge(bytes);
+        if self.owner == (Owner::Session { is_superuser: true }) && held <= SUPERUSER_BYTES {
+            return Ok(());
+        }
+        let mut shared = self.path().filter(|budget| !budget.is_session());
+        let Some(full) = shared.find(|budget| !budget.make_room(held)) else { return Ok(()) };
+        self.release(bytes);
+        Err(full.exhausted_error(held))
+    }
+
+    /// Returns whether a consumer may hold `held` bytes, which are already charged, after revoking
+    /// the memory of a larger one if necessary.
+    fn make_room(&self, held: usize) -> bool {
+        let limit = self.limit.get();
+        let fits = |credit: usize| {
+            let allowed = limit.saturating_add(credit.min(limit / CREDIT_DIVISOR));
+            allowed.checked_sub(self.used()).is_some_and(|free| held / HELD_PER_FREE <= free)
+        };
+        if fits(0) {
+            return true;
+        }
+        let (revoked, others): (Vec<_>, Vec<_>) =
+            self.sessions().into_iter().partition(|session| session.is_revoked());
+        let credit: usize = revoked.iter().map(|session| session.used()).sum();
+        if fits(credit) {
+            return true;
+        }
+        let Some(largest) = others.iter().max_by_key(|session| session.used()) else {
+            return false;
+        };
+        let is_cause = largest.used() / 2 > held && largest.used() >= limit / REVOCABLE_DIVISOR;
+        let is_granted = is_cause && fits(credit + largest.used());
+        if is_granted {
+            largest.revoke();
+        }
+        is_granted
+    }
+
+    /// Returns the budgets of all sessions below this one.
+    fn sessions(&self) -> Vec<Rc<Budget>> {
+        let mut sessions = Vec::new();
+        for child in self.children.borrow().iter().filter_map(Weak::upgrade) {
+            if child.is_session() {
+                sessions.push(child)
+            } else {
+                sessions.extend(child.sessions())
+            }
+        }
+        sessions
+    }
+
+    /// Revokes the memory of this session, which must hold some.
+    pub fn revoke(&self) {
+        assert!(self.is_session() && self.used() > 0, "only a session's memory can be revoked");
+        basalt_runtime::sometimes!("memory: revoked from a session");
+        self.revoked_bytes.set(Some(self.used()));
+        self.unchecked.set(0);
+        self.path().for_each(|budget| budget.has_revoked.set(true));
+    }
+
+    /// Returns whether this session's memory was revoked, and it has yet to free half of it.
+    pub fn is_revoked(&self) -> bool {
+        if self.revoked_bytes.get().is_some_and(|bytes| self.used() <= bytes / 2) {
+            self.revoked_bytes.set(None);
+            self.unchecked.set(usize::MAX);
+        }
+        self.revoked_bytes.get().is_some()
+    }
+
+    /// Returns whether any session below this budget [is revoked](Budget::is_revoked).
+    pub fn has_revoked_sessions(&self) -> bool {
+        if self.has_revoked.get() {
+            self.has_revoked.set(self.sessions().iter().any(|session| session.is_revoked()));
+        }
+        self.has_revoked.get()
+    }
+
+    fn exhausted_error(&self, held: usize) -> SqlError {
+        let (used, limit) = (self.used(), self.limit.get());
+        let (sessions, hint) = match self.owner {
+            Owner::Role => ("The role's sessions", "Raise basalt.memory_limit for the role."),
+            _ => ("All sessions", "Retry the statement."),
+        };
+        let detail =
+            format!("{sessions} hold {used} of {limit} bytes, and this one needs {held} in all.");
+        out_of_memory().with_detail(detail).with_hint(hint)
+    }
+}
+
+pub(crate) fn out_of_memory() -> SqlError {
+    SqlError::new(SqlState::OutOfMemory, "out of memory")
+}
+
+/// Returns the error (SQLSTATE 53200) for a session whose memory was revoked.
+pub fn revoked_error() -> SqlError {
+    out_of_memory().with_detail("This session held the most memory when other sessions needed it.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Memory;
+
+    const MB: usize = 1 << 20;
+
+    fn account(role: &Rc<Budget>) -> Memory {
+        Memory::new(usize::MAX, &role.add_session(false))
+    }
+
+    #[test]
+    fn a_large_consumer_leaves_room_for_small_ones() {
+        let instance = Budget::for_instance(90 * MB);
+        let role = instance.add_role();
+        let (large, small) = (account(&role), account(&role));
+        while large.reserve(MB).is_ok() {}
+        assert_eq!(large.used(), 80 * MB);
+        small.reserve(8 * MB).unwrap();
+        assert!(!instance.has_revoked_sessions());
+        assert_eq!((instance.used(), role.used()), (88 * MB, 88 * MB));
+        drop((large, small));
+        assert_eq!(instance.used(), 0);
+    }
+
+    #[test]
+    fn the_largest_session_loses_its_memory_to_a_smaller_request() {
+        let instance = Budget::for_instance(90 * MB);
+        let (large, other) = (account(&instance.add_role()), account(&instance.add_role()));
+        large.reserve(78 * MB).unwrap();
+        other.reserve(15 * MB).unwrap();
+        assert!(large.budget().is_revoked() && instance.has_revoked_sessions());
+        assert_eq!(large.reserve(1).unwrap_err(), revoked_error());
+        assert!(other.reserve(10 * MB).is_err(), "the credit is bounded");
+        large.release(40 * MB);
+        large.reserve(1).unwrap();
+        assert!(!instance.has_revoked_sessions());
+    }
+
+    #[test]
+    fn a_session_of_similar_size_is_not_revoked() {
+        let instance = Budget::for_instance(90 * MB);
+        let (first, second) = (account(&instance), account(&instance));
+        first.reserve(50 * MB).unwrap();
+        assert!(second.reserve(40 * MB).is_err());
+        assert_eq!((instance.has_revoked_sessions(), instance.used()), (false, 50 * MB));
+    }
+
+    #[test]
+    fn a_role_limit_affects_no_other_role() {
+        let instance = Budget::for_instance(90 * MB);
+        let limited = instance.add_role();
+        limited.set_limit(9 * MB);
+        let other = account(&instance.add_role());
+        other.reserve(50 * MB).unwrap();
+        let error = account(&limited).reserve(9 * MB).unwrap_err();
+        assert!(error.fields.detail.unwrap().starts_with("The role's sessions"));
+        assert!(!instance.has_revoked_sessions());
+    }
+
+    #[test]
+    fn a_superuser_can_reserve_a_little_in_a_full_instance() {
+        let instance = Budget::for_instance(0);
+        assert!(account(&instance).reserve(1).is_err());
+        let superuser = Memory::new(usize::MAX, &instance.add_session(true));
+        superuser.reserve(SUPERUSER_BYTES).unwrap();
+        assert!(superuser.reserve(1).is_err());
+    }
+}

@@ -1,0 +1,155 @@
+//! Tests of the hierarchy of memory budgets: a shortage must fail the session that causes it.
+
+use basalt_runtime::AllocatorMemory;
+
+use super::memory_limit::{prepare_large, set_memory};
+use super::privileges::{log_in, with_ann};
+use super::*;
+
+const ADMIN: ConnId = ConnId(1);
+const ANN: ConnId = ConnId(2);
+const OTHER: ConnId = ConnId(3);
+const REVOKED: &str = "This session held the most memory";
+
+/// Returns a statement that writes `count` rows of 100 kB to `t`, with keys from `first` on.
+fn insert(first: usize, count: usize) -> String {
+    let last = first + count - 1;
+    format!("insert into t select g, repeat('x', 100000) from generate_series({first}, {last}) g")
+}
+
+const CREATE: (&str, &str) =
+    ("create table t (id int primary key, v text); grant all on t to ann", "GRANT");
+
+#[test]
+fn the_sessions_of_a_role_share_its_limit() {
+    let mut world = with_ann(&[CREATE]);
+    assert_eq!(log_in(&mut world, 0, OTHER), Ok(()));
+    let limit = "alter role ann set basalt.memory_limit = '4MB'";
+    world.expect(0, ADMIN, &[(limit, "ALTER ROLE"), (&insert(1_000, 100), "INSERT 0 100")]);
+    world.expect(0, ANN, &[(&insert(0, 100), "The role's sessions hold")]);
+    // A sort spills instead of failing.
+    let sort = "select count(*) from (select v || id from t order by 1) sorted";
+    world.expect(0, ANN, &[(sort, "100")]);
+    (0..20).for_each(|number| world.expect(0, ANN, &[(&prepare_large(number), "PREPARE")]));
+    world.expect(0, OTHER, &[(&insert(0, 20), "C53200"), (&insert(0, 2), "INSERT 0 2")]);
+    world.expect(0, ANN, &[("deallocate all", "DEALLOCATE")]);
+    world.expect(0, OTHER, &[(&insert(100, 20), "INSERT 0 20")]);
+    world.expect(0, ADMIN, &[("alter role ann reset all", "ALTER ROLE")]);
+    world.expect(0, ANN, &[(&insert(200, 100), "INSERT 0 100")]);
+}
+
+#[test]
+fn only_a_superuser_changes_the_limit_of_a_role() {
+    let mut world = with_ann(&[
+        CREATE,
+        ("alter role ann set basalt.memory_limit = 'much'", "C22023"),
+        ("alter role ann set basalt.memory_limit = '1kB'", "C22023"),
+        ("alter database basalt set basalt.memory_limit = '4MB'", "C55P02"),
+        ("alter role ann set basalt.memory_limit = '4MB'", "ALTER ROLE"),
+    ]);
+    let attempts = [
+        ("set basalt.memory_limit = '1GB'", "C55P02"),
+        ("alter role ann set basalt.memory_limit = '1GB'", "C42501"),
+        ("alter role ann reset basalt.memory_limit", "C42501"),
+        ("alter role ann reset all", "ALTER ROLE"),
+        (&insert(0, 100), "C53200"),
+    ];
+    world.expect(0, ANN, &attempts);
+}
+
+#[test]
+fn the_limit_of_a_role_applies_to_its_forwarded_transactions() {
+    let mut world = three_instances();
+    let follower = (world.leaders(GroupId(1))[0] + 1) % 3;
+    world.connect(follower, ADMIN);
+    let role = "create user ann password 'Secret-word1';
+                alter role ann set basalt.memory_limit = '4MB'";
+    world.expect(follower, ADMIN, &[(role, "ALTER ROLE"), CREATE]);
+    assert_eq!(log_in(&mut world, follower, ANN), Ok(()));
+    world.expect(follower, ANN, &[("begin", "BEGIN")]);
+    let inserted = (0..20).take_while(|at| world.returns(follower, ANN, &insert(at * 5, 5), "0 5"));
+    assert!((3..8).contains(&inserted.count()));
+    assert!(world.received(follower, ANN, "The role's sessions hold"));
+}
+
+#[test]
+fn an_idle_session_that_holds_the_memory_is_terminated_for_a_statement_of_another() {
+    let mut world = with_ann(&[CREATE]);
+    world.state(0, |state| state.budgets.instance.set_limit(8 << 20));
+    let prepared = (0..100).take_while(|at| world.returns(0, ANN, &prepare_large(*at), "PREPARE"));
+    assert!((60..80).contains(&prepared.count()));
+    world.expect(0, ANN, &[("select 1", "SELECT 1")]);
+    world.expect(0, ADMIN, &[(&insert(0, 14), "INSERT 0 14")]);
+    assert!(world.received(0, ANN, "FATALC53200") && world.received(0, ANN, REVOKED));
+    assert_eq!(world.state(0, |state| state.budgets.instance.used()), 0);
+}
+
+#[test]
+fn a_running_statement_that_holds_the_memory_fails_and_keeps_its_session() {
+    let mut world = with_ann(&[CREATE]);
+    world.state(0, |state| state.budgets.instance.set_limit(8 << 20));
+    let hold = "do $$ declare s text := repeat('x', 7000000); begin perform pg_sleep(60); end $$";
+    assert!(!world.returns(0, ANN, hold, "C53200"));
+    world.expect(0, ADMIN, &[(&insert(0, 14), "INSERT 0 14")]);
+    assert!(world.received(0, ANN, "ERRORC53200") && world.received(0, ANN, REVOKED));
+    world.expect(0, ANN, &[(&insert(100, 14), "INSERT 0 14")]);
+}
+
+#[test]
+fn an_idle_transaction_that_holds_the_memory_is_terminated_for_a_write() {
+    let mut world = with_ann(&[CREATE]);
+    world.expect(0, ANN, &[("begin", "BEGIN"), (&insert(0, 100), "INSERT 0 100")]);
+    set_memory(&world, 0, world.state(0, State::counted_bytes));
+    world.expect(0, ADMIN, &[("insert into t values (-1, '')", "INSERT 0 1")]);
+    assert!(world.received(0, ANN, REVOKED));
+}
+
+#[test]
+fn clients_that_do_not_read_leave_memory_for_others() {
+    let mut world = with_ann(&[CREATE]);
+    let rows = "insert into t select g, repeat('x', 1000) from generate_series(1, 6000) g";
+    world.expect(0, ADMIN, &[(rows, "INSERT 0 6000")]);
+    let limit = 48 << 20;
+    world.state(0, |state| state.budgets.instance.set_limit(limit));
+    let stalled = || (10..26).map(ConnId);
+    for conn in stalled() {
+        world.connect(0, conn);
+        world.nodes[0].unread.insert(conn, 0);
+        world.query(0, conn, "select * from t");
+        world.run(Duration::from_secs(1));
+    }
+    let used = world.state(0, |state| state.budgets.instance.used());
+    assert!(used < limit / 8 * 7, "{used}");
+    world.expect(0, ANN, &[(&insert(0, 1), "INSERT 0 1"), ("select * from t", "SELECT 6001")]);
+    for conn in stalled() {
+        world.resume_reading(0, conn);
+        world.run(Duration::from_secs(1));
+        assert!(world.received(0, conn, "SELECT 6000"));
+    }
+}
+
+#[test]
+fn a_plan_that_sessions_share_is_charged_once() {
+    let mut world = with_ann(&[]);
+    assert_eq!(log_in(&mut world, 0, OTHER), Ok(()));
+    let used = |world: &World| world.state(0, |state| state.budgets.instance.used());
+    world.expect(0, ANN, &[(&prepare_large(0), "PREPARE")]);
+    let once = used(&world);
+    world.expect(0, OTHER, &[(&prepare_large(0), "PREPARE")]);
+    assert!(once > 100_000 && used(&world) < once + 1_000);
+    world.expect(0, ANN, &[("deallocate all", "DEALLOCATE")]);
+    assert_eq!(used(&world), once);
+    world.expect(0, OTHER, &[("deallocate all", "DEALLOCATE")]);
+    assert_eq!(used(&world), 0);
+}
+
+#[test]
+fn only_a_superuser_can_log_in_to_a_full_instance() {
+    let mut world = with_ann(&[]);
+    let measured = AllocatorMemory { allocated: 1 << 30, resident: 1 << 30 };
+    world.nodes[0].instance.as_ref().unwrap().state.borrow_mut().record_memory_sample(measured);
+    assert_eq!(log_in(&mut world, 0, OTHER), Err("53200".to_owned()));
+    world.expect(0, ADMIN, &[("alter role ann superuser", "ALTER ROLE")]);
+    assert_eq!(log_in(&mut world, 0, ConnId(4)), Ok(()));
+    world.expect(0, ConnId(4), &[("select usename from pg_stat_activity order by 1", "SELECT 3")]);
+}
