@@ -170,7 +170,7 @@ fn simplify_collation(expr: &mut Expr) {
 }
 
 /// Returns whether `expr` is an operation whose result depends only on its operands.
-fn is_immutable_operation(expr: &Expr) -> bool {
+pub(crate) fn is_immutable_operation(expr: &Expr) -> bool {
     match expr {
         Expr::Constant { .. }
         | Expr::Column { .. }

@@ -52,6 +52,7 @@ pub mod fold;
 pub mod foreign_key_types;
 pub mod function;
 mod functions;
+pub mod index_expression;
 pub mod like;
 pub mod operator;
 pub mod overload;

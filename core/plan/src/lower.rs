@@ -106,7 +106,7 @@ fn lower_window(input: Logical, windows: Windows) -> Physical {
 /// Returns the row layout of a table. The version in each row header is the table's catalog version
 /// truncated to 16 bits.
 pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
-    Arc::new(RowLayout::new(&table.columns, table.version.0 as u16))
+    Arc::new(basalt_expr::index_expression::row_layout(&table.columns, table.version.0 as u16))
 }
 
 fn lower_scan(scan: Scan) -> Physical {

@@ -341,7 +341,11 @@ impl RowSink for RowWriter<'_> {
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         self.check_width(columns.len())?;
         self.write(|writer, k, data| {
-            writer.stored_value(k, row.raw(usize::from(columns[k]))?, data)
+            let at = usize::from(columns[k]);
+            if !row.has_bytes(at) {
+                return writer.datum(k, &row.datum(at)?, data);
+            }
+            writer.stored_value(k, row.raw(at)?, data)
         })
     }
 }

@@ -21,7 +21,7 @@ use basalt_exec::{CteRows, ExecContext, KeyRange, ScanSource, Slice, VirtualRows
 use basalt_expr::Expr;
 use basalt_plan::layout_of;
 use basalt_runtime::memory::MemoryDemand;
-use basalt_session::{Call, SessionContext};
+use basalt_session::{Call, SessionContext, Transaction};
 use basalt_shard::reader::StoreReader;
 use basalt_shard::write_buffer::size_of_write;
 use basalt_types::bucket::BucketUsage;
@@ -31,6 +31,7 @@ use bytes::Bytes;
 
 use super::message::{DraftRequest, Installation};
 use super::owners::{Owners, Placement};
+use super::validation::read_separately;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
@@ -47,6 +48,14 @@ use crate::wait;
 const SORTED_BYTES_MAX: usize = 128 << 20;
 /// The memory in bytes that a row needs in a sorter, apart from its key and values.
 const SORTED_ROW_BYTES: usize = 32;
+
+/// Whether other transactions can write to a table while a schema change reads its rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowAccess {
+    Exclusive,
+    /// They can, so the rows are [read separately](read_separately).
+    Shared,
+}
 
 /// The result of checking or rewriting the rows of a table.
 pub struct Backfilled {
@@ -67,6 +76,7 @@ pub async fn run(
     old: &TableRef,
     spec: &BackfillSpec,
     ops: &[SchemaOp],
+    access: RowAccess,
 ) -> SqlResult<Backfilled> {
     let id = spec.copy.unwrap_or(old.id);
     let into = Arc::new(TableDef { id, ..TableDef::clone(&spec.table) });
@@ -91,7 +101,7 @@ pub async fn run(
         writes.iter().for_each(|write| *bucket_rows.entry(write.bucket).or_default() += 1);
         Ok(writes)
     };
-    fill_from(owners, old, convert).await?;
+    fill_from(owners, old, access, convert).await?;
     let warning = skew_warning(old, &spec.table, BucketUsage::of(bucket_rows.into_values()));
     Ok(Backfilled { sequences: rewrite.sequence_columns, warning })
 }
@@ -101,6 +111,7 @@ pub async fn run(
 pub async fn fill_from(
     owners: Owners<'_>,
     table: &TableDef,
+    access: RowAccess,
     mut convert: impl AsyncFnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
 ) -> SqlResult<()> {
     let mut groups = owners.groups(&Placement::of(table));
@@ -118,8 +129,16 @@ pub async fn fill_from(
     for group in groups {
         let mut page = LookupResult::default();
         while !page.done {
-            owners.transaction.next_attempt();
-            page = read_page(owners, group, table, page.after).await?;
+            let read = async |transaction: &Transaction| {
+                transaction.next_attempt();
+                read_page(Owners { transaction, ..owners }, group, table, page.after).await
+            };
+            page = match access {
+                RowAccess::Exclusive => read(owners.transaction).await?,
+                RowAccess::Shared => {
+                    read_separately(owners.instance, async |own| read(own).await).await?
+                }
+            };
             wait::next_turn(owners.instance).await;
             let mut bytes = 0;
             for write in convert(&page.rows).await? {
@@ -202,7 +221,7 @@ pub async fn fill_global_index(
         }
         Ok(writes)
     };
-    match fill_from(owners, table, convert).await {
+    match fill_from(owners, table, RowAccess::Exclusive, convert).await {
         Err(error) if error.state == SqlState::UniqueViolation => {
             // The replica set knows only the index table, so the query must describe the violation.
             let key =
@@ -408,7 +427,9 @@ pub async fn validate_key(
     let context = SessionContext { user: ADMIN, superuser: true, search_path, ..context.clone() };
     let prepared = owners.instance.borrow_mut().prepare(&context, &sql, &[])?;
     let tables: Vec<TableId> = prepared.access.tables().collect();
-    owners.install(tables).await?;
+    if owners.transaction.has_draft() {
+        owners.install(tables).await?;
+    }
     let side_effects = &SideEffects::default();
     let statement = Statement {
         prepared: &prepared,
@@ -420,4 +441,18 @@ pub async fn validate_key(
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     coordinator::run(owners.instance, statement, owners.interrupt, &mut rows).await?;
     rows.pop().map_or(Ok(()), |values| Err(key.violation(&columns, values)))
+}
+
+/// Like [`validate_key`], but reads the committed rows in a transaction of its own.
+pub async fn validate_separately(
+    owners: Owners<'_>,
+    context: &SessionContext,
+    key: &Constraint,
+) -> SqlResult<()> {
+    read_separately(owners.instance, async |transaction| {
+        transaction.begin_reads();
+        let context = &SessionContext { transaction: Some(transaction.clone()), ..context.clone() };
+        validate_key(Owners { transaction, ..owners }, context, key).await
+    })
+    .await
 }

@@ -29,7 +29,7 @@ use basalt_types::schema::TableDef;
 use basalt_types::{Array, Datum, Record, RowRef, RowWrite, SqlType};
 use bytes::Bytes;
 
-use super::backfill::fill_from;
+use super::backfill::{RowAccess, fill_from};
 use super::message::SequenceOperation;
 use super::owners::Owners;
 use super::propose::propose_repeatedly;
@@ -234,7 +234,7 @@ async fn copy_table(
         owners.instance.borrow().charge_rows(rows.len());
         rows.iter().map(write).collect()
     };
-    fill_from(owners, source, convert).await
+    fill_from(owners, source, RowAccess::Exclusive, convert).await
 }
 
 /// Copies the value of a sequence. Its row cannot be copied, because it contains the sequence's ID.
@@ -246,7 +246,7 @@ async fn copy_sequence(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -
         }
         Ok(Vec::new())
     };
-    fill_from(owners, source, read).await?;
+    fill_from(owners, source, RowAccess::Exclusive, read).await?;
     // A sequence that has never been used has no row.
     if let [Datum::Int8(last), _, Datum::Bool(is_called), ..] = values[..] {
         owners.change_sequence(copy.id, SequenceOperation::Set { last, is_called }).await?;

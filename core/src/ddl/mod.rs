@@ -20,7 +20,7 @@
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
-//! | | [`databases`], [`deferred_keys`], [`published_writes`] |
+//! | | [`databases`], [`deferred_keys`], [`published_writes`], [`validation`] |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
 //! | shared | [`message`], [`propose`], [`ring_view`], [`roles_and_parameters`] |
@@ -42,3 +42,4 @@ pub mod sequences;
 pub mod state;
 pub mod statement;
 pub mod tables_in_use;
+pub mod validation;

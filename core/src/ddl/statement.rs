@@ -31,13 +31,14 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
+use super::backfill::RowAccess;
 use super::message::SequenceOperation;
 use super::owners::Owners;
 use super::propose::{propose, propose_repeatedly};
 use super::published_writes::{self, DraftBefore};
 use super::ring_view::RingView;
 use super::roles_and_parameters::{AccessInputs, access_request};
-use super::{backfill, commit, databases, deferred_keys, roles_and_parameters};
+use super::{backfill, commit, databases, deferred_keys, roles_and_parameters, validation};
 use crate::errors::{no_leader, starting};
 use crate::logical::read_only;
 use crate::membership::readiness;
@@ -248,10 +249,18 @@ async fn apply(
             vacated = unused;
             continue;
         }
+        let catalog = owners.with_draft(|_, ring| ring.catalog.clone())?;
+        let rows = match validation::is_online(transaction, &catalog, resolution.ops()) {
+            true => RowAccess::Shared,
+            false => RowAccess::Exclusive,
+        };
         let mut locks = owners.with_draft(|draft, ring| {
             draft.needs_writable_cluster |=
                 !read_only::is_worker(call.context) && !read_only::is_allowed(call.prepared);
-            required_locks(draft, &ring.catalog, &resolution)
+            match rows {
+                RowAccess::Shared => validation_locks(&ring.catalog, &resolution),
+                RowAccess::Exclusive => required_locks(draft, &ring.catalog, &resolution),
+            }
         })?;
         if let Plan::Ddl(ddl, _) = &call.prepared.plan
             && ddl.replication() == Some(&ReplicationRequest::FenceWrites)
@@ -261,7 +270,7 @@ async fn apply(
         let is_missing = |(table, mode): &(TableRef, _)| held.get(&table.id) < Some(mode);
         let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
         if missing.is_empty() {
-            let warnings = execute_resolved(owners, call, &resolution).await?;
+            let warnings = execute_resolved(owners, call, &resolution, rows).await?;
             return Ok([resolution.notices, warnings].concat());
         }
         for (table, mode) in missing {
@@ -434,6 +443,23 @@ fn required_locks(
     locks.into_values().collect()
 }
 
+/// Returns the locks of a `resolution` that [only validates](validation::is_online) constraints. As in
+/// PostgreSQL, they block neither readers nor writers.
+fn validation_locks(catalog: &Catalog, resolution: &Resolution) -> Vec<(TableRef, TableLockMode)> {
+    let mut modes = BTreeMap::new();
+    let tables = resolution.ops().iter().filter_map(|op| catalog.by_id(op.relation()?));
+    for table in tables {
+        for key in table.constraints.foreign_keys.iter().filter(|key| !key.is_validated) {
+            for parent in with_partitions(catalog, key.references) {
+                modes.entry(parent).or_insert(TableLockMode::RowShare);
+            }
+        }
+        modes.insert(table.id, TableLockMode::ShareUpdateExclusive);
+    }
+    let locks = modes.into_iter().filter_map(|(id, mode)| Some((catalog.by_id(id)?.clone(), mode)));
+    locks.filter(|(table, _)| table.has_storage()).collect()
+}
+
 /// Returns `id` and all partitions below that table, whose writers its own locks do not exclude.
 fn with_partitions(catalog: &Catalog, id: TableId) -> Vec<TableId> {
     let find = |id: TableId| catalog.databases.table(id).cloned();
@@ -467,6 +493,7 @@ async fn execute_resolved(
     owners: Owners<'_>,
     call: &Call<'_>,
     resolution: &Resolution,
+    rows: RowAccess,
 ) -> SqlResult<Vec<SqlError>> {
     let transaction = owners.transaction;
     owners.with_draft(|draft, _| draft.consume(resolution))?;
@@ -481,7 +508,7 @@ async fn execute_resolved(
     for op in ops {
         match (op, old(op)) {
             (SchemaOp::Backfill(spec), Some(old)) => {
-                let filled = backfill::run(owners, call, old, spec, ops).await?;
+                let filled = backfill::run(owners, call, old, spec, ops, rows).await?;
                 sequences.extend(filled.sequences.iter().map(|of| (of.sequence.id, of.state)));
                 warnings.extend(filled.warning);
             }
@@ -512,7 +539,12 @@ async fn execute_resolved(
     fill_global_indexes(owners, call, tables, ops).await?;
     for op in ops {
         for key in old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op)) {
-            backfill::validate_key(owners, call.context, &key).await?;
+            match rows {
+                RowAccess::Exclusive => backfill::validate_key(owners, call.context, &key).await?,
+                RowAccess::Shared => {
+                    backfill::validate_separately(owners, call.context, &key).await?
+                }
+            }
         }
     }
     Ok(warnings)

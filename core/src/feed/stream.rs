@@ -75,7 +75,10 @@ impl Shape {
     pub fn fits(self, table: &TableDef) -> bool {
         let mut added = table.columns.iter().skip(self.columns.into());
         Shape::of_first(self.columns, table) == self
-            && added.all(|of| of.generated.is_none() && (of.nullable || of.missing.is_some()))
+            && added.all(|of| match of.generated {
+                Some(_) => basalt_expr::index_expression::is_computable(of),
+                None => of.nullable || of.missing.is_some(),
+            })
     }
 }
 

@@ -62,6 +62,7 @@ mod name_resolution;
 mod notifications;
 mod one_round_commit;
 mod online_migration;
+mod online_schema_changes;
 mod optimizer;
 mod other_dialects;
 mod partitions;

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, IndexId, LogIndex, Timestamp, Wire};
+use basalt_expr::index_expression::row_layout;
 use basalt_types::RowLayout;
 use basalt_types::schema::{IndexDef, TableRef};
 use itertools::{Either, Itertools};
@@ -168,7 +169,7 @@ impl DigestCache {
 impl Table {
     /// Creates an empty table. `storage_id` must be unique within the store.
     pub fn new(def: TableRef, storage_id: u64) -> Table {
-        let layout = RowLayout::new(&def.columns, 0);
+        let layout = row_layout(&def.columns, 0);
         let directory = directory_index(&def);
         let indexes = def.indexes.iter().chain(&directory);
         let indexes = indexes.map(|index| SecondaryIndex::new(&def, index)).collect();
@@ -389,7 +390,7 @@ impl Table {
     /// Applies a changed definition and returns the indexes that it removes. New indexes are built
     /// synchronously unless their backfill is already complete.
     pub fn alter(&mut self, def: TableRef) -> Vec<SecondaryIndex> {
-        self.layout = RowLayout::new(&def.columns, 0);
+        self.layout = row_layout(&def.columns, 0);
         let built = self.backfill.take_if(|backfill| backfill.is_complete());
         self.indexes.extend(built.map(|backfill| backfill.index));
         let directory = directory_index(&def);
@@ -444,7 +445,7 @@ impl Table {
     pub fn estimate_index_bytes(&self, def: &TableRef, index: &IndexDef) -> u64 {
         const SAMPLED_ROWS: usize = 256;
         const SAMPLED_BYTES_MAX: usize = 256 << 10;
-        let (index, layout) = (SecondaryIndex::new(def, index), RowLayout::new(&def.columns, 0));
+        let (index, layout) = (SecondaryIndex::new(def, index), row_layout(&def.columns, 0));
         let trees: Vec<_> = self.buckets().map(|(_, tree)| tree).collect();
         // Buckets are chosen by a hash, so any of them are a fair sample.
         let per_bucket = SAMPLED_ROWS.div_ceil(trees.len().max(1));

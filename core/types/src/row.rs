@@ -22,8 +22,13 @@
 //! Columns are only ever appended, so a column's location depends only on n and on the preceding
 //! columns. A row written with fewer columns can therefore be read in place, and the absent columns
 //! read as [`ColumnDef::missing`] or NULL. A [`RowLayout`] precomputes the locations for every n.
+//!
+//! An absent column that holds an index expression is instead [computed](ColumnGenerator) from the
+//! row's other columns, so that a new index needs no rewrite of its table.
 
 pub mod assembler;
+
+use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use bytes::Bytes;
@@ -70,6 +75,21 @@ pub(crate) fn fixed_width(ty: SqlType) -> Option<usize> {
     usize::try_from(ty.info().len).ok().filter(|_| !varies())
 }
 
+/// The expression of a hidden generated column, for rows that were written before it was added.
+pub trait ColumnGenerator: std::fmt::Debug + Send + Sync {
+    /// Returns the column's value in `row`, which must always be the same.
+    fn generate(&self, row: RowRef<'_>) -> SqlResult<Datum>;
+}
+
+/// Generators are derived from the table's definition, and take no part in comparing layouts.
+impl PartialEq for dyn ColumnGenerator {
+    fn eq(&self, _: &dyn ColumnGenerator) -> bool {
+        true
+    }
+}
+
+impl Eq for dyn ColumnGenerator {}
+
 /// The locations of a table's columns in encoded rows. Computed once per table version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowLayout {
@@ -82,6 +102,8 @@ pub struct RowLayout {
     /// The value of each column in rows that were written before it was added. Empty if all such
     /// values are NULL.
     missing: Vec<Option<Bytes>>,
+    /// The columns that are computed in such rows instead, by position.
+    generators: Vec<(usize, Arc<dyn ColumnGenerator>)>,
 }
 
 impl RowLayout {
@@ -100,7 +122,8 @@ impl RowLayout {
         let types: Vec<SqlType> = types.into_iter().collect();
         let count = types.len();
         let (slots, sizes) = (Vec::with_capacity(count), Vec::with_capacity(count + 1));
-        let mut layout = RowLayout { version, types, slots, sizes, missing: Vec::new() };
+        let mut layout =
+            RowLayout { version, types, slots, sizes, missing: Vec::new(), generators: Vec::new() };
         layout.sizes.push((0, 0));
         assert!(count <= limits::TABLE_COLUMNS_MAX, "a table of {count} columns");
         let (mut offset, mut index) = (0, 0);
@@ -121,9 +144,28 @@ impl RowLayout {
     }
 
     /// Returns the value of `column` in rows that were written before it was added, or `None` for
-    /// NULL.
-    fn missing(&self, column: usize) -> Option<&[u8]> {
-        self.missing.get(column)?.as_deref()
+    /// NULL. Fails if the value is computed, and so has no stored bytes.
+    fn missing(&self, column: usize) -> SqlResult<Option<&[u8]>> {
+        if self.is_generated(column) {
+            return Err(SqlError::internal(format!("column {column} is not stored in the row")));
+        }
+        Ok(self.missing.get(column).and_then(Option::as_deref))
+    }
+
+    /// Makes `generator` compute `column` in the rows that lack it.
+    pub fn set_generator(&mut self, column: usize, generator: Arc<dyn ColumnGenerator>) {
+        self.generators.push((column, generator));
+    }
+
+    fn generator(&self, column: usize) -> Option<&dyn ColumnGenerator> {
+        self.generators.iter().find(|(at, _)| *at == column).map(|(_, generator)| &**generator)
+    }
+
+    /// Returns whether `column` has a generator, so that only [`RowRef::datum`] can read it in every
+    /// row.
+    #[inline]
+    pub fn is_generated(&self, column: usize) -> bool {
+        self.generator(column).is_some()
     }
 
     /// Returns the number of columns.
@@ -377,13 +419,20 @@ impl<'a> RowRef<'a> {
         self.layout.types.is_empty()
     }
 
+    /// Returns whether the row stores `column`, or has a constant for it. Otherwise its value is
+    /// computed, and [`RowRef::raw`] fails.
+    #[inline]
+    pub fn has_bytes(&self, column: usize) -> bool {
+        column < self.present || !self.layout.is_generated(column)
+    }
+
     /// Returns the column's bytes in PostgreSQL's binary format, or `None` for NULL.
     pub fn raw(&self, column: usize) -> SqlResult<Option<&'a [u8]>> {
         let Some(slot) = self.layout.slots.get(column) else {
             return Err(SqlError::internal(format!("column {column} of {}", self.len())));
         };
         if column >= self.present {
-            return Ok(self.layout.missing(column));
+            return self.layout.missing(column);
         }
         if self.is_null_bit(column) {
             return Ok(None);
@@ -405,6 +454,11 @@ impl<'a> RowRef<'a> {
     /// fails if the stored bytes are corrupt.
     #[inline]
     pub fn datum(&self, column: usize) -> SqlResult<Datum> {
+        if column >= self.present
+            && let Some(generator) = self.layout.generator(column)
+        {
+            return generator.generate(*self);
+        }
         match self.raw(column)? {
             Some(bytes) => binary_format::decode(self.layout.types[column], bytes),
             None => Ok(Datum::Null),
@@ -510,7 +564,7 @@ impl<'a> ColumnReader<'a> {
         if header.is_none() || self.header.as_ref() != header {
             self.locate(row)?;
         }
-        let Some(slot) = self.location else { return Ok(self.layout.missing(self.column)) };
+        let Some(slot) = self.location else { return self.layout.missing(self.column) };
         if self.has_nulls {
             let nulls =
                 row.get(HEADER_BYTES + self.column / 8).ok_or_else(|| self.out_of_bounds())?;

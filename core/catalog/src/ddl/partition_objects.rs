@@ -156,7 +156,13 @@ impl Resolver<'_> {
         hidden: Vec<ColumnDef>,
     ) -> SqlResult<()> {
         for column in hidden {
-            builder.add_column(column, ColumnValueSource::Null)?;
+            // A search of an inverted index checks each match, and parsing a document is too slow
+            // to repeat there.
+            if index.is_tree() && basalt_expr::index_expression::is_computable(&column) {
+                builder.add_computed_column(column)?;
+            } else {
+                builder.add_column(column, ColumnValueSource::Null)?;
+            }
         }
         builder.needs_validation |= index.is_deferrable_primary_key();
         self.push_index(&mut builder.table, index)?;

@@ -108,6 +108,7 @@ impl Vector {
     ) -> SqlResult<Vector> {
         let source = EncodedColumn { layout, column, rows };
         let (values, nulls) = match ty {
+            _ if layout.is_generated(column) => return Vector::decode_each(ty, source),
             SqlType::Int2 => integers(source, |b: [u8; 2]| i16::from_be_bytes(b).into())?,
             SqlType::Int4 | SqlType::Date => {
                 integers(source, |b: [u8; 4]| i32::from_be_bytes(b).into())?

@@ -239,7 +239,8 @@ impl DerivedRow {
         assembler.clear();
         for (at, column) in table.columns.iter().enumerate() {
             match self.copies[at] {
-                Some(from) => assembler.push_stored(source.raw(from)?),
+                Some(from) if source.has_bytes(from) => assembler.push_stored(source.raw(from)?),
+                Some(from) => assembler.push(column.ty, &source.datum(from)?)?,
                 None => assembler.push(column.ty, &self.values[at])?,
             }
             if !column.nullable && assembler.is_null(at) {

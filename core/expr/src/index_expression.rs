@@ -1,0 +1,68 @@
+//! The values of index expressions in rows that are older than their index.
+//!
+//! An index expression or predicate is a hidden generated column, which every write stores. Existing
+//! rows are not rewritten for a new index. They lack the column, and compute it whenever it is read,
+//! with the same result on every replica.
+
+use std::sync::{Arc, OnceLock};
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_types::row::ColumnGenerator;
+use basalt_types::schema::ColumnDef;
+use basalt_types::{Datum, RowLayout, RowRef};
+use bytes::Bytes;
+
+use crate::context::with_detached_context;
+use crate::fold::is_immutable_operation;
+use crate::step_budget::STEPS_MAX;
+use crate::tree::Expr;
+
+/// Returns the layout of stored rows that have `columns` and the schema `version`.
+pub fn row_layout(columns: &[ColumnDef], version: u16) -> RowLayout {
+    let mut layout = RowLayout::new(columns, version);
+    for (at, column) in columns.iter().enumerate().filter(|(_, column)| column.hidden) {
+        if let Some(encoded) = column.generated.clone() {
+            layout
+                .set_generator(at, Arc::new(IndexExpression { encoded, decoded: OnceLock::new() }));
+        }
+    }
+    layout
+}
+
+/// Returns whether rows may lack the hidden `column`, because its expression needs neither a session
+/// nor user code.
+pub fn is_computable(column: &ColumnDef) -> bool {
+    let value = column.generated.clone().and_then(|encoded| Expr::from_bytes(encoded).ok());
+    let Some(value) = value.filter(|_| column.hidden && column.calls.is_empty()) else {
+        return false;
+    };
+    let mut is_computable = !value.calls_user_code();
+    value.walk(&mut |node| {
+        is_computable &= is_immutable_operation(node)
+            || matches!(
+                node,
+                Expr::Constant { .. } | Expr::Column { .. } | Expr::CaseOperand { .. }
+            );
+    });
+    is_computable
+}
+
+/// An expression that is decoded when a row first lacks its value, and is `None` if that fails.
+#[derive(Debug)]
+struct IndexExpression {
+    encoded: Bytes,
+    decoded: OnceLock<Option<Expr>>,
+}
+
+impl ColumnGenerator for IndexExpression {
+    fn generate(&self, row: RowRef<'_>) -> SqlResult<Datum> {
+        basalt_runtime::sometimes!("row: an index expression is computed on read");
+        let decode = || Expr::from_bytes(self.encoded.clone()).ok().map(Expr::fold);
+        let value = self
+            .decoded
+            .get_or_init(decode)
+            .as_ref()
+            .ok_or_else(|| SqlError::internal("invalid index expression"))?;
+        with_detached_context(STEPS_MAX, |context| value.eval(&row, context))
+    }
+}

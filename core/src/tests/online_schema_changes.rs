@@ -1,0 +1,103 @@
+//! Tests of schema changes that neither copy their table nor block its writers.
+
+use super::memory_limit::set_memory;
+use super::*;
+
+const DDL: ConnId = ConnId(7);
+const WRITER: ConnId = ConnId(8);
+
+/// Runs `test` on one replica set and on three, with two sessions that have run `setup`.
+fn on_one_and_three_replica_sets(setup: &str, test: impl Fn(&mut World)) {
+    for count in [1, 3] {
+        let mut world = distributed::replica_sets(count);
+        world.connect(0, DDL);
+        world.connect(0, WRITER);
+        world.expect(0, DDL, &[(&format!("{setup}; select 'ready'"), "ready")]);
+        test(&mut world);
+        world.check_stores();
+    }
+}
+
+#[test]
+fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, DDL);
+    let rows = "create table t (id int primary key, k int, v text);
+                insert into t select g, g, repeat('x', 20000) from generate_series(1, 300) g";
+    world.expect(0, DDL, &[(rows, "INSERT 0 300")]);
+    set_memory(&world, 0, (world.state(0, State::counted_bytes) + (1 << 20)) / 85 * 100);
+    for index in ["index on t (k) where k = 5", "index on t ((k + 1))", "unique index on t ((-k))"]
+    {
+        world.expect(0, DDL, &[(&format!("create {index}"), "CREATE INDEX")]);
+    }
+}
+
+#[test]
+fn rows_that_are_older_than_an_index_compute_its_expressions() {
+    let setup = "create table t (id int primary key, k int, v text) distributed by (id);
+                 insert into t select g, g, 'Name ' || g from generate_series(1, 2000) g";
+    on_one_and_three_replica_sets(setup, |world| {
+        let statements = [
+            ("create index on t ((1 / (k - 7)))", "C22012"),
+            ("create unique index on t ((k / 2))", "C23505"),
+            ("create unique index on t (lower(v)); create index on t ((-k))", "CREATE INDEX"),
+            ("create index on t (v) where k % 100 = 0; alter table t add c int default 3", "ALTER"),
+            ("insert into t values (0, 0, 'NAME 9')", "C23505"),
+            ("select 'id ' || id from t where lower(v) = 'name 9'", "id 9"),
+            ("select lower(v) from t order by lower(v) desc limit 1", "name 999"),
+            ("select 'n' || count(*) from t where k % 100 = 0 and v > ''", "n20"),
+            ("select 'n' || count(*) from t where -k <> -5 and lower(v) like '%5'", "n199"),
+            (
+                "update t set v = 'other', k = 100 where id = 9; delete from t where id = 8",
+                "DELETE",
+            ),
+            ("insert into t values (0, 0, 'NAME 9'), (-1, 1, 'NAME 8')", "INSERT 0 2"),
+            ("update t set c = 4 where id < 1000", "UPDATE 1000"),
+            ("select 'n' || count(*) from t where k % 100 = 0 and v > ''", "n22"),
+            ("alter table t alter c type bigint", "ALTER TABLE"),
+            ("select 'id ' || id from t where -k = -1500", "id 1500"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+}
+
+const NOT_VALID: &str = "
+    create table parent (id int primary key) distributed by (id);
+    create table t (id int primary key, k int) distributed by (id);
+    insert into parent select generate_series(1, 3000);
+    insert into t select g, g from generate_series(1, 3000) g;
+    alter table t add constraint positive check (k > 0) not valid,
+                  add constraint known foreign key (k) references parent not valid";
+
+#[test]
+fn writers_continue_while_a_constraint_is_validated() {
+    on_one_and_three_replica_sets(NOT_VALID, |world| {
+        for (name, id) in [("positive", 4000), ("known", 4001)] {
+            let validate = format!("begin; alter table t validate constraint {name}");
+            let write = format!(
+                "insert into parent values ({id}); insert into t values ({id}, {id});
+                 update t set k = {id} where id = 1"
+            );
+            world.expect(0, DDL, &[(&validate, "ALTER TABLE")]);
+            world.expect(0, WRITER, &[(&write, "UPDATE 1"), ("update t set k = 0", "C23514")]);
+            world.expect(0, DDL, &[("commit", "COMMIT")]);
+        }
+        let pending = "select 'n' || count(*) from pg_constraint where not convalidated";
+        world.expect(0, WRITER, &[(pending, "n0")]);
+    });
+}
+
+#[test]
+fn validation_finds_old_violations_unless_its_transaction_has_repaired_them() {
+    let setup = NOT_VALID.replace("select g, g from", "select g, 2999 - g from");
+    on_one_and_three_replica_sets(&setup, |world| {
+        let repair = "begin; delete from t where k <= 0;
+                      alter table t validate constraint positive, validate constraint known; commit";
+        let statements = [
+            ("alter table t validate constraint positive", "C23514"),
+            ("alter table t validate constraint known", "C23503"),
+            (repair, "COMMIT"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+}
