@@ -3,7 +3,7 @@
 //! Databases share the roles and the replica sets, and nothing else. The IDs of tables and indexes
 //! are unique in the cluster, so storage, replication and rebalancing need not know about databases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
@@ -94,7 +94,7 @@ struct Database {
 pub struct Databases {
     by_id: Arc<BTreeMap<DatabaseId, Database>>,
     /// The database of each table and index table, unless that is the default database.
-    locations: Arc<BTreeMap<TableId, DatabaseId>>,
+    locations: imbl::OrdMap<TableId, DatabaseId>,
     /// The table [`TableId::IMPORT_PROGRESS`], which is in no database. It exists once the cluster has
     /// [imported](crate::ddl::import) a catalog.
     pub(crate) import_progress: Option<TableRef>,
@@ -123,7 +123,7 @@ static NO_OBJECTS: LazyLock<Arc<DatabaseObjects>> = LazyLock::new(Arc::default);
 
 impl Databases {
     fn none() -> Databases {
-        Databases { by_id: Arc::default(), locations: Arc::default(), import_progress: None }
+        Databases { by_id: Arc::default(), locations: Default::default(), import_progress: None }
     }
 
     pub fn get(&self, id: DatabaseId) -> Option<&DatabaseDef> {
@@ -207,6 +207,23 @@ impl Databases {
         tables.chain(&self.import_progress)
     }
 
+    /// Returns the relations and index tables of all databases that were created, changed or dropped
+    /// since `old`. The cost depends on their number, and on the number of databases.
+    pub fn tables_changed_since(&self, old: &Databases) -> BTreeSet<TableId> {
+        let mut changed = BTreeSet::new();
+        let dropped = old.by_id.keys().filter(|id| !self.by_id.contains_key(id));
+        for id in self.by_id.keys().chain(dropped) {
+            let (before, now) = (old.objects(*id), self.objects(*id));
+            if !std::ptr::eq(before, now) {
+                now.tables.add_changes_since(&before.tables, &mut changed);
+            }
+        }
+        if self.import_progress != old.import_progress {
+            changed.insert(TableId::IMPORT_PROGRESS);
+        }
+        changed
+    }
+
     /// Iterates over the subscriptions of all databases.
     pub fn subscriptions(&self) -> impl Iterator<Item = &Arc<SubscriptionDef>> {
         self.by_id.values().flat_map(|database| database.objects.replication.subscriptions.values())
@@ -227,14 +244,15 @@ impl Databases {
 
     pub(crate) fn remove(&mut self, id: DatabaseId) {
         Arc::make_mut(&mut self.by_id).remove(&id);
-        Arc::make_mut(&mut self.locations).retain(|_, database| *database != id);
+        let others = self.locations.iter().filter(|(_, database)| **database != id);
+        self.locations = others.map(|(table, database)| (*table, *database)).collect();
     }
 
     /// Records the table that `op` creates or drops in `database`, if any.
     pub(crate) fn track_table(&mut self, database: DatabaseId, op: &SchemaOp) {
         match op {
             SchemaOp::DropTable(id) if self.locations.contains_key(id) => {
-                Arc::make_mut(&mut self.locations).remove(id);
+                self.locations.remove(id);
             }
             op => op.new_definition().into_iter().for_each(|new| self.set_home(new.id, database)),
         }
@@ -242,7 +260,7 @@ impl Databases {
 
     fn set_home(&mut self, table: TableId, database: DatabaseId) {
         if self.home(table) != database {
-            Arc::make_mut(&mut self.locations).insert(table, database);
+            self.locations.insert(table, database);
         }
     }
 }

@@ -57,18 +57,18 @@ impl RingState {
         self.config_value(DEFAULT_PLACEMENT, "").is_ok_and(|value| value == "home")
     }
 
-    /// Returns the homes that contain tables. The cost is proportional to the number of tables.
+    /// Returns the homes that contain tables.
     pub fn homes(&self) -> BTreeMap<DatabaseId, Home> {
         let mut homes = BTreeMap::new();
         for database in self.catalog.databases.iter().map(|def| def.id) {
-            let tables = || self.catalog.databases.objects(database).tables.stored();
-            let Some(table) = tables().find(|table| table.is_at_home()) else { continue };
+            let tables = &self.catalog.databases.objects(database).tables;
+            let Some(table) = tables.any_at_home() else { continue };
             let scope = DefaultScope { role: PUBLIC, database: Some(database) };
             let settings = self.catalog.users.defaults.by_scope.get(&scope);
             let setting = settings.and_then(|settings| settings.get(REPLICASETS_SETTING));
             let home = Home {
                 buckets: table.buckets(),
-                has_all_tables: tables().all(|table| table.is_at_home()),
+                has_all_tables: tables.are_all_at_home(),
                 replica_sets: setting.and_then(|value| parse_replica_sets(value).ok()),
             };
             homes.insert(database, home);

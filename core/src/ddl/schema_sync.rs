@@ -53,10 +53,19 @@ impl State {
         {
             return;
         }
-        if (shard.schema < version || !shard.drafts().is_empty())
-            && let Some(change) = shard.plan_sync(&ring.state, has_buckets)
-        {
-            let _ = shard.propose_schema(now, version, &change);
+        if shard.schema >= version && shard.drafts().is_empty() {
+            return;
+        }
+        // No schema entry is pending, so one that this leader has proposed in its term is applied.
+        let (catalog, term) = (&ring.state.catalog, shard.group.term());
+        let synced = self.replication.synced_catalog.as_ref().filter(|(at, _)| *at == term);
+        let changed = synced.map(|(_, old)| catalog.databases.tables_changed_since(&old.databases));
+        let Some(change) = shard.plan_sync(&ring.state, has_buckets, changed) else { return };
+        if basalt_runtime::buggify!("schema: a sync is compared with that of all tables") {
+            assert_eq!(shard.plan_sync(&ring.state, has_buckets, None).as_ref(), Some(&change));
+        }
+        if shard.propose_schema(now, version, &change).is_ok() {
+            self.replication.synced_catalog = Some((term, catalog.clone()));
         }
     }
 }

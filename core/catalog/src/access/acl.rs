@@ -16,6 +16,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::privilege::{AclKind, GrantAction, Privileges};
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::user_type::TypeDef;
+use imbl::OrdMap;
 
 use super::errors::invalid_grant;
 use crate::catalog::Catalog;
@@ -296,7 +297,7 @@ impl AclEditor<'_> {
 /// The stored ACLs of the objects of one database, or of those that all databases share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acls {
-    by_object: BTreeMap<AclObject, Acl>,
+    by_object: OrdMap<AclObject, Acl>,
 }
 
 impl Default for Acls {
@@ -305,7 +306,7 @@ impl Default for Acls {
         let mut acl = Acl::initial(AclKind::Schema, DATABASE_OWNER);
         let (privileges, grantable) = (Privileges::USAGE, Privileges::NONE);
         acl.add(AclItem { grantee: PUBLIC, grantor: DATABASE_OWNER, privileges, grantable });
-        Acls { by_object: BTreeMap::from([(AclObject::Schema(PUBLIC_NAMESPACE), acl)]) }
+        Acls { by_object: OrdMap::unit(AclObject::Schema(PUBLIC_NAMESPACE), acl) }
     }
 }
 
@@ -389,7 +390,9 @@ impl Acls {
     pub(super) fn remove_defaults(&mut self, is_removed: impl Fn(&DefaultAcl) -> bool) {
         let is_kept =
             |object: &AclObject| !matches!(object, AclObject::Default(s) if is_removed(s));
-        self.by_object.retain(|object, _| is_kept(object));
+        let removed: Vec<AclObject> =
+            self.by_object.keys().filter(|object| !is_kept(object)).copied().collect();
+        removed.into_iter().for_each(|object| self.remove(object));
     }
 }
 
@@ -425,4 +428,16 @@ impl Wire for AclObject {
 wire_struct!(AclItem { grantee, grantor, privileges, grantable });
 wire_struct!(Acl { items });
 wire_struct!(DefaultAcl { creator, schema, kind });
-wire_struct!(Acls { by_object });
+
+impl Wire for Acls {
+    fn write(&self, w: &mut Writer) {
+        w.varint(self.by_object.len() as u64);
+        for (object, acl) in &self.by_object {
+            object.write(w);
+            acl.write(w);
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Acls> {
+        Ok(Acls { by_object: BTreeMap::<AclObject, Acl>::read(r)?.into_iter().collect() })
+    }
+}

@@ -5,7 +5,7 @@
 //! `pg_description`. The catalog is part of the key because a constraint and its index share an
 //! OID.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
@@ -78,7 +78,7 @@ pub struct Comment {
 
 /// All comments except column comments, keyed by system catalog OID and object OID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Comments(BTreeMap<(u32, u32), String>);
+pub struct Comments(imbl::OrdMap<(u32, u32), String>);
 
 impl Comments {
     /// Returns whether all databases share the objects of the system catalog `class`.

@@ -285,10 +285,11 @@ impl Resolver<'_> {
         columns: &str,
         label: &str,
     ) -> String {
-        let others = self.catalog.tables.in_schema(&table.schema).filter(|t| t.id != table.id);
-        let taken: BTreeSet<&str> =
-            others.flat_map(|t| t.constraint_names()).chain(table.constraint_names()).collect();
-        choose_name(&table.name, columns, label, |name| !taken.contains(name))
+        let is_neighbor = |other: &TableDef| other.schema == table.schema && other.id != table.id;
+        choose_name(&table.name, columns, label, |name| {
+            table.constraint_names().all(|own| own != name)
+                && !self.catalog.tables.with_constraint(name).any(|other| is_neighbor(other))
+        })
     }
 }
 

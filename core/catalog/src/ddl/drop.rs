@@ -177,8 +177,7 @@ impl<'a> Resolver<'a> {
         dependent_types.extend(dependent_columns);
         dependents.extend(self.blocking_dependents(&gone, cascade)?);
         let mut changed = Vec::new();
-        let survives = |table: &&TableRef| !gone.contains(&table.id);
-        for table in self.catalog.tables.iter().filter(survives) {
+        for table in self.possible_dependents(&gone, !extensions.is_empty()) {
             let without = self.without_defaults(table, &gone, &mut dependents)?;
             let without = self.without_foreign_keys(table, without, &gone, &mut dependents);
             let without =
@@ -211,6 +210,22 @@ impl<'a> Resolver<'a> {
             .chain(functions)
             .chain(extensions)
             .collect())
+    }
+
+    /// Returns the remaining relations that may depend on an object in `dropped`, in ID order. Only
+    /// the users of relations are indexed completely, so any other object, or an extension, makes this
+    /// all of them.
+    fn possible_dependents(
+        &self,
+        dropped: &BTreeSet<TableId>,
+        drops_extension: bool,
+    ) -> Vec<&'a TableRef> {
+        let tables = &self.catalog.tables;
+        let remains = |table: &&TableRef| !dropped.contains(&table.id);
+        if drops_extension || dropped.iter().any(|id| tables.get(*id).is_none()) {
+            return tables.iter().filter(remains).collect();
+        }
+        tables.referrers(dropped.iter().map(|id| id.0)).filter(remains).collect()
     }
 
     pub(super) fn drop_extensions(
@@ -383,7 +398,7 @@ impl<'a> Resolver<'a> {
                 found.push(Dependent { object: format!("constraint {}", check.name), depends_on });
             }
         }
-        for table in self.catalog.tables.iter().filter(|table| !dropped.contains(&table.id)) {
+        for table in self.possible_dependents(dropped, false) {
             let keys = table.partition_columns().iter().map(|at| &table.columns[usize::from(*at)]);
             let mut calls = keys.flat_map(|key| &key.calls).copied().map(TableId);
             if let Some(function) = calls.find(|id| dropped.contains(id)) {
@@ -834,7 +849,7 @@ impl<'a> Resolver<'a> {
         let drops_collation =
             types.with_collations().any(|def| def.collation().is_some() && is_dropped(def.oid()));
         let mut dependents = Vec::new();
-        for table in self.catalog.tables.iter().filter(|table| !is_dropped(table.id.0)) {
+        for table in self.possible_dependents(dropped, false) {
             for column in table.columns.iter().filter(|column| !column.hidden) {
                 let domain = column.domain.as_ref().filter(|domain| is_dropped(domain.oid));
                 let domain = domain.map(|domain| format!("type {}", domain.name));

@@ -86,6 +86,30 @@ fn old_and_new_references(catalog: &Catalog, ops: &[SchemaOp]) -> (References, R
     (old, new)
 }
 
+/// Returns the OIDs of the relations, types and functions on which `table` may depend, and of the
+/// tables at the other ends of its foreign keys.
+pub(super) fn referenced_objects(table: &TableDef) -> BTreeSet<u32> {
+    let mut references = References::default();
+    references.add_table(table);
+    let References { mut oids, texts, .. } = references;
+    for (text, sources) in texts {
+        oids.extend(
+            sources.into_iter().chain(super::sequences::referenced_sequences(&text)).map(|id| id.0),
+        );
+    }
+    for column in &table.columns {
+        oids.extend(column.ty.definition_oid());
+        oids.extend(column.domain.as_ref().map(|domain| domain.oid));
+    }
+    let constraints = &table.constraints;
+    let parents = constraints.foreign_keys.iter().map(|key| key.references);
+    let owner = table.sequence().and_then(|sequence| sequence.owner).map(|owner| owner.table);
+    let read = table.security.policies.iter().flat_map(|policy| policy.sources());
+    let related = parents.chain(constraints.referenced_by.iter().copied()).chain(owner).chain(read);
+    oids.extend(related.map(|id| id.0));
+    oids
+}
+
 /// The objects that definitions use in their stored texts, expressions and signatures.
 #[derive(Default)]
 struct References {

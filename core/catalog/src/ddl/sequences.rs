@@ -204,7 +204,7 @@ impl Resolver<'_> {
             let owner = relation.sequence().and_then(|sequence| sequence.owner);
             owner.is_some_and(|owner| owner.table == table)
         };
-        self.catalog.tables.iter().filter(is_owned)
+        self.catalog.tables.referrers([table.0]).filter(is_owned)
     }
 
     /// Returns the changes that reset a table's owned sequences, for `TRUNCATE … RESTART IDENTITY`.

@@ -1,11 +1,18 @@
-//! The catalog's relations, indexed by ID and by name.
+//! The catalog's relations, indexed by ID, by name and by the objects that they refer to.
+//!
+//! All maps are persistent: a copy shares their nodes, and a change copies one path. The cost of a
+//! schema change therefore does not depend on the number of other relations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{IndexId, TableId, Wire};
 use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
+use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet};
+
+use super::references::referenced_objects;
 
 /// The object that a relation name refers to. Tables and indexes share one namespace per schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,14 +25,22 @@ pub enum Relation {
 /// All user-defined tables, views and sequences.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
-    by_id: BTreeMap<TableId, TableRef>,
+    by_id: OrdMap<TableId, TableRef>,
     /// An index over `by_id`, keyed by schema and then by name. Names are unique among a schema's
     /// tables and indexes.
-    by_name: BTreeMap<String, BTreeMap<String, Relation>>,
+    by_name: OrdMap<String, OrdMap<String, Relation>>,
     /// The indexes and primary keys of the tables in `by_id`, each with its table.
-    by_index: BTreeSet<(IndexId, TableId)>,
+    by_index: OrdSet<(IndexId, TableId)>,
     /// The hidden tables of the global indexes of the tables in `by_id`.
-    index_tables: BTreeMap<TableId, TableRef>,
+    index_tables: OrdMap<TableId, TableRef>,
+    /// The OID of each object that a relation refers to, with that relation.
+    referrers: OrdSet<(u32, TableId)>,
+    /// The names of all constraints, each with its table.
+    constraint_names: OrdSet<(String, TableId)>,
+    /// The number of [stored](Tables::stored) relations that are in the database's home, and of the
+    /// others.
+    at_home: usize,
+    not_at_home: usize,
 }
 
 impl Tables {
@@ -52,7 +67,7 @@ impl Tables {
     }
 
     /// Returns the hidden tables of global indexes, which the other methods omit, by ID.
-    pub fn index_tables(&self) -> &BTreeMap<TableId, TableRef> {
+    pub fn index_tables(&self) -> &OrdMap<TableId, TableRef> {
         &self.index_tables
     }
 
@@ -87,7 +102,7 @@ impl Tables {
 
     /// Iterates over the tables of a schema in name order.
     pub fn in_schema(&self, schema: &str) -> impl Iterator<Item = &TableRef> {
-        let relations = self.by_name.get(schema).into_iter().flat_map(BTreeMap::values);
+        let relations = self.by_name.get(schema).into_iter().flat_map(OrdMap::values);
         relations.filter_map(|relation| match relation {
             Relation::Table(id) => self.get(*id),
             Relation::Index(..) => None,
@@ -106,12 +121,49 @@ impl Tables {
         names.find(|(name, _)| !own.insert(*name) || is_taken(name)).map(|(name, _)| name)
     }
 
+    /// Returns the relations whose definitions refer to one of the objects `oids`, in ID order.
+    pub fn referrers<I: IntoIterator<Item = u32>>(
+        &self,
+        oids: I,
+    ) -> impl Iterator<Item = &TableRef> + use<'_, I> {
+        let of_object = |oid| self.referrers.range((oid, TableId(0))..=(oid, TableId(u32::MAX)));
+        let ids: BTreeSet<TableId> =
+            oids.into_iter().flat_map(of_object).map(|(_, id)| *id).collect();
+        ids.into_iter().filter_map(|id| self.get(id))
+    }
+
+    /// Returns the tables in any schema that have a constraint with this `name`.
+    pub fn with_constraint(&self, name: &str) -> impl Iterator<Item = &TableRef> {
+        let range = (name.to_owned(), TableId(0))..=(name.to_owned(), TableId(u32::MAX));
+        self.constraint_names.range(range).filter_map(|(_, id)| self.get(*id))
+    }
+
+    /// Returns a stored relation that is in the database's home, if there is one.
+    pub fn any_at_home(&self) -> Option<&TableRef> {
+        (self.at_home > 0).then(|| self.stored().find(|table| table.is_at_home())).flatten()
+    }
+
+    /// Returns whether all stored relations are in the database's home.
+    pub fn are_all_at_home(&self) -> bool {
+        self.not_at_home == 0
+    }
+
+    /// Adds to `changed` the relations and index tables whose definitions differ from those in `old`,
+    /// or that only one of the two has. The parts that both share are not examined.
+    pub(crate) fn add_changes_since(&self, old: &Tables, changed: &mut BTreeSet<TableId>) {
+        let items = old.by_id.diff(&self.by_id).chain(old.index_tables.diff(&self.index_tables));
+        changed.extend(items.map(|item| match item {
+            DiffItem::Add(id, _) | DiffItem::Remove(id, _) => *id,
+            DiffItem::Update { new: (id, _), .. } => *id,
+        }));
+    }
+
     /// Returns the views whose queries reference `relation`.
     pub fn dependent_views(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
         let references_relation = move |view: &&TableRef| {
             view.query().is_some_and(|view| view.sources.contains(&relation))
         };
-        self.iter().filter(references_relation)
+        self.referrers([relation.0]).filter(references_relation)
     }
 
     /// Returns the policies that can refer to the columns of `relation`, each with its table: the
@@ -120,7 +172,12 @@ impl Tables {
         &self,
         relation: TableId,
     ) -> impl Iterator<Item = (&TableRef, &PolicyDef)> {
-        let all = self.iter().flat_map(|of| of.security.policies.iter().map(move |p| (of, p)));
+        let mut tables: Vec<&TableRef> =
+            self.referrers([relation.0]).chain(self.get(relation)).collect();
+        tables.sort_by_key(|table| table.id);
+        tables.dedup_by_key(|table| table.id);
+        let all =
+            tables.into_iter().flat_map(|of| of.security.policies.iter().map(move |p| (of, p)));
         all.filter(move |(of, policy)| {
             of.id == relation || policy.sources().any(|id| id == relation)
         })
@@ -164,7 +221,19 @@ impl Tables {
         }
         self.index_tables.extend(table.index_tables().map(|hidden| (hidden.id, hidden.clone())));
         self.by_index.extend(index_ids(&table).map(|index| (index, table.id)));
+        self.referrers.extend(referenced_objects(&table).into_iter().map(|oid| (oid, table.id)));
+        self.constraint_names
+            .extend(table.constraint_names().map(|name| (name.to_owned(), table.id)));
+        self.count_stored(&table, 1);
         self.by_id.insert(table.id, table);
+    }
+
+    /// Adds `change` to the counts of stored relations, for `table` and each of its index tables.
+    fn count_stored(&mut self, table: &TableRef, change: isize) {
+        for stored in table.index_tables().chain([table]).filter(|table| table.has_storage()) {
+            let count = if stored.is_at_home() { &mut self.at_home } else { &mut self.not_at_home };
+            *count = count.checked_add_signed(change).expect("the relation was counted");
+        }
     }
 
     /// Removes a table and its index names. Does nothing if the table does not exist.
@@ -174,6 +243,13 @@ impl Tables {
         for index in index_ids(&table) {
             self.by_index.remove(&(index, id));
         }
+        for oid in referenced_objects(&table) {
+            self.referrers.remove(&(oid, id));
+        }
+        for name in table.constraint_names() {
+            self.constraint_names.remove(&(name.to_owned(), id));
+        }
+        self.count_stored(&table, -1);
         let Some(taken) = self.by_name.get_mut(&table.schema) else { return };
         for (name, _) in names(&table) {
             taken.remove(name);

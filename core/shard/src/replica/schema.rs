@@ -125,7 +125,15 @@ impl ShardReplica {
     /// Returns the change that makes the stored tables match the catalog in `ring` and finishes the
     /// closed drafts. Returns `None` if there is nothing to do, or if that must wait for the rows of
     /// a closed draft. `has_buckets` tells whether this replica set owns any bucket.
-    pub fn plan_sync(&self, ring: &RingState, has_buckets: bool) -> Option<SchemaChange> {
+    ///
+    /// `changed` lists the tables whose definitions have changed since the last sync was applied. Only
+    /// those and the tables of drafts are examined. For `None`, all tables are.
+    pub fn plan_sync(
+        &self,
+        ring: &RingState,
+        has_buckets: bool,
+        changed: Option<BTreeSet<TableId>>,
+    ) -> Option<SchemaChange> {
         let mut finished = BTreeSet::new();
         let mut swaps: BTreeMap<TableId, TableId> = BTreeMap::new();
         for (id, draft) in self.closed_drafts(ring) {
@@ -154,7 +162,15 @@ impl ShardReplica {
         let claimed: BTreeSet<&TableId> = live().flat_map(|draft| &draft.tables).collect();
         let fenced: BTreeSet<&TableId> = live().flat_map(|draft| draft.fenced.keys()).collect();
         let mut ops = Vec::new();
-        for table in ring.catalog.databases.stored_tables() {
+        let mut examined = changed.unwrap_or_else(|| {
+            let all = ring.catalog.databases.stored_tables().chain(self.store.tables());
+            all.map(|table| table.id).collect()
+        });
+        for draft in self.drafts.values() {
+            examined.extend(draft.tables.iter().chain(draft.fenced.keys()));
+        }
+        let defined = examined.iter().filter_map(|id| ring.catalog.databases.table(*id));
+        for table in defined.filter(|table| table.has_storage()) {
             if let Some(storage) = swaps.get(&table.id).copied() {
                 ops.push(StorageOp::SwapIn { table: table.clone(), storage });
             } else if fenced.contains(&table.id) {
@@ -169,7 +185,8 @@ impl ShardReplica {
             ring.catalog.by_id(*id).is_none() && !claimed.contains(id) && !fenced.contains(id)
         };
         // This includes the storage that was swapped in, for which the drop has no effect.
-        let obsolete = self.store.tables().map(|table| table.id).filter(is_obsolete);
+        let obsolete =
+            examined.into_iter().filter(|id| self.store.table(*id).is_some()).filter(is_obsolete);
         ops.extend(obsolete.map(StorageOp::DropTable));
         let forget = |transaction| StorageOp::PutDraft { transaction, draft: None };
         ops.extend(finished.iter().copied().map(forget));
