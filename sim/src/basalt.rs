@@ -23,7 +23,7 @@ use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::session::audit::{AuditLog, AuditRecord};
 
 use basalt_core::types::{Datum, SqlType, bucket};
-use basalt_core::{ColdLimits, Config, Instance, Limits, Msg, Times};
+use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 use bytes::Bytes;
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
@@ -130,6 +130,20 @@ impl Basalt {
     /// Returns the encoded operator message that finalizes an upgrade.
     pub fn finalization(&self) -> Bytes {
         operator_message(Body::FinalizeUpgrade { request: 1 })
+    }
+
+    /// Returns the encoded operator message that makes this instance a leader, or `None` before it
+    /// has joined.
+    pub fn promotion(&self) -> Option<Bytes> {
+        let command = Control::Promote { instance: self.instance.instance_name()? };
+        Some(operator_message(Body::Control { request: 1, command }))
+    }
+
+    /// Returns the encoded operator message that gives this instance's replica set `weight`, or
+    /// `None` if there is none.
+    pub fn reweighting(&self, weight: u32) -> Option<Bytes> {
+        let command = Control::SetWeight { replicaset: self.instance.replicaset_name()?, weight };
+        Some(operator_message(Body::Control { request: 1, command }))
     }
 
     /// Returns the encoded operator message that starts a verification.

@@ -156,6 +156,7 @@ features! {
         Subscription "subscription" 33 [Feed] "a subscription of another database";
         Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
         Verify "verify" 15 [] "an operator who runs `basalt verify` during the faults";
+        Controls "controls" 15 [] "an operator who promotes, reweights, checkpoints and limits copies";
         Passwords "passwords" 12 [] "logins with a password, beside an intruder who guesses it";
     }
     Limits {
@@ -220,7 +221,7 @@ impl Feature {
         match (self, other) {
             (MillionRows, _) => !matches!(other, Paced | Calm | Replicated),
             _ if is_operations && self.dimension() == Dimension::Operations => true,
-            (Calm, _) => is_fault,
+            (Calm, _) => is_fault || other == Controls,
             // The checks of these families assume that nothing else fails.
             (CatalogOutage | TierOutage | QuorumLoss | SiteLoss, _) if is_fault => true,
             (CatalogOutage, _) if other.is_workload() => other != Programs,
@@ -258,8 +259,11 @@ impl Feature {
             (SmallSlices, Bulk | Inserts | Notifications) => true,
             // The cluster that receives a copy has one tier and no plugin files.
             (Backup | LiveCopy, Tiers | Plugin) => true,
-            // The intruder would take one of the connections.
-            (Passwords, FewConnections) => true,
+            // The intruder or the operator would take one of the connections.
+            (Passwords | Controls, FewConnections) => true,
+            // These expect that nothing else moves a leader or changes a parameter.
+            (CatalogOutage | TierOutage | QuorumLoss | SiteLoss, Controls)
+            | (Backup | LiveCopy, Controls) => true,
             _ => false,
         }
     }

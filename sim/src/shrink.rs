@@ -26,6 +26,7 @@ const RUNTIME_FEATURES: &[Feature] = {
         Passwords,
         Upgrade,
         Verify,
+        Controls,
         FollowerReads,
         Backup,
         LiveCopy,

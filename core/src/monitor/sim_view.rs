@@ -260,6 +260,12 @@ impl Instance {
         self.state.borrow().membership.identity.as_ref().map(|identity| identity.uuid)
     }
 
+    /// Returns the name of this instance, or `None` before it has joined.
+    pub fn instance_name(&self) -> Option<String> {
+        let state = self.state.borrow();
+        Some(state.ring.as_ref()?.state.instances.get(&state.instance_id())?.name.clone())
+    }
+
     /// Returns the cluster tag in this instance's messages, or 0 before it belongs to a cluster.
     pub fn cluster_tag(&self) -> u64 {
         self.state.borrow().cluster_tag()

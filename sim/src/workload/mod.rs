@@ -8,6 +8,7 @@
 //! - [`feed`]: the consumers of logical replication.
 //! - [`locks`]: clients that compete for advisory locks and row locks.
 //! - [`intruder`]: a client that guesses passwords.
+//! - [`operator`]: a client that requests checkpoints and limits the rate of copies.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod batched_statements;
@@ -26,6 +27,7 @@ mod multi_statement;
 mod notifications;
 mod op;
 pub mod operations;
+pub mod operator;
 mod pg;
 pub mod program;
 mod protocol;

@@ -7,7 +7,9 @@ use crate::feature::Feature;
 use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
-use crate::workload::{Client, ClusterView, Input, Problem, intruder, locks, program, shared};
+use crate::workload::{
+    Client, ClusterView, Input, Problem, intruder, locks, operator, program, shared,
+};
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
 const FAILOVER_NS: u64 = 3_000_000_000;
@@ -55,6 +57,9 @@ impl World<'_> {
         }
         all.extend(
             plan.has(Feature::Passwords).then(|| intruder::client(plan, root.fork("intruder"))),
+        );
+        all.extend(
+            plan.has(Feature::Controls).then(|| operator::client(plan, root.fork("operator"))),
         );
         all.extend(crate::copies::clients(plan, &self.feed, &self.shared, root));
         for client in all {

@@ -25,6 +25,7 @@ mod plugin_clients;
 mod power_loss;
 mod processes;
 
+mod controls;
 mod shadow;
 mod spans;
 mod step_faults;
@@ -427,6 +428,7 @@ impl<'a> World<'a> {
         self.retry_recovery();
         self.try_finalization();
         self.verify_when_due();
+        self.control_when_due();
         self.sample_disturbances();
         self.check_response_times();
         self.check_spared_response_times();
