@@ -35,7 +35,7 @@
 //! | `instance`, `turn`, `state` | the entry points, the end of a turn and the shared state |
 //! | `timers`, `housekeeping`, `wait`, `outbound` | timers, async waits and outbound network operations |
 //! | [`config`], `errors` | configuration and common errors |
-//! | `memory`, `disk_space` | admission control for memory and for the disk |
+//! | `memory`, `budgets`, `disk_space` | admission control for memory and for the disk |
 //! | [`replay`] | deterministic replay of a recording |
 //!
 //! # Invariants

@@ -211,7 +211,7 @@ impl Databases {
     /// since `old`. The cost depends on their number, and on the number of databases.
     pub fn tables_changed_since(&self, old: &Databases) -> BTreeSet<TableId> {
         let mut changed = BTreeSet::new();
-        let dropped = old.by_id.keys().filter(|id| !self.by_id.contains_key(id));
+        let dropped = old.by_id.keys().filter(|id| !self.by_id.contains_key(*id));
         for id in self.by_id.keys().chain(dropped) {
             let (before, now) = (old.objects(*id), self.objects(*id));
             if !std::ptr::eq(before, now) {

@@ -16,7 +16,6 @@ use super::dialect;
 use super::state::{Module, PlannedStatement};
 use super::values::{natural_type, to_datums, to_value};
 use crate::routine::host::SqlHost;
-use crate::state::InstanceHandle;
 
 /// The maximum number of plans that a module keeps.
 const STATEMENTS_MAX: usize = 1_000;

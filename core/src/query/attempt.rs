@@ -12,7 +12,6 @@ use basalt_exec::{
     CommandTag, DeferredFkCheck, ExecOutcome, Execution, Memory, PointWrite, RowSink, Slice,
 };
 use basalt_expr::EvalContext;
-use basalt_plan::Prepared;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;

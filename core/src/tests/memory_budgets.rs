@@ -52,9 +52,9 @@ fn only_a_superuser_changes_the_limit_of_a_role() {
         ("alter role ann set basalt.memory_limit = '1GB'", "C42501"),
         ("alter role ann reset basalt.memory_limit", "C42501"),
         ("alter role ann reset all", "ALTER ROLE"),
-        (&insert(0, 100), "C53200"),
     ];
     world.expect(0, ANN, &attempts);
+    world.expect(0, ANN, &[(&insert(0, 100), "C53200")]);
 }
 
 #[test]

@@ -54,7 +54,9 @@ fn assert_nothing_held(world: &World) {
     for at in 0..world.nodes.len() {
         let held = world.usage(at);
         assert_eq!((held.streams, held.requests, held.serving), (0, 0, 0), "instance {at}");
-        assert_eq!(world.state(at, |s| s.budgets.statement_bytes()), 0, "instance {at}");
+        // An open transaction keeps its read set.
+        let allowed = held.transactions * 100;
+        assert!(held.statement_bytes <= allowed, "instance {at}: {}", held.statement_bytes);
     }
 }
 

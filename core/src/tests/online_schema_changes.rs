@@ -101,3 +101,27 @@ fn validation_finds_old_violations_unless_its_transaction_has_repaired_them() {
         world.expect(0, DDL, &statements);
     });
 }
+
+#[test]
+fn a_change_among_many_tables_synchronizes_only_its_own() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, DDL);
+    let many = "do $$ begin for n in 1..150 loop
+                execute format('create table t%s (id int primary key)', n); end loop; end $$";
+    world.expect(0, DDL, &[(many, "DO")]);
+    let catalog =
+        |world: &World| world.state(0, |s| s.ring.as_ref().unwrap().state.catalog.clone());
+    for (change, name) in [
+        ("create table extra (id int primary key)", "extra"),
+        ("alter table t70 add k int", "t70"),
+        ("drop table t1", "t1"),
+    ] {
+        let old = catalog(&world);
+        world.expect(0, DDL, &[(change, " TABLE")]);
+        let new = catalog(&world);
+        let id = new.lookup(None, name).or(old.lookup(None, name)).unwrap().id;
+        assert_eq!(Vec::from_iter(new.databases.tables_changed_since(&old.databases)), [id]);
+        let stored = world.state(0, |s| s.shard.as_ref().unwrap().store.table(id).cloned());
+        assert_eq!(stored.as_ref(), new.by_id(id));
+    }
+}

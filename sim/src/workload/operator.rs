@@ -29,7 +29,7 @@ async fn run(mut session: Session) -> Result<(), Problem> {
             // Faults cause no errors of syntax, values or privileges, and no internal ones.
             if let Ok(ClientEvent::Reply(reply)) = session.event(2 * SECOND_NS).await?
                 && let Some(error) = reply.error
-                && ["0A", "22", "42", "XX000"].iter().any(|class| error.sqlstate.starts_with(class))
+                && ["0A", "22", "42", "XX000"].iter().any(|class| error.code().starts_with(class))
             {
                 return Err(Problem::Wrong(format!("{sql} failed with: {error:?}")));
             }

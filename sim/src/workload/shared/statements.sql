@@ -172,6 +172,10 @@ select n from setting
     before insert or update on item for each row execute function pass();;drop trigger extra
     on item;;alter table [[folder;;seat;;log]] set access method [[vinyl;;memtx]]]]~~>>
 
+--: maintenance alone owner
+<<alter table item [[add constraint known check (id is not null) not valid;;validate constraint
+    known;;validate constraint known;;drop constraint known]]~~>>
+
 --: maintenance partitions alone owner
 <<set local session_replication_role = replica; [[create table account_3 (like account);
     with moved as (delete from account where zone = 3 returning *)
