@@ -130,8 +130,8 @@ impl State {
         })
     }
 
-    /// Revokes the memory of the largest session that is waiting for its client, if the sessions are
-    /// the reason that `wanted` does not fit.
+    /// Revokes the memory of the largest session that is waiting for its client, if the sessions
+    /// are the reason that `wanted` does not fit.
     fn revoke_for(&self, wanted: MemoryRequest) {
         let (current, sessions) = (self.memory_use(), &self.budgets.instance);
         let held = current.held - sessions.used() as u64;

@@ -156,7 +156,7 @@ features! {
         Subscription "subscription" 33 [Feed] "a subscription of another database";
         Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
         Verify "verify" 15 [] "an operator who runs `basalt verify` during the faults";
-        Controls "controls" 15 [] "an operator who promotes, reweights, checkpoints and limits copies";
+        Controls "controls" 15 [] "promotions, weights, checkpoints and a limit on copies";
         Passwords "passwords" 12 [] "logins with a password, beside an intruder who guesses it";
     }
     Limits {

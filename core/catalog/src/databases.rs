@@ -207,8 +207,8 @@ impl Databases {
         tables.chain(&self.import_progress)
     }
 
-    /// Returns the relations and index tables of all databases that were created, changed or dropped
-    /// since `old`. The cost depends on their number, and on the number of databases.
+    /// Returns the relations and index tables of all databases that were created, changed or
+    /// dropped since `old`. The cost depends on their number, and on the number of databases.
     pub fn tables_changed_since(&self, old: &Databases) -> BTreeSet<TableId> {
         let mut changed = BTreeSet::new();
         let dropped = old.by_id.keys().filter(|id| !self.by_id.contains_key(*id));

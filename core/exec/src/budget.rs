@@ -10,15 +10,15 @@
 //!             ├─ role ...
 //!             └─ work without a session
 //! ```
-//! A reservation counts toward every budget above its account. Two rules make a shortage fall on the
-//! session that causes it:
+//! A reservation counts toward every budget above its account. Two rules make a shortage fall on
+//! the session that causes it:
 //!
 //! - A session may hold at most [`HELD_PER_FREE`] times the memory that remains free in each budget
 //!   above it. A large consumer therefore fails first, and leaves room for the small ones
 //!   (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches").
 //! - If a request does not fit and another session holds much more, the memory of that session is
-//!   *revoked*, and the request is granted on credit. A revoked session can reserve nothing until it
-//!   has freed half of its memory, and the instance must interrupt it.
+//!   *revoked*, and the request is granted on credit. A revoked session can reserve nothing until
+//!   it has freed half of its memory, and the instance must interrupt it.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};

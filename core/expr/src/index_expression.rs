@@ -1,8 +1,8 @@
 //! The values of index expressions in rows that are older than their index.
 //!
-//! An index expression or predicate is a hidden generated column, which every write stores. Existing
-//! rows are not rewritten for a new index. They lack the column, and compute it whenever it is read,
-//! with the same result on every replica.
+//! An index expression or predicate is a hidden generated column, which every write stores.
+//! Existing rows are not rewritten for a new index. They lack the column, and compute it whenever
+//! it is read, with the same result on every replica.
 
 use std::sync::{Arc, OnceLock};
 
@@ -29,8 +29,8 @@ pub fn row_layout(columns: &[ColumnDef], version: u16) -> RowLayout {
     layout
 }
 
-/// Returns whether rows may lack the hidden `column`, because its expression needs neither a session
-/// nor user code.
+/// Returns whether rows may lack the hidden `column`, because its expression needs neither a
+/// session nor user code.
 pub fn is_computable(column: &ColumnDef) -> bool {
     let value = column.generated.clone().and_then(|encoded| Expr::from_bytes(encoded).ok());
     let Some(value) = value.filter(|_| column.hidden && column.calls.is_empty()) else {

@@ -24,6 +24,7 @@
 //! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
 //! | [`foreign_key_types`] | the type in which a foreign key compares two columns |
 //! | [`aggregate`], `statistics`, `polymorphic_aggregates`, [`window`] | aggregate and window functions |
+//! | [`index_expression`] | the values of index expressions in rows older than their index |
 //! | [`like`], [`regex`], `query_cache` | pattern matching, and parsed text search queries |
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
 //! | [`eval`], [`step_budget`] | evaluation, and the step budget that bounds it |

@@ -443,8 +443,8 @@ fn required_locks(
     locks.into_values().collect()
 }
 
-/// Returns the locks of a `resolution` that [only validates](validation::is_online) constraints. As in
-/// PostgreSQL, they block neither readers nor writers.
+/// Returns the locks of a `resolution` that [only validates](validation::is_online) constraints. As
+/// in PostgreSQL, they block neither readers nor writers.
 fn validation_locks(catalog: &Catalog, resolution: &Resolution) -> Vec<(TableRef, TableLockMode)> {
     let mut modes = BTreeMap::new();
     let tables = resolution.ops().iter().filter_map(|op| catalog.by_id(op.relation()?));

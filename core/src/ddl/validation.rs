@@ -1,8 +1,8 @@
 //! `VALIDATE CONSTRAINT` while writers continue.
 //!
 //! A constraint that is `NOT VALID` is already enforced on every write, so a row that satisfies it
-//! once will always do so. The existing rows can therefore be checked at any time. The check runs in
-//! transactions of its own, whose reads no later write invalidates.
+//! once will always do so. The existing rows can therefore be checked at any time. The check runs
+//! in transactions of its own, whose reads no later write invalidates.
 
 use std::rc::Rc;
 
@@ -15,8 +15,9 @@ use basalt_types::schema::TableDef;
 use crate::state::InstanceHandle;
 use crate::txn::{commit, coordinator};
 
-/// Returns whether `ops` do nothing but validate constraints of the tables in `catalog`, as the first
-/// change of `transaction`. Other transactions then see the same definitions and rows as it does.
+/// Returns whether `ops` do nothing but validate constraints of the tables in `catalog`, as the
+/// first change of `transaction`. Other transactions then see the same definitions and rows as it
+/// does.
 pub fn is_online(transaction: &Transaction, catalog: &Catalog, ops: &[SchemaOp]) -> bool {
     let only_validates = |op: &SchemaOp| {
         let old = op.relation().and_then(|id| catalog.databases.table(id));

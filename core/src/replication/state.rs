@@ -11,8 +11,8 @@ use super::snapshot::state::SnapshotState;
 /// The write-ahead log and the snapshots of an instance's Raft groups.
 #[derive(Default)]
 pub struct ReplicationState {
-    /// The catalog to which this instance last synchronized its replica set's tables, and the term in
-    /// which it did so as the leader.
+    /// The catalog to which this instance last synchronized its replica set's tables, and the term
+    /// in which it did so as the leader.
     pub synced_catalog:
         Option<(basalt_base::Term, std::sync::Arc<basalt_catalog::catalog::Catalog>)>,
     pub persistence: RaftPersistence,

@@ -50,8 +50,8 @@ impl State {
         self.begin_statement_in(None, progress, tables)
     }
 
-    /// Like [`State::begin_statement`]. If the statement opens its transaction on this instance, the
-    /// transaction is charged to the budget of its `session`, or to the instance's for `None`.
+    /// Like [`State::begin_statement`]. If the statement opens its transaction on this instance,
+    /// the transaction is charged to the budget of its `session`, or to the instance's for `None`.
     pub fn begin_statement_in(
         &mut self,
         session: Option<&std::rc::Rc<basalt_exec::Budget>>,

@@ -161,8 +161,8 @@ impl RowLayout {
         self.generators.iter().find(|(at, _)| *at == column).map(|(_, generator)| &**generator)
     }
 
-    /// Returns whether `column` has a generator, so that only [`RowRef::datum`] can read it in every
-    /// row.
+    /// Returns whether `column` has a generator, so that only [`RowRef::datum`] can read it in
+    /// every row.
     #[inline]
     pub fn is_generated(&self, column: usize) -> bool {
         self.generator(column).is_some()

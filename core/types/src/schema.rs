@@ -280,7 +280,8 @@ impl Engine {
 ///
 /// Index expressions are stored as hidden generated columns. So is the predicate of a partial
 /// index, which becomes the first key column. Only rows for which the predicate is true are
-/// indexed. Rows that are older than the index [compute](crate::row::ColumnGenerator) these columns.
+/// indexed. Rows that are older than the index [compute](crate::row::ColumnGenerator) these
+/// columns.
 ///
 /// ```text
 ///   CREATE UNIQUE INDEX ON account (lower(email)) WHERE closed IS NULL

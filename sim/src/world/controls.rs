@@ -13,7 +13,8 @@ use crate::feature::Feature;
 const INTERVAL_SAMPLES: u64 = 12;
 
 impl World<'_> {
-    /// Sends one of the instances a command about itself or its replica set, if it is time for that.
+    /// Sends one of the instances a command about itself or its replica set, if it is time for
+    /// that.
     pub(super) fn control_when_due(&mut self) {
         let is_due = self.phase == Phase::Chaos && self.samples.is_multiple_of(INTERVAL_SAMPLES);
         if !is_due || !self.plan.has(Feature::Controls) {

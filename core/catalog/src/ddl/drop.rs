@@ -213,8 +213,8 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the remaining relations that may depend on an object in `dropped`, in ID order. Only
-    /// the users of relations are indexed completely, so any other object, or an extension, makes this
-    /// all of them.
+    /// the users of relations are indexed completely, so any other object, or an extension, makes
+    /// this all of them.
     fn possible_dependents(
         &self,
         dropped: &BTreeSet<TableId>,

@@ -18,7 +18,7 @@
 //! | existing rows | schema change |
 //! |---|---|
 //! | need no work, or only new indexes | [`SchemaOp::AlterTable`] |
-//! | must be checked against a new constraint or index expression | [`SchemaOp::Backfill`] without a copy |
+//! | must be checked, as for a new constraint | [`SchemaOp::Backfill`] without a copy |
 //! | must be rewritten | [`SchemaOp::Backfill`] into a copy that replaces the table's storage |
 //!
 //! New unique and foreign keys are not part of the change. The caller finds them by comparing the
@@ -143,8 +143,8 @@ impl TableBuilder {
         Ok(self.values.len() as ColumnIndex - 1)
     }
 
-    /// Adds the hidden column of an index expression, which existing rows will compute when they are
-    /// read. They are only checked for errors.
+    /// Adds the hidden column of an index expression, which existing rows will compute when they
+    /// are read. They are only checked for errors.
     pub fn add_computed_column(&mut self, column: ColumnDef) -> SqlResult<()> {
         self.needs_validation = true;
         self.table.columns.push(column);

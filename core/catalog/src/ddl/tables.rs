@@ -1,7 +1,7 @@
 //! The catalog's relations, indexed by ID, by name and by the objects that they refer to.
 //!
-//! All maps are persistent: a copy shares their nodes, and a change copies one path. The cost of a
-//! schema change therefore does not depend on the number of other relations.
+//! All maps are persistent: a copy shares their nodes, and a change copies one path. A schema
+//! change therefore copies nothing of the other relations.
 
 use std::collections::BTreeSet;
 
@@ -148,8 +148,8 @@ impl Tables {
         self.not_at_home == 0
     }
 
-    /// Adds to `changed` the relations and index tables whose definitions differ from those in `old`,
-    /// or that only one of the two has. The parts that both share are not examined.
+    /// Adds to `changed` the relations and index tables whose definitions differ from those in
+    /// `old`, or that only one of the two has. The parts that both share are not examined.
     pub(crate) fn add_changes_since(&self, old: &Tables, changed: &mut BTreeSet<TableId>) {
         let items = old.by_id.diff(&self.by_id).chain(old.index_tables.diff(&self.index_tables));
         changed.extend(items.map(|item| match item {

@@ -126,8 +126,8 @@ impl ShardReplica {
     /// closed drafts. Returns `None` if there is nothing to do, or if that must wait for the rows of
     /// a closed draft. `has_buckets` tells whether this replica set owns any bucket.
     ///
-    /// `changed` lists the tables whose definitions have changed since the last sync was applied. Only
-    /// those and the tables of drafts are examined. For `None`, all tables are.
+    /// `changed` lists the tables whose definitions have changed since the last sync was applied.
+    /// Only those and the tables of drafts are examined. For `None`, all tables are.
     pub fn plan_sync(
         &self,
         ring: &RingState,
