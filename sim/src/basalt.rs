@@ -23,7 +23,7 @@ use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::session::audit::{AuditLog, AuditRecord};
 
 use basalt_core::types::{Datum, SqlType, bucket};
-use basalt_core::{ColdLimits, Config, Instance, Limits, Msg, Times};
+use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 use bytes::Bytes;
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
@@ -130,6 +130,20 @@ impl Basalt {
     /// Returns the encoded operator message that finalizes an upgrade.
     pub fn finalization(&self) -> Bytes {
         operator_message(Body::FinalizeUpgrade { request: 1 })
+    }
+
+    /// Returns the encoded operator message that makes this instance a leader, or `None` before it
+    /// has joined.
+    pub fn promotion(&self) -> Option<Bytes> {
+        let command = Control::Promote { instance: self.instance.instance_name()? };
+        Some(operator_message(Body::Control { request: 1, command }))
+    }
+
+    /// Returns the encoded operator message that gives this instance's replica set `weight`, or
+    /// `None` if there is none.
+    pub fn reweighting(&self, weight: u32) -> Option<Bytes> {
+        let command = Control::SetWeight { replicaset: self.instance.replicaset_name()?, weight };
+        Some(operator_message(Body::Control { request: 1, command }))
     }
 
     /// Returns the encoded operator message that starts a verification.
@@ -540,8 +554,9 @@ fn limits(identity: &NodeConfig) -> Limits {
         statement_memory,
         spill_from: size(Limit::SpillBytes, statement_memory / 4 * 3),
         temporary: default.temporary,
-        // As in the default configuration, two maximal statements fit at a time.
-        statements_memory: 2 * statement_memory,
+        // As in the default configuration, two maximal statements fit at a time. Prepared
+        // statements do not shrink with the limit, so they get an allowance.
+        working_memory: statement_memory / 2 * 5 + (256 << 10),
         wal_segment: segment,
         log_before_snapshot,
         catch_up_log: default.catch_up_log,

@@ -149,10 +149,7 @@ impl Instance {
             ) + shard.map_or(0, |s| s.ledger.staged_attempts().len() as u64),
             unowned_rows: shard.map_or(0, unowned_rows),
             locked_rows: state.transactions.locks.count() as u64,
-            statement_bytes: {
-                let workbench = &state.query.resources;
-                (workbench.memory.used() + workbench.results.used()) as u64
-            },
+            statement_bytes: state.budgets.statement_bytes() as u64,
             uncommitted_bytes: shard.map_or(0, ShardReplica::uncommitted_bytes),
             gc_pins: of_store(Store::pins),
             superseded: of_store(Store::superseded),
@@ -261,6 +258,12 @@ impl Instance {
     /// Returns the instance's UUID, or `None` before it has an identity.
     pub fn uuid(&self) -> Option<uuid::Uuid> {
         self.state.borrow().membership.identity.as_ref().map(|identity| identity.uuid)
+    }
+
+    /// Returns the name of this instance, or `None` before it has joined.
+    pub fn instance_name(&self) -> Option<String> {
+        let state = self.state.borrow();
+        Some(state.ring.as_ref()?.state.instances.get(&state.instance_id())?.name.clone())
     }
 
     /// Returns the cluster tag in this instance's messages, or 0 before it belongs to a cluster.

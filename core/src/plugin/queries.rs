@@ -16,7 +16,6 @@ use super::dialect;
 use super::state::{Module, PlannedStatement};
 use super::values::{natural_type, to_datums, to_value};
 use crate::routine::host::SqlHost;
-use crate::state::InstanceHandle;
 
 /// The maximum number of plans that a module keeps.
 const STATEMENTS_MAX: usize = 1_000;
@@ -109,7 +108,7 @@ pub fn run(
     loop {
         let prepared = plan(host, &params)?;
         let datums = to_datums(&prepared.params, params)?;
-        let mut rows = ValueSink::new(host.instance, prepared.columns.as_deref().unwrap_or(&[]));
+        let mut rows = ValueSink::new(host, prepared.columns.as_deref().unwrap_or(&[]));
         let result = host.execute(&prepared, &datums, &mut rows);
         let values = rows.values;
         let is_autocommit = host.context.transaction.is_none();
@@ -179,10 +178,9 @@ struct ValueSink<'a> {
 }
 
 impl<'a> ValueSink<'a> {
-    fn new(instance: &InstanceHandle, columns: &'a [ResultColumn]) -> ValueSink<'a> {
-        let state = instance.borrow();
-        let memory =
-            Memory::new(state.config.limits.statement_memory, &state.query.resources.results);
+    fn new(host: &SqlHost<'_>, columns: &'a [ResultColumn]) -> ValueSink<'a> {
+        let state = host.instance.borrow();
+        let memory = Memory::new(state.config.limits.statement_memory, &host.context.memory);
         ValueSink { columns, values: Vec::with_capacity(columns.len()), memory: Some((memory, 0)) }
     }
 
@@ -216,7 +214,7 @@ impl RowSink for ValueSink<'_> {
 
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         for (column, at) in self.columns.iter().zip(columns.iter().map(|at| usize::from(*at))) {
-            let raw = row.raw(at)?;
+            let raw = if row.has_bytes(at) { row.raw(at)? } else { None };
             let is_text = matches!(column.ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar);
             // Strings are stored as they are, which saves a copy.
             let value = match raw.filter(|_| is_text).map(str::from_utf8) {

@@ -115,11 +115,11 @@ pub async fn resolve(
     let state = &mut *instance.borrow_mut();
     if let Some((resolved, prepared)) = remembered(state, forwarded) {
         state.monitor.collector.metrics.plan_cache_hits += 1;
-        let context = session_context(state, forwarded, template, resolved);
+        let context = session_context(state, forwarded, template, resolved)?;
         return Ok(ResolvedStatement { context, prepared, params });
     }
     let resolved = resolve_session(state, template)?;
-    let context = session_context(state, forwarded, template, resolved.clone());
+    let context = session_context(state, forwarded, template, resolved.clone())?;
     let prepared = plan(state, template, &context)?;
     if let Some(place) = state.rpc.received_templates.resolved(forwarded)
         && !matches!(prepared.plan, Plan::Ddl(..) | Plan::Session(_))
@@ -188,9 +188,13 @@ fn session_context(
     forwarded: &ForwardedStatement,
     template: &StatementTemplate,
     resolved: ResolvedTemplate,
-) -> SessionContext {
+) -> SqlResult<SessionContext> {
+    let catalog = &state.ring.as_ref().ok_or_else(starting)?.state.catalog;
+    let (pid, session_user) = (forwarded.backend_pid, &resolved.values.session_user);
+    let memory = state.budgets.guest(catalog, pid, template.user, session_user);
     let transaction = |progress| Rc::new(Transaction::from_progress(state.own_group(), progress));
-    SessionContext {
+    Ok(SessionContext {
+        memory,
         user: template.user,
         superuser: resolved.is_superuser,
         database: template.database,
@@ -205,7 +209,7 @@ fn session_context(
         is_remote: true,
         statement_time: forwarded.statement_time,
         transaction: forwarded.transaction.map(transaction),
-    }
+    })
 }
 
 /// Plans `template` in the session `context`, and checks that the plan agrees with the sender's.
