@@ -11,7 +11,6 @@
 | point      | reads and durable writes by key, and pgbench's TPC-B        | PostgreSQL, Redis  |
 | replicated | durable writes by key on three instances, CPU of all three  | etcd               |
 | growth     | CPU per operation in tables of 10,000 to 10,000,000 rows    | the smaller tables |
-| tpch       | the 22 queries of tpch.py, at scale factor 0.1              | PostgreSQL, DuckDB |
 
 The servers are measured one at a time, in alternating rounds. Each line gives the minimum, median
 and maximum over the rounds. "basalt / peer" is the ratio within each round: Basalt is ahead if it
@@ -32,7 +31,7 @@ import subprocess
 import sys
 import time
 
-from tests.bench import etcd_load, scans, tpch
+from tests.bench import etcd_load, scans
 from tests.bench.servers import QUIET, Basalt, DuckDb, Etcd, Postgres, Redis, Replicated, running
 
 ROWS = 100_000
@@ -241,21 +240,6 @@ def point(args):
         compare_rates(args, servers, args.cases(POINT))
 
 
-def decision_support(args):
-    with running(Postgres, Basalt, DuckDb) as servers:
-        # Below a scale factor of 0.01 there are too few suppliers to give each part four.
-        times, problems = tpch.measure(
-            servers, max(0.01, 0.1 * args.size), tpch.queries(), args.rounds
-        )
-    if problems:
-        sys.exit("\n".join(problems))
-    for work, summary in {
-        "TPC-H, sum": sum,
-        "TPC-H, geometric mean": statistics.geometric_mean,
-    }.items():
-        show(work, "ms", {name: [summary(elapsed)] for name, elapsed in times.items()})
-
-
 def replicated(args):
     with running(Replicated, Etcd) as servers:
         compare_rates(args, servers, args.cases(REPLICATED))
@@ -281,7 +265,6 @@ PARTS = {
     "point": point,
     "replicated": replicated,
     "growth": growth,
-    "tpch": decision_support,
 }
 
 

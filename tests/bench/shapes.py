@@ -1,30 +1,29 @@
 """The query shapes of applications on large tables, compared with PostgreSQL.
 
     cargo build --profile dist -p basalt-server
-    tests/python -m tests.bench.shapes [--users 50000] [--replica-sets 1] [--only TEXT]
+    tests/python -m tests.bench.shapes [--users 50000] [--replica-sets 3] [--only TEXT]
 
-Prepares each statement of shapes.sql on both servers, as a driver does, and prints the rows that it
-examines and the server's CPU time per execution. Fails if any result differs. Needs postgres,
-initdb and psql on PATH.
+The shapes are the statements of shapes.sql, and those that recorded.py takes from applications.
+Each is prepared, as a driver does. Prints the server's CPU time per execution on one replica set,
+and the rows that it examines there and on several. Fails if any result differs. Needs postgres,
+initdb, pg_dump and psql on PATH.
 """
 
 import argparse
+import dataclasses
 import pathlib
 import re
 import statistics
 import sys
-import time
 
-from tests.bench import shop
+from tests.bench import cpu, recorded, shop
 
 SLOW_RATIO = 3
 # PostgreSQL settles on a plan after five executions, and Basalt builds key directories on demand.
 WARM_UP_RUNS = 7
-# A server is idle if it uses less than this share of a core for this long.
-IDLE_SHARE, IDLE_SECONDS = 0.05, 0.05
 
 
-def shapes():
+def shop_shapes():
     """Yields each statement of shapes.sql with the text of its arguments."""
     lines = pathlib.Path(__file__).with_suffix(".sql").read_text().splitlines()
     text = " ".join(line.strip() for line in lines if not line.startswith("--"))
@@ -33,11 +32,14 @@ def shapes():
         yield query, arguments
 
 
-def prepare(connection, name, query, arguments):
-    """Prepares `query`, and returns a function that executes it and returns the result."""
-    values = [value.strip("'").encode() for value in re.findall(r"'[^']*'|[^, ]+", arguments)]
-    connection.execute(f"PREPARE {name} AS {query}")
-    return lambda: connection.pgconn.exec_prepared(name.encode(), values)
+def parse_arguments(arguments):
+    """Returns the values of a list of literals."""
+    literals = re.findall(r"'(?:[^']|'')*'|[^, ]+", arguments)
+    unquoted = (re.sub(r"^'(.*)'$", r"\1", text, flags=re.S) for text in literals)
+    return [
+        None if literal == "NULL" else text.replace("''", "'").encode()
+        for literal, text in zip(literals, unquoted)
+    ]
 
 
 def sorted_rows(result):
@@ -47,28 +49,57 @@ def sorted_rows(result):
     return sorted(repr([result.get_value(row, at) for at in columns]) for row in rows)
 
 
-def cpu_nanoseconds(pids):
-    """Returns the time for which all threads of the processes have run."""
-    threads = (path for pid in pids for path in pathlib.Path(f"/proc/{pid}/task").iterdir())
-    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
+@dataclasses.dataclass
+class Measurement:
+    rows: list
+    examined: int
+    microseconds: float
 
 
-def wait_until_idle(pids):
-    """Waits for the end of the background work that the first executions have started."""
-    while True:
-        before = cpu_nanoseconds(pids)
-        time.sleep(IDLE_SECONDS)
-        if cpu_nanoseconds(pids) - before < IDLE_SECONDS * 1e9 * IDLE_SHARE * len(pids):
-            return
+def measure(database, query, arguments, seconds):
+    """Prepares and repeats `query`. It is not timed if `seconds` is 0."""
+    connection, pids, values = database.connection, database.pids(), parse_arguments(arguments)
+    connection.execute(f"PREPARE shape AS {query}")
 
+    def execute():
+        return connection.pgconn.exec_prepared(b"shape", values)
 
-def microseconds(execute, pids, seconds):
-    """Repeats `execute` for about `seconds`, and returns the server's CPU time per execution."""
-    before, end, count = cpu_nanoseconds(pids), time.monotonic() + seconds, 0
-    while count < 3 or time.monotonic() < end:
+    for _ in range(2 if database.cluster else WARM_UP_RUNS):
         execute()
-        count += 1
-    return (cpu_nanoseconds(pids) - before) / count / 1000
+    if database.cluster:
+        cpu.wait_until_idle(pids)
+        before = shop.rows_examined(database.cluster)
+        rows = sorted_rows(execute())
+        examined = shop.rows_examined(database.cluster) - before
+    else:
+        rows, statement = sorted_rows(execute()), f"EXECUTE shape ({arguments})"
+        examined = shop.rows_examined_by_postgres(connection, statement.removesuffix("()"))
+    microseconds = cpu.microseconds(execute, pids, seconds, runs=3) if seconds else 0
+    connection.execute("DEALLOCATE shape")
+    return Measurement(rows, examined, microseconds)
+
+
+def compare(databases, query, arguments, seconds):
+    """Prints a shape's line. Returns its ratios of CPU time and of rows, and if results differ."""
+    postgres, one, *several = [
+        measure(database, query, arguments, seconds if at < 2 else 0)
+        for at, database in enumerate(databases)
+    ]
+    sharded = several[0] if several else one
+    ratio = one.microseconds / postgres.microseconds
+    print(
+        f"{postgres.examined:10}{one.examined:8}{sharded.examined:8}"
+        f"{postgres.microseconds:12.0f}{one.microseconds:8.0f}{ratio:7.2f}  "
+        + " ".join(query.split())[:160],
+        flush=True,
+    )
+    # A limit without an order allows any rows.
+    is_arbitrary = re.search(r"\bLIMIT\b", query) and "ORDER BY" not in query
+    found = [len(of.rows) if is_arbitrary else of.rows for of in (postgres, one, sharded)]
+    differs = found[0] != found[1] or found[0] != found[2]
+    if differs:
+        print("the results differ:", *(of.rows[:3] for of in (postgres, one, sharded)))
+    return ratio, sharded.examined / max(1, one.examined), differs
 
 
 def main():
@@ -76,43 +107,42 @@ def main():
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("--users", type=int, default=50_000, help="the size of the tables")
-    parser.add_argument("--replica-sets", type=int, default=1)
-    parser.add_argument("--seconds", type=float, default=0.5, help="per statement and server")
+    parser.add_argument("--replica-sets", type=int, default=3, help="of the sharded cluster")
+    parser.add_argument("--seconds", type=float, default=0.1, help="per statement and server")
     parser.add_argument("--only", default="", help="a text that the statements must contain")
+    parser.add_argument("--applications", nargs="*", default=list(recorded.PROGRAMS))
     options = parser.parse_args()
-    ratios, differences = [], 0
-    with shop.running(options.users, options.replica_sets) as (postgres, basalt, cluster):
-        pids = [postgres.info.backend_pid], [node.process.pid for node in cluster.nodes]
-        print(
-            "    rows examined      CPU microseconds\nPostgreSQL  Basalt  PostgreSQL  Basalt  ratio"
-        )
-        for number, (query, arguments) in enumerate(shapes()):
-            if options.only not in query:
-                continue
-            name = f"shape{number}"
-            runs = [prepare(server, name, query, arguments) for server in (postgres, basalt)]
-            for execute in runs * WARM_UP_RUNS:
-                execute()
-            wait_until_idle(pids[1])
-            before = shop.rows_examined(cluster)
-            results = [sorted_rows(execute()) for execute in runs]
-            examined = shop.rows_examined(cluster) - before
-            statement = f"EXECUTE {name} ({arguments})" if arguments else f"EXECUTE {name}"
-            needed = shop.rows_examined_by_postgres(postgres, statement)
-            theirs, ours = (microseconds(*server, options.seconds) for server in zip(runs, pids))
-            ratios.append(ours / theirs)
-            print(
-                f"{needed:10}{examined:8}{theirs:12.0f}{ours:8.0f}{ratios[-1]:7.2f}  {query[:120]}"
-            )
-            if results[0] != results[1]:
-                differences += 1
-                print(f"the results differ: {results[0][:3]} and {results[1][:3]}")
-    slow = sum(ratio > SLOW_RATIO for ratio in ratios)
-    mean = statistics.geometric_mean(ratios)
+    results = []
+
+    def compare_all(databases, shapes):
+        for query, arguments in shapes:
+            if options.only in query:
+                results.append(compare(databases, query, arguments, options.seconds))
+
+    with (
+        shop.postgres() as postgres,
+        shop.basalt() as one,
+        shop.basalt(options.replica_sets) as sharded,
+    ):
+        databases = [postgres, one, sharded][: 3 if options.replica_sets > 1 else 2]
+        for database in databases:
+            shop.load(database, options.users)
+        print("        rows examined           CPU microseconds")
+        print("PostgreSQL  Basalt Sharded  PostgreSQL  Basalt  ratio")
+        compare_all(databases, shop_shapes())
+        own = len(results)
+        for application in options.applications:
+            with recorded.grown(application, databases, options.users) as (copies, shapes):
+                compare_all(copies, shapes)
+    times, rows, differences = zip(*results)
     print(
-        f"{len(ratios)} shapes, {slow} over {SLOW_RATIO} times the CPU, geometric mean {mean:.2f}"
+        f"{len(times)} shapes, of which {len(times) - own} are recorded: "
+        f"{sum(ratio > SLOW_RATIO for ratio in times)} over {SLOW_RATIO} times the CPU "
+        f"(at most {max(times):.1f}), geometric mean {statistics.geometric_mean(times):.2f}; "
+        f"{sum(ratio > SLOW_RATIO for ratio in rows)} examine over {SLOW_RATIO} times the rows on "
+        f"{options.replica_sets} replica sets; {sum(differences)} different results"
     )
-    return int(differences > 0)
+    return int(any(differences))
 
 
 if __name__ == "__main__":

@@ -5,15 +5,26 @@ delivered, a third of the users and orders belong to tenant 1, and time advances
 """
 
 import contextlib
+import dataclasses
 import re
 
 import psycopg
 
-from tests.bench.servers import BINARY
-from tests.harness.cluster import Cluster
+from tests.bench.servers import BINARY, MEMORY
+from tests.harness.cluster import USER, Cluster
 from tests.harness.postgres import Postgres
 
 STEP = 20_000
+# Like Basalt, PostgreSQL gets all rows in memory and one core per query. Its JIT compiler is off
+# because it would cost more than it saves at these sizes.
+POSTGRES_SETTINGS = [
+    "shared_buffers=1GB",
+    "work_mem=64MB",
+    "random_page_cost=1.1",
+    "max_parallel_workers_per_gather=0",
+    "max_parallel_maintenance_workers=0",
+    "jit=off",
+]
 # The least number of entries in a page of PostgreSQL's indexes, and the most pages in a search.
 ENTRIES_PER_PAGE = 200
 PAGES_PER_SEARCH = 3
@@ -93,15 +104,17 @@ def rows(users):
     }
 
 
-def load(connection, users, by_order=""):
-    """Creates and fills the tables. `by_order` is the clause that distributes the items."""
+def load(database, users, indexes=INDEXES):
+    """Creates and fills the tables in a `Database`."""
+    connection = database.connection
+    by_order = "DISTRIBUTED BY (order_id)" if database.cluster else ""
     connection.execute(TABLES.format(by_order=by_order))
     for table, select in rows(users).items():
         count = sizes(users)[table]
         for first in range(1, count + 1, STEP):
             numbers = f"generate_series({first}::bigint, {min(count, first + STEP - 1)}) AS s(i)"
             connection.execute(f"INSERT INTO {table} SELECT {select} FROM {numbers}")
-    for index in INDEXES:
+    for index in indexes:
         connection.execute(f"CREATE INDEX ON {index}")
     connection.execute("VACUUM ANALYZE")
 
@@ -148,18 +161,40 @@ def rows_examined_by_postgres(connection, query):
     return rows_in_plan(plan[0]["Plan"])
 
 
+@dataclasses.dataclass
+class Database:
+    """A connection to PostgreSQL, or to a Basalt `cluster`."""
+
+    url: str
+    connection: psycopg.Connection
+    cluster: Cluster | None = None
+
+    def pids(self):
+        """Returns the processes that execute the connection's statements."""
+        if self.cluster:
+            return [node.process.pid for node in self.cluster.nodes]
+        return [self.connection.info.backend_pid]
+
+
+def connect(url):
+    return psycopg.connect(url, autocommit=True, prepare_threshold=None)
+
+
 @contextlib.contextmanager
-def running(users, replica_sets):
-    """Yields a connection to PostgreSQL, one to Basalt and its cluster, all with a loaded shop."""
-    cluster = Cluster(replica_sets, factor=1, binary=BINARY)
-    # Basalt sorts text by code point, has all rows in memory, and runs a query on one core per set.
-    settings = ["random_page_cost=1.1", "max_parallel_workers_per_gather=0", "jit=off"]
-    with Postgres(locale="C", settings=settings) as server, cluster:
+def postgres():
+    """Yields an empty database of a new PostgreSQL server."""
+    with Postgres(locale="C", settings=POSTGRES_SETTINGS) as server, connect(server.url()) as own:
+        yield Database(server.url(), own)
+
+
+@contextlib.contextmanager
+def basalt(replica_sets=1, binary=BINARY):
+    """Yields an empty database of a new cluster with one instance per replica set."""
+    cluster = Cluster(replica_sets, factor=1, binary=binary)
+    for node in cluster.nodes:
+        node.flags = ["--memory", MEMORY]
+    with cluster:
         cluster.wait_balanced()
-        with (
-            psycopg.connect(server.url(), autocommit=True) as postgres,
-            psycopg.connect(cluster.live().url(), autocommit=True) as basalt,
-        ):
-            load(postgres, users)
-            load(basalt, users, "DISTRIBUTED BY (order_id)")
-            yield postgres, basalt, cluster
+        cluster.live().admin(f"ALTER ROLE {USER} SUPERUSER;\n")
+        with connect(cluster.live().url()) as connection:
+            yield Database(cluster.live().url(), connection, cluster)

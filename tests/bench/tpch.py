@@ -1,31 +1,14 @@
-"""The results and run times of the 22 TPC-H queries, compared with PostgreSQL.
+"""The tables and the 22 queries of TPC-H, for analytics.py.
 
-    cargo build --profile dist -p basalt-server
-    tests/python -m tests.bench.tpch [--scale 0.1] [--rounds 3] [--only 9] [--replica-sets 3]
-
-Generates deterministic rows with the ranges, keys and proportions of the TPC-H specification and
-loads them into both servers. For each query, prints the row count, whether the results match, the
-best time of all rounds, and the ratio to PostgreSQL. Fails if a result differs or a query is more
-than 20 times slower. Needs psql, postgres and initdb on PATH.
+The rows are deterministic, and have the ranges, keys and proportions of the specification.
 """
 
-import argparse
 import datetime
 import pathlib
 import random
 import re
-import subprocess
-import sys
-import time
-
-from tests.bench.servers import BINARY, MEMORY, Basalt, DuckDb, Postgres, Server, running
-from tests.differential.run import wait_until_balanced
-from tests.harness.cluster import Cluster
 
 HERE = pathlib.Path(__file__).resolve().parent
-MAX_RATIO = 20
-TIMEOUT = "120s"
-REPEAT_BUDGET_MS = 5_000
 
 SCHEMA = """
 create table region (r_regionkey integer primary key, r_name char(25) not null,
@@ -232,130 +215,7 @@ class Rows:
                 )
 
 
-class Sharded(Server):
-    """A Basalt cluster of `replica_sets` unreplicated replica sets."""
-
-    replica_sets = 3
-    cluster = None
-
-    def start(self):
-        cluster = Cluster(self.replica_sets, factor=1, binary=BINARY)
-        for node in cluster.nodes:
-            node.flags = ["--memory", MEMORY]
-        self.cluster = cluster.__enter__()
-        wait_until_balanced(cluster)
-
-    def stop(self):
-        if self.cluster:
-            self.cluster.__exit__(None, None, None)
-
-    def url(self):
-        return self.cluster.nodes[0].url()
-
-
-def load(server, directory):
-    started = time.perf_counter()
-    copy = "\\copy {} from '{}.tsv'"
-    if isinstance(server, DuckDb):
-        copy = "copy {} from '{}.tsv' (delimiter '\t', header false);"
-    copies = [
-        copy.format(name, directory / name) for name in re.findall(r"create table (\w+)", SCHEMA)
-    ]
-    schema = SCHEMA
-    if isinstance(server, Sharded):
-        schema = re.sub(r"(table (region|nation) [^;]*)", r"\1 distributed globally", schema)
-    server.psql(schema + "\n".join(copies) + "\nanalyze;\n")
-    print(f"{server.name} took {time.perf_counter() - started:.1f} s to load", flush=True)
-
-
-def run(server, query, rounds):
-    """Returns a query's rows and its best time in milliseconds, or its error and None."""
-    script = f"set statement_timeout = '{TIMEOUT}';\n\\timing on\n{query}\n"
-    times = []
-    # Do not repeat slow queries.
-    while len(times) < rounds and sum(times) < REPEAT_BUDGET_MS:
-        done = subprocess.run(
-            ["psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", server.url(), "-f", "-"],
-            input=script,
-            text=True,
-            capture_output=True,
-        )
-        if done.returncode != 0:
-            return done.stderr.strip(), None
-        *result, last = done.stdout.splitlines()
-        times.append(float(last.split()[1]))
-    return result, min(times)
-
-
-def compare(servers, queries, rounds):
-    """Prints a line per query, and returns the times by server name and a list of problems.
-
-    The first server must be PostgreSQL and the second Basalt. Any others are only timed.
-    """
-    times, problems, others = {server.name: [] for server in servers}, [], servers[2:]
-    print(
-        f"{'':4} {'rows':>6} {'result':>8} {'postgres':>10} {'basalt':>10} {'times':>7}",
-        *(f"{s.name:>10}" for s in others),
-    )
-    for name, query in queries.items():
-        (expected, reference_ms), (found, basalt_ms) = (
-            run(server, query, rounds) for server in servers[:2]
-        )
-        theirs = [min(server.milliseconds(query) for _ in range(rounds)) for server in others]
-        for column, milliseconds in zip(times.values(), [reference_ms, basalt_ms, *theirs]):
-            column.append(milliseconds)
-        is_same = basalt_ms is not None and found == expected
-        ratio = basalt_ms / reference_ms if is_same else float("nan")
-        print(
-            f"{name:4} {len(expected):6} {'same' if is_same else 'DIFFERS':>8} "
-            f"{reference_ms or 0:8.1f}ms {basalt_ms or 0:8.1f}ms",
-            f"{ratio:7.1f}",
-            *(f"{milliseconds:8.1f}ms" for milliseconds in theirs),
-            flush=True,
-        )
-        if not is_same:
-            problems.append(
-                f"{name}: {found if basalt_ms is None else found[:3]}, not {expected[:3]}"
-            )
-        elif ratio > MAX_RATIO:
-            problems.append(f"{name} takes {ratio:.0f} times as long")
-    return times, problems
-
-
 def queries():
     """Returns the text of each query by name."""
     parts = re.split(r"^-- (Q\d+)\n", (HERE / "tpch.sql").read_text(), flags=re.M)[1:]
     return {name: text.strip() for name, text in zip(parts[::2], parts[1::2])}
-
-
-def measure(servers, scale, chosen, rounds):
-    """Generates and loads the data, and returns the result of `compare`."""
-    directory = servers[0].directory
-    Rows(scale, directory).write_all()
-    for server in servers:
-        load(server, directory)
-    return compare(servers, chosen, rounds)
-
-
-def main():
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
-    )
-    parser.add_argument("--scale", type=float, default=0.1)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", type=int, action="append")
-    parser.add_argument("--replica-sets", type=int, default=1)
-    args = parser.parse_args()
-    Sharded.replica_sets = args.replica_sets
-    chosen = {
-        name: text
-        for name, text in queries().items()
-        if not args.only or int(name[1:]) in args.only
-    }
-    with running(Postgres, Basalt if args.replica_sets == 1 else Sharded) as servers:
-        _, problems = measure(servers, args.scale, chosen, args.rounds)
-    sys.exit("\n".join(problems) if problems else 0)
-
-
-if __name__ == "__main__":
-    main()

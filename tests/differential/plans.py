@@ -57,12 +57,13 @@ class Generator:
             for column in columns:
                 query = f"SELECT {column} FROM {table} WHERE {column} IS NOT NULL ORDER BY 1"
                 self.values[table, column] = [row[0] for row in connection.execute(query)]
+        self.distinct = {column: sorted(set(values)) for column, values in self.values.items()}
 
     def value(self, table, column):
         """Returns a value, either as likely as it is frequent, or any distinct one."""
         values = self.values[table, column]
         if self.random.random() < 0.5 and len(set(values[:: len(values) // 20])) < 10:
-            values = sorted(set(values))
+            values = self.distinct[table, column]
         return self.random.choice(values)
 
     def condition(self, table):
@@ -149,7 +150,10 @@ def main():
     parser.add_argument("--replica-sets", type=int, default=1)
     options = parser.parse_args()
     counts = collections.Counter()
-    with shop.running(options.users, options.replica_sets) as (postgres, basalt, cluster):
+    with shop.postgres() as theirs, shop.basalt(options.replica_sets) as ours:
+        for database in (theirs, ours):
+            shop.load(database, options.users)
+        postgres, basalt, cluster = theirs.connection, ours.connection, ours.cluster
         generator = Generator(options.seed, postgres)
         for _ in range(options.queries):
             query = generator.query()
