@@ -9,7 +9,6 @@
 //!   any other key ─────► sort by key ─► first of each key ─► sort by input position
 //! ```
 
-use std::collections::BTreeSet;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
@@ -18,12 +17,13 @@ use basalt_types::{Datum, SqlType};
 use super::ExecContext;
 use super::operator::Row;
 use crate::external_sort::{KeyedRow, SortedRows, Sorter};
+use crate::hash_table::KeyTable;
 
 /// A filter that passes the first row for each key, in input order, and spills under memory
 /// pressure.
 #[derive(Default)]
 pub struct SpillingDistinct {
-    keys: BTreeSet<Vec<u8>>,
+    keys: KeyTable,
     /// The bytes reserved for `keys`.
     bytes: usize,
     /// The external sort that deduplicates rows whose keys are not in the in-memory set. `None`
@@ -55,11 +55,11 @@ impl SpillingDistinct {
     /// by [`Self::poll_spilled`].
     pub fn insert(
         &mut self,
-        key: Vec<u8>,
+        key: &[u8],
         row: impl FnOnce() -> Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        if self.keys.contains(&key) {
+        if self.keys.find(key).is_some() {
             return Ok(false);
         }
         if let Some(DistinctSpill::Collect(sorter, count)) = self.spill.as_deref_mut() {
@@ -73,7 +73,7 @@ impl SpillingDistinct {
     }
 
     /// Records the key of a row that has already been emitted, so that its duplicates are dropped.
-    pub fn mark_emitted(&mut self, key: Vec<u8>, context: &ExecContext<'_>) -> SqlResult<()> {
+    pub fn mark_emitted(&mut self, key: &[u8], context: &ExecContext<'_>) -> SqlResult<()> {
         match self.spill.as_deref_mut() {
             Some(DistinctSpill::Collect(sorter, _)) => sorter.add(
                 vec![Datum::Bytea(key.into()), ALREADY_EMITTED],
@@ -84,9 +84,9 @@ impl SpillingDistinct {
         }
     }
 
-    fn insert_key(&mut self, key: Vec<u8>, context: &ExecContext<'_>) -> SqlResult<()> {
+    fn insert_key(&mut self, key: &[u8], context: &ExecContext<'_>) -> SqlResult<()> {
         let memory = context.memory;
-        memory.track(&mut self.bytes, || memory.overcommit(|| memory.reserve_key(&key)))?;
+        memory.track(&mut self.bytes, || memory.overcommit(|| memory.reserve_key(key)))?;
         self.keys.insert(key);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl SpillingDistinct {
     /// Returns the keys of the emitted rows. Panics if spilling has started.
     pub fn into_keys(self) -> impl Iterator<Item = Vec<u8>> {
         assert!(self.spill.is_none(), "spilled rows would be lost");
-        self.keys.into_iter()
+        self.keys.into_keys()
     }
 
     /// Starts or continues spilling under memory pressure. Must be called between batches, and is
@@ -148,7 +148,7 @@ impl SpillingDistinct {
     }
 
     fn clear_keys(&mut self, context: &ExecContext<'_>) {
-        self.keys.clear();
+        self.keys = KeyTable::default();
         context.memory.release(std::mem::take(&mut self.bytes));
     }
 

@@ -100,6 +100,11 @@ impl KeyTable {
         })
     }
 
+    /// Returns the keys in the order of their ids.
+    pub fn into_keys(self) -> impl Iterator<Item = Vec<u8>> {
+        (0..self.entries.all.len()).map(move |number| self.key(number).to_vec())
+    }
+
     /// Returns the approximate size of the table in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.bytes.len() + self.entries.memory_bytes()

@@ -16,20 +16,16 @@ use basalt_expr::Expr;
 use basalt_plan::Physical;
 use basalt_plan::logical::JoinKind;
 use basalt_plan::physical::{HashJoin, NestedLoop};
-use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
 use super::apply::{leading_left_columns, left_rows_for};
 use super::operator::{BATCH_ROWS, ExecNode, Operator, Row, RowInput, open};
 use crate::hash_table::{KeyBatch, KeyTable};
-use crate::vectorized_plan::BatchOutput;
+use crate::vectorized_plan::{BatchOutput, VECTORIZED_ROWS_MIN};
 use matcher::{JoinMatcher, join_key};
 use sort_merge::SortMergeJoin;
 use vectorized::VectorizedHashJoin;
-
-/// The estimated number of rows on either side from which a hash join is vectorized.
-const VECTORIZED_ROWS_MIN: f64 = 1_024.0;
 
 /// The probe (left) input of a join, consumed one row at a time.
 struct ProbeInput<'p> {
@@ -142,8 +138,8 @@ pub struct HashJoinExec<'p> {
     /// Whether the left input is exhausted. Only tracked for the sort-merge fallback.
     left_done: bool,
     is_started: bool,
-    /// The join that runs in place of this one, and the positions of all its columns.
-    vectorized: Option<Box<(VectorizedHashJoin<'p>, Vec<ColumnIndex>)>>,
+    /// The join that runs in place of this one.
+    vectorized: Option<Box<VectorizedHashJoin<'p>>>,
 }
 
 /// The indexes of the build rows that share a key.
@@ -192,8 +188,8 @@ impl<'p> HashJoinExec<'p> {
     }
 
     /// Opens the vectorized form of the join, if there is one and it pays.
-    fn vectorize(&self) -> Option<(VectorizedHashJoin<'p>, Vec<ColumnIndex>)> {
-        let HashJoin { left, right, left_width, right_width, .. } = self.plan;
+    fn vectorize(&self) -> Option<VectorizedHashJoin<'p>> {
+        let HashJoin { left, right, .. } = self.plan;
         let is_large =
             [left, right].iter().any(|side| side.estimated_rows() >= VECTORIZED_ROWS_MIN);
         if self.left.may_stop
@@ -201,8 +197,7 @@ impl<'p> HashJoinExec<'p> {
         {
             return None;
         }
-        let width = ColumnIndex::try_from(left_width + right_width).ok()?;
-        Some((VectorizedHashJoin::open(self.plan)?, (0..width).collect()))
+        VectorizedHashJoin::open(self.plan)
     }
 
     fn build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
@@ -310,8 +305,9 @@ impl Operator for HashJoinExec<'_> {
         if !std::mem::replace(&mut self.is_started, true) && context.hosted.is_none() {
             self.vectorized = self.vectorize().map(Box::new);
         }
-        while let Some((join, columns)) = self.vectorized.as_deref_mut() {
-            let joined = join.next_with(columns, context, |batch, _| batch.to_rows(columns.len()));
+        while let Some(join) = self.vectorized.as_deref_mut() {
+            let width = join.width();
+            let joined = join.next_with(context, |batch, _| batch.to_rows(width));
             match ready!(joined)? {
                 None => return Poll::Ready(Ok(None)),
                 Some(BatchOutput::Batch(rows) | BatchOutput::Rows(rows)) if !rows.is_empty() => {
@@ -333,7 +329,7 @@ impl Operator for HashJoinExec<'_> {
 
     fn disk_bytes(&self) -> u64 {
         match self.vectorized.as_deref() {
-            Some((join, _)) => join.disk_bytes(),
+            Some(join) => join.disk_bytes(),
             None => self.sort_merge.as_ref().map_or(0, |sort_merge| sort_merge.disk_bytes()),
         }
     }

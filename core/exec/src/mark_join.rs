@@ -1,6 +1,5 @@
 //! Mark joins, which evaluate an `IN` subquery or a correlated subquery for each row.
 
-use std::collections::BTreeSet;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
@@ -13,6 +12,7 @@ use basalt_types::{Datum, KeyOrder, SqlType, compare};
 use super::ExecContext;
 use super::apply::{bind_arguments, leading_left_columns};
 use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, open};
+use crate::hash_table::KeyTable;
 use crate::key_encoding::hash_key;
 use crate::prefetch::announce_subplan;
 use crate::subquery::SubqueryExec;
@@ -229,7 +229,7 @@ struct MatchSet {
     /// Whether equal values have equal hash keys, so that `keys` can be used.
     hashable: bool,
     /// The hash keys of the rows without NULLs, if `hashable`.
-    keys: BTreeSet<Vec<u8>>,
+    keys: KeyTable,
     rows: Vec<Row>,
     /// The indexes of the rows that contain a NULL.
     with_null: Vec<usize>,
@@ -241,7 +241,7 @@ impl MatchSet {
         MatchSet {
             types: types.clone().map(|(key, found)| compare::common_type(key, found)).collect(),
             hashable: types.clone().all(|(key, found)| is_hashable(key, found)),
-            keys: BTreeSet::new(),
+            keys: KeyTable::default(),
             rows: Vec::new(),
             with_null: Vec::new(),
         }
@@ -254,7 +254,7 @@ impl MatchSet {
             None => self.with_null.push(self.rows.len()),
             Some(key) if self.hashable => {
                 context.memory.reserve_key(&key)?;
-                self.keys.insert(key);
+                self.keys.insert(&key);
             }
             Some(_) => {}
         }
@@ -269,7 +269,7 @@ impl MatchSet {
         let (values, key) = eval_keys(keys, row, context)?;
         let maybe = match key {
             Some(key) if self.hashable => {
-                if self.keys.contains(&key) {
+                if self.keys.find(&key).is_some() {
                     return Ok(Datum::Bool(true));
                 }
                 self.with_null.iter().any(|at| self.may_equal(&values, &self.rows[*at]))

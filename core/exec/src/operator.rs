@@ -83,6 +83,13 @@ pub trait Operator {
     /// Unlike [`Operator::push_top_n`], this does not pass through operators that remove rows.
     fn keep_first(&mut self, _columns: &[(usize, KeyOrder)], _wanted: usize) {}
 
+    /// Asks the operator, before the first call of [`Operator::next`], to omit its first `count` rows
+    /// without building them, and returns whether it will. Below a sort, they are the first in the
+    /// order that [`Operator::push_top_n`] has accepted.
+    fn skip_first(&mut self, _count: usize, _context: &ExecContext<'_>) -> SqlResult<bool> {
+        Ok(false)
+    }
+
     /// Returns the number of bytes that the operator has written to temporary files.
     fn disk_bytes(&self) -> u64 {
         0
@@ -143,6 +150,11 @@ impl<'p> ExecNode<'p> {
     /// Tells the operator that its consumer will read at least `count` rows if there are that many.
     pub fn expect_rows(&mut self, count: usize) {
         self.operator.expect_rows(count);
+    }
+
+    /// See [`Operator::skip_first`].
+    pub fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
+        self.operator.skip_first(count, context)
     }
 
     /// See [`Operator::start_small`].
@@ -239,9 +251,7 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Receive(receive) => Box::new(ReceiveExec::new(receive)),
         Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
         Physical::Distinct { input, columns } => Box::new(DistinctExec::new(open(input), columns)),
-        Physical::Sort { input, keys, top } => {
-            Box::new(SortExec::new(open(input), keys, top.as_ref()))
-        }
+        Physical::Sort { input, keys, top } => Box::new(SortExec::new(input, keys, top.as_ref())),
         Physical::LockRows { input, tables, top, phase } => {
             Box::new(LockRowsExec::new(input, tables, top.as_ref(), *phase))
         }
@@ -510,6 +520,12 @@ impl Operator for ProjectExec<'_> {
         self.input.push_top_n(&below.collect::<Vec<_>>(), wanted)
     }
 
+    fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
+        // As in PostgreSQL, the expressions of a skipped row can still raise errors.
+        let is_plain = self.exprs.iter().all(|expr| expr.column_position().is_some());
+        Ok(is_plain && self.input.skip_first(count, context)?)
+    }
+
     fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
         let below = columns.iter().map(|(at, order)| match &self.exprs[*at] {
             Expr::Column { index, .. } => Some((*index, *order)),
@@ -615,7 +631,12 @@ impl Operator for LimitExec<'_> {
                 let count = usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX);
                 self.input.expect_rows(count.min(self.expected.saturating_add(skip as usize)));
                 self.input.start_small(count);
-                self.remaining.insert((skip, limit))
+                let is_skipped = skip > 0
+                    && limit > 0
+                    && self
+                        .input
+                        .skip_first(usize::try_from(skip).unwrap_or(usize::MAX), context)?;
+                self.remaining.insert((if is_skipped { 0 } else { skip }, limit))
             }
         };
         while *to_return > 0 {

@@ -8,6 +8,7 @@ use basalt_base::codec::Writer;
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, Wire};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
+use basalt_plan::ColumnSet;
 use basalt_plan::access_path::{self, ProvidedOrder};
 use basalt_plan::cost::VIRTUAL_LOOKUP;
 use basalt_plan::explain::Carrier;
@@ -28,7 +29,7 @@ use crate::storage_reader::{
     BATCH_BYTES, FirstRows, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink,
     ScanSource,
 };
-use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
+use crate::vectorized::{self, BATCH_ROWS_MIN, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
 use crate::write::row_rules::RowLocation;
 use crate::{exchange, prefetch};
@@ -51,6 +52,8 @@ pub struct TableScanExec<'p> {
     top_n: Option<TopNScan>,
     /// The rows that suffice for the consumer, if the key order is its sort order.
     first_rows: Option<FirstRows>,
+    /// The number of leading rows that remain to be [skipped](Operator::skip_first).
+    to_skip: usize,
     /// The number of keys to read in the next step. It doubles each time.
     step_rows: usize,
     /// Whether the next step is expected to satisfy the consumer. If it does not, usually only a
@@ -131,10 +134,6 @@ impl TopNScan {
 /// The minimum size of a batch that costs a round trip, or whose rows others may have locked.
 const COSTLY_STEP_ROWS_MIN: usize = 16;
 
-/// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
-/// paths.
-const BATCH_ROWS_MIN: usize = if cfg!(test) { 2 } else { 16 };
-
 impl<'p> TableScanExec<'p> {
     /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
     pub fn new(plan: &'p TableScan, is_limited: bool) -> TableScanExec<'p> {
@@ -148,6 +147,7 @@ impl<'p> TableScanExec<'p> {
             deferred_error: DeferredError::default(),
             top_n: None,
             first_rows: None,
+            to_skip: 0,
             step_rows: BATCH_ROWS,
             is_first_step: false,
         }
@@ -218,7 +218,7 @@ impl<'p> TableScanExec<'p> {
                     Some(filter) => vectorized::select(filter, batch, eval)?,
                     None => batch,
                 };
-                consume(&batch.with_columns(&self.plan.columns), eval)
+                consume(&batch.with_columns(&self.plan.columns[..]), eval)
             });
             if let Some(output) = output {
                 return Ok(ScanStep::Consumed(output));
@@ -270,7 +270,7 @@ impl<'p> TableScanExec<'p> {
         }
         let order = self.top_n.as_ref().map(|top| &top.order);
         self.state = start(self.plan, order, context)?;
-        if self.state.has_several_reads() && !self.plan.is_paged {
+        if self.state.has_several_reads() && !(self.plan.is_paged && self.top_n.is_some()) {
             prefetch::announce_scan(self.plan, context.eval.params, context);
         }
         if let (Some(top), ScanState::Range { request, prefix, position, .. }) =
@@ -329,6 +329,16 @@ impl<'p> TableScanExec<'p> {
                         top.narrow(prefix, &mut request.range);
                         (self.step_rows, self.is_first_step) = (top.first_step_rows, true);
                     }
+                }
+                if self.to_skip > 0 {
+                    // The keys suffice to count the rows.
+                    let columns = position.index_only.replace(ColumnSet::NONE);
+                    let mut counter = RowCounter::default();
+                    let limit = context.slice.batch_rows().min(self.to_skip);
+                    let examined = context.reader.scan(request, position, limit, &mut counter)?;
+                    (position.index_only, self.to_skip) = (columns, self.to_skip - counter.0);
+                    context.slice.charge_rows(examined);
+                    return Ok(true);
                 }
                 // The reader must count only rows that pass the filter, and read them in key order.
                 let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
@@ -425,6 +435,20 @@ impl Operator for TableScanExec<'_> {
         let count = order.columns.len();
         self.top_n = Some(TopNScan { order, first_step_rows: self.step_rows, cutoff: None });
         count
+    }
+
+    fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
+        let TableScan { table, filter, claim_mode, .. } = self.plan;
+        let has_all_rows = filter.is_none() && claim_mode.is_none();
+        if self.top_n.is_none() || !has_all_rows || !context.reader.keeps_key_order(table) {
+            return Ok(false);
+        }
+        self.start(context)?;
+        // Several ranges are each in order, but not together.
+        let is_ordered = matches!(&self.state, ScanState::Range { request, others, .. }
+            if others.len() == 0 && is_in_key_order(request));
+        self.to_skip = if is_ordered { count } else { 0 };
+        Ok(is_ordered)
     }
 
     fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {

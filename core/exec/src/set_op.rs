@@ -61,13 +61,13 @@ impl Operator for DistinctExec<'_> {
                 self.input = None;
                 break;
             };
-            let mut output = Vec::new();
+            let (mut output, mut key) = (Vec::new(), Vec::new());
             for mut row in batch {
-                let mut key = Vec::new();
+                key.clear();
                 for (column, ty) in self.columns {
                     group_key(*ty, &row.datum(*column)?, &mut key)?;
                 }
-                if self.distinct.insert(key, || std::mem::take(&mut row), context)? {
+                if self.distinct.insert(&key, || std::mem::take(&mut row), context)? {
                     output.push(row);
                 }
             }
@@ -173,7 +173,7 @@ impl<'p> SetOpExec<'p> {
             return Ok(matched == wants_match);
         }
         Ok(self.counts.contains_key(&key) == wants_match
-            && self.distinct.insert(key, row, context)?)
+            && self.distinct.insert(&key, row, context)?)
     }
 
     /// Feeds the remaining left rows to the sort-based fallback and returns its next batch.

@@ -141,6 +141,12 @@ pub trait Reader {
         true
     }
 
+    /// Returns whether a scan of one bucket, index or key directory of `table` returns all its rows in
+    /// key order, obeys [`ScanPosition::backwards`], and counts no more rows than its limit.
+    fn keeps_key_order(&self, _table: &TableDef) -> bool {
+        false
+    }
+
     /// Returns whether reads cost a round trip, so that [`Reader::prefetch`] is worthwhile.
     fn is_remote(&self) -> bool {
         false

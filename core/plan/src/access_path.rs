@@ -70,14 +70,14 @@ impl AccessPath {
     /// and of those that the `conditions` it does not enforce need.
     pub fn covers(&self, table: &TableDef, conditions: &[Expr], output: &[usize]) -> bool {
         let indexed = match &self.access {
-            Access::Index { index, .. } => &table.indexes[*index].columns[..],
-            Access::KeyRange { buckets: Buckets::InKeyOrder, .. } => &[],
+            Access::Index { index, .. } => table.indexes[*index].stored_columns(table),
+            Access::KeyRange { buckets: Buckets::InKeyOrder, .. } => Default::default(),
             _ => return false,
         };
         let rechecked = conditions.iter().enumerate().filter(|(at, _)| !self.enforced.contains(at));
         let needed = rechecked.flat_map(|(_, of)| of.columns()).chain(output.iter().copied());
         let needed = ColumnSet::new(needed.map(|at| at as ColumnIndex));
-        key_decoder::covers(table, indexed, |at| needed.contains(at))
+        key_decoder::covers(table, &indexed, |at| needed.contains(at))
     }
 }
 
@@ -253,7 +253,8 @@ pub fn matching_key_order(
         Access::Full => (primary.collect(), 0),
         Access::KeyRange { spans, .. } => (primary.collect(), fixed_columns(spans)),
         Access::Index { index, spans, .. } => {
-            let indexed = table.indexes[*index].columns.iter().map(|c| (c.column, c.order()));
+            let stored = table.indexes[*index].stored_columns(table);
+            let indexed = stored.iter().map(|c| (c.column, c.order()));
             (indexed.chain(primary).collect(), fixed_columns(spans))
         }
     };

@@ -176,7 +176,8 @@ impl Prepared {
             self.query_id = 0;
             return self;
         }
-        let scan = CteScan { param: PART_PARAM, name: "part 1".into(), columns: Vec::new() };
+        let scan =
+            CteScan { param: PART_PARAM, name: "part 1".into(), columns: Vec::new(), rows: 0 };
         let outer = Prepared {
             params: self.params.clone(),
             columns: self.columns.take(),

@@ -194,6 +194,8 @@ pub struct CteScan {
     pub param: usize,
     pub name: String,
     pub columns: Vec<(String, SqlType)>,
+    /// The estimated number of rows, or 0 if the optimizer has not seen the scan.
+    pub rows: u64,
 }
 
 /// A recursive CTE. It outputs the rows of `first`, then repeatedly those of `next` over the

@@ -120,7 +120,8 @@ pub struct TableScan {
     pub table_rows: f64,
     /// Whether a top-N sort on the key's order is expected to stop the scan early.
     pub stops_early: bool,
-    /// Whether a coordinator fetches the rows in short pages, so that such a sort can stop it.
+    /// Whether a coordinator fetches the rows in pages, so that such a sort or the client can stop
+    /// the scan.
     pub is_paged: bool,
 }
 
@@ -529,6 +530,7 @@ impl Physical {
     pub fn estimated_rows(&self) -> f64 {
         match self {
             Physical::Scan(scan) => scan.estimate.rows,
+            Physical::CteScan(scan) => scan.rows as f64,
             Physical::HashJoin(HashJoin { rows, .. })
             | Physical::NestedLoop(NestedLoop { rows, .. })
             | Physical::DependentJoin(DependentJoin { rows, .. })
@@ -544,6 +546,21 @@ impl Physical {
                 scan.columns.iter().map(|at| scan.layout.column_type((*at).into())).collect()
             }
             Physical::Receive(receive) => receive.types.clone(),
+            Physical::Series(series) => Some(vec![series.ty]),
+            Physical::CteScan(scan) => Some(scan.columns.iter().map(|(_, ty)| *ty).collect()),
+            Physical::SetOperation { types, .. } => Some(types.clone()),
+            Physical::Append { left, right } => {
+                left.output_types().filter(|types| right.output_types().as_ref() == Some(types))
+            }
+            Physical::Aggregate(node) if node.phase != AggregatePhase::Partial => {
+                let results = node.calls.iter().map(|call| call.aggregate.result);
+                let set = node.sets.as_ref().map(|_| SqlType::Int4);
+                Some(node.keys.iter().map(Expr::ty).chain(results).chain(set).collect())
+            }
+            Physical::Window { input, windows } => {
+                let results = windows.calls.iter().map(|call| call.ty);
+                Some(input.output_types()?.into_iter().chain(results).collect())
+            }
             Physical::Project { exprs, .. } => Some(exprs.iter().map(Expr::ty).collect()),
             Physical::HashJoin(HashJoin { kind, left, right, .. })
             | Physical::NestedLoop(NestedLoop { kind, left, right, .. })

@@ -114,6 +114,7 @@ impl Parts {
             param: PART_PARAM + all.len(),
             name: format!("part {}", all.len() + 1),
             columns,
+            rows: 0,
         };
         all.push(Subtree { plan: std::mem::replace(plan, Logical::CteScan(scan)), may_stop });
     }

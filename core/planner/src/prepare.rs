@@ -232,7 +232,7 @@ fn plan_statement(
     let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);
     let plan_subquery = |(param, subquery): (usize, &BoundSubquery)| {
         let may_stop = subquery.kind == SubqueryKind::Exists || hosting.lazy_ctes.contains(&param);
-        planner.parts.in_subquery(param, may_stop, || planner.subquery(subquery))
+        planner.parts.in_subquery(param, may_stop, || planner.subquery(param, subquery))
     };
     let subqueries = (params.len()..).zip(run_before).map(plan_subquery).collect();
     let prepared = Prepared {
@@ -496,9 +496,16 @@ impl<'a> Planner<'a> {
         })
     }
 
-    fn subquery(&self, subquery: &BoundSubquery) -> Subquery {
+    /// Plans the `subquery` whose result is the parameter `param`.
+    fn subquery(&self, param: usize, subquery: &BoundSubquery) -> Subquery {
         let (plan, runs_after_main) = match &subquery.body {
-            SubqueryBody::Query(plan) => (Plan::Query(self.plan(plan.clone())), false),
+            SubqueryBody::Query(plan) => {
+                let plan = self.optimize(plan.clone());
+                if subquery.kind == SubqueryKind::Rows {
+                    self.estimator.record_cte(param, &plan);
+                }
+                (Plan::Query(self.lower(plan)), false)
+            }
             SubqueryBody::Dml { change, is_referenced } => {
                 (self.change(BoundStatement::clone(change)).0, !is_referenced)
             }
@@ -601,7 +608,7 @@ impl<'a> Planner<'a> {
     }
 
     fn plan(&self, plan: Logical) -> Physical {
-        self.plan_with(plan, None)
+        self.lower(self.optimize(plan))
     }
 
     /// Plans the source of a statement that changes the rows of `table` at column `offset`. If the
@@ -610,12 +617,15 @@ impl<'a> Planner<'a> {
         let routing = self.routings.iter().find(|routing| routing.table().id == table.id);
         let is_locked =
             self.changed_tables.is_some() && table.view().is_none() && !self.is_oversized;
-        let locked =
-            is_locked.then(|| LockedTable::at(offset, table, routing.cloned(), mode.into()));
-        self.plan_with(plan, locked)
+        let mut plan = self.optimize(plan);
+        if is_locked {
+            let tables = vec![LockedTable::at(offset, table, routing.cloned(), mode.into())];
+            plan = Logical::LockRows { input: Box::new(plan), tables };
+        }
+        self.lower(plan)
     }
 
-    fn plan_with(&self, mut plan: Logical, targets: Option<LockedTable>) -> Physical {
+    fn optimize(&self, mut plan: Logical) -> Logical {
         self.inline_ctes(&mut plan);
         plan.rewrite_exprs(&mut |expr| {
             self.renumber(expr);
@@ -624,9 +634,10 @@ impl<'a> Planner<'a> {
         });
         let mut plan = rewrite(plan, &self.estimator, &self.next_param);
         collect_partitions(&mut plan, &mut self.partitions.borrow_mut());
-        if let Some(targets) = targets {
-            plan = Logical::LockRows { input: Box::new(plan), tables: vec![targets] };
-        }
+        plan
+    }
+
+    fn lower(&self, plan: Logical) -> Physical {
         if self.changed_tables.is_some() { self.parts.divide(plan) } else { lower(plan) }
     }
 

@@ -40,8 +40,8 @@ use basalt_storage::{
 };
 use basalt_sysviews::lookup::LookupKeys;
 use basalt_sysviews::virtual_table::{self, SessionObjects, SettingRow, VirtualTableContext};
-use basalt_types::Datum;
 use basalt_types::schema::TableDef;
+use basalt_types::{Datum, memcomparable};
 use bytes::Bytes;
 use itertools::Either;
 
@@ -481,6 +481,7 @@ impl Reader for StoreReader<'_> {
         let snapshot = if is_sequence { Timestamp::MAX } else { self.snapshot_ts };
         let from_keys = IndexOnlyRows::new(request, position);
         let fetch = if from_keys.is_some() { Fetch::ForVisibility } else { Fetch::Always };
+        let has_floats = from_keys.as_ref().is_some_and(IndexOnlyRows::has_floats);
         let (reader, scanned, bytes) = (self, 0, 0);
         let mut batch =
             ScanBatch { reader, snapshot, limit, scanned, bytes, rows, position, from_keys };
@@ -510,6 +511,7 @@ impl Reader for StoreReader<'_> {
                 // The entries of buckets that are still arriving count against the batch limit,
                 // because there can be many of them in a row.
                 let hits = hits.map(|hit| match owns_all || ledger.owns(hit.bucket) {
+                    true if has_floats => self.with_signed_zeros(store, table, hit),
                     true => hit,
                     false => IndexHit { seen: VisibleVersion::NONE, ..hit },
                 });
@@ -547,6 +549,10 @@ impl Reader for StoreReader<'_> {
 
     fn take_input(&self, input: usize) -> SqlResult<Box<dyn BlockSource>> {
         self.inputs.ok_or_else(|| SqlError::internal("motion input outside a fragment"))?(input)
+    }
+
+    fn keeps_key_order(&self, table: &TableDef) -> bool {
+        !table.is_cold()
     }
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
@@ -629,6 +635,23 @@ impl StoreReader<'_> {
         })
     }
 
+    /// Fetches the row of `hit`, an entry of an index-only scan, if its key may have lost the sign
+    /// of a zero.
+    fn with_signed_zeros<'s>(
+        &self,
+        store: &'s Store,
+        table: TableId,
+        hit: IndexHit<'s>,
+    ) -> IndexHit<'s> {
+        if !matches!(hit.seen.row, Some([]))
+            || !memcomparable::may_have_float_zero(hit.index_key.to_key().as_slice())
+        {
+            return hit;
+        }
+        let seen = store.get(table, hit.bucket, hit.primary_key.as_slice(), self.snapshot_ts);
+        IndexHit { seen: seen.unwrap_or(VisibleVersion::NONE), ..hit }
+    }
+
     /// Fails unless `table` has a key directory in `store` and among the transaction's own writes.
     fn check_key_order(&self, store: &Store, table: &TableDef) -> SqlResult<()> {
         let own = self.own_store(table.id).filter(|own| own.bucket_count(table.id) > 0);
@@ -645,7 +668,7 @@ impl StoreReader<'_> {
     fn columns_with_index(&self, table: &TableDef, id: IndexId) -> ColumnSet {
         let index = table.indexes.iter().find(|index| index.id == id);
         let indexed = index.map_or(ColumnSet::ALL, |index| {
-            ColumnSet::new(index.columns.iter().map(|indexed| indexed.column))
+            ColumnSet::new(index.stored_columns(table).iter().map(|indexed| indexed.column))
         });
         self.columns_of(table.id) | indexed
     }
@@ -800,6 +823,8 @@ impl<'s> ScanBatch<'s, '_> {
     /// at a time.
     fn next_run(&mut self, rows: &mut BucketScan<'s>) -> Option<AllVisibleRows<'s>> {
         let max_rows = match self.rows.counter() {
+            // A scan that skips rows by their keys needs an exact number of them.
+            Some(_) if self.position.index_only.is_some() => self.limit - self.scanned,
             Some(_) => usize::MAX,
             None => self.rows.stored().map(|_| self.limit.saturating_sub(self.scanned))?,
         };
@@ -811,7 +836,7 @@ impl<'s> ScanBatch<'s, '_> {
     fn add_run(&mut self, run: &AllVisibleRows<'s>) -> usize {
         if let Some(count) = self.rows.counter() {
             *count += run.count();
-            return 1;
+            return if self.position.index_only.is_some() { run.count() } else { 1 };
         }
         if let Some(rows) = self.rows.stored() {
             run.append_to(rows);

@@ -303,8 +303,10 @@ impl Converter<'_> {
         }
         // Storage relies on being able to read the indexed columns.
         let values = RowRef::new(self.layout, &row.values)?;
-        for key in self.table.indexes.iter().flat_map(|index| &index.columns) {
-            values.datum(key.column.into())?;
+        for index in &self.table.indexes {
+            for at in index.columns.iter().map(|key| &key.column).chain(&index.include) {
+                values.datum(usize::from(*at))?;
+            }
         }
         let version = (self.table.version.0 as u16).to_le_bytes();
         let row = arena.concat([&version, &row.values[version.len()..]]);

@@ -250,6 +250,10 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.with_store(&[], |reader| reader.spans_replica_sets()).unwrap_or(false)
     }
 
+    fn keeps_key_order(&self, table: &TableDef) -> bool {
+        !table.is_cold()
+    }
+
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
         self.fiber.host.instance.borrow().owns(bucket)
     }

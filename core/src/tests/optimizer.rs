@@ -216,6 +216,33 @@ fn large_offset_stops_an_ordered_scan() {
 }
 
 #[test]
+fn offset_skips_rows_without_fetching_them() {
+    let mut session = shop(1);
+    session.expect("analyze", "ANALYZE");
+    let query = "select total from orders order by created limit 2 offset 100";
+    session.expect(query, "101\n102\n");
+    assert_eq!(index_usage(&mut session, "orders_created_idx")[1], 2);
+    session.expect("begin; delete from orders where id <= 3 or id = 2399", "DELETE 4");
+    session.expect("insert into orders (id, created, total) values (9000, 50, 7)", "INSERT 0 1");
+    session.expect(query, "103\n104\n");
+    session.expect("select id from orders order by id desc limit 2 offset 3", "2397\n2396\n");
+    session.expect("select id from orders order by id limit 2 offset 5000", "SELECT 0");
+    let ranges = "select id from orders where customer in (3, 4) order by created desc";
+    session.expect(&format!("{ranges} limit 2 offset 1"), "7\n6\n");
+}
+
+#[test]
+fn exists_under_an_alternative_reads_its_table_once() {
+    let mut session = shop(1);
+    session.expect("analyze", "ANALYZE");
+    let (result, examined) = session.examine(
+        "select count(*) from customer c
+         where region = 9 or exists (select from orders where total = c.id and id > 900)",
+    );
+    assert!(result.contains("899") && examined < 20_000, "{result} from {examined} rows");
+}
+
+#[test]
 fn long_query_reads_its_rows_once() {
     let mut session = shop(1);
     session.expect("analyze", "ANALYZE");
@@ -300,6 +327,48 @@ fn index_only_scan_fetches_no_rows() {
         session.expect(query, "210");
         assert_eq!(index_usage(&mut session, "orders_created_idx"), [40, 20]);
     }
+}
+
+#[test]
+fn index_only_scan_restores_included_and_inexact_values() {
+    let mut session = Session::new();
+    let setup = "
+        create table t (
+            id int primary key, k int, price numeric(8, 2), code char(4), x float8, y float8,
+            note text, free numeric
+        );
+        create unique index covering on t (k) include (price, code, x, note, free);
+        create index descending on t (y desc, price);
+        insert into t select g, g, g / 2.0, 'c' || g % 10, g, g, 'n' || g, 1.50
+            from generate_series(1, 50) g;
+        update t set x = '-0', y = '-0', note = 'new' where id = 2";
+    session.expect(setup, "UPDATE 1");
+    session.world.run(Duration::from_secs(5));
+    for (query, result) in [
+        ("price, code || '', code, x, note from t where k = 3", "1.50 | c3 | c3   | 3 | n3"),
+        ("x, note from t where k = 2", "-0 | new"),
+        ("y, price from t where y = 0", "-0 | 1.00"),
+        ("y, price from t where y = 4", "4 | 2.00"),
+    ] {
+        session.expect(&format!("explain select {query}"), "Index Only Scan");
+        session.expect(&format!("select {query}"), result);
+    }
+    assert_eq!(index_usage(&mut session, "descending"), [2, 1]);
+    session.expect("explain select free from t where k = 3", "Index Scan using covering");
+    session.expect("insert into t (id, k, note) values (99, 3, 'other')", "23505");
+    session.expect("update t set note = 'changed' where k = 3", "UPDATE 1");
+    session.expect("select count(*), min(note) from t where k = 3", "1 | changed");
+}
+
+#[test]
+fn materialized_cte_has_the_size_of_its_query() {
+    let mut session = shop(1);
+    session.expect("analyze", "ANALYZE");
+    let query = "with o as materialized (select * from orders)
+                 select count(*) from o join item on item.orders = o.id where quantity = 1";
+    let plan = session.run(&format!("explain {query}"));
+    let scan = plan.lines().find(|line| line.contains("CTE Scan")).unwrap();
+    assert!(scan.contains("rows=2400 "), "{plan}");
 }
 
 #[test]

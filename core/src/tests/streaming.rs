@@ -182,7 +182,7 @@ fn distributed_query_releases_its_snapshot_if_its_client_stalls() {
 #[test]
 fn gathered_rows_are_released_once_their_reads_are_validated() {
     let mut world = two_replica_sets();
-    let join = "select 'v' || a.v, repeat('x', 1000) from t a join t b using (id)";
+    let join = "select distinct 'v' || a.v, id, repeat('x', 1000) from t a join t b using (id)";
     for begin in
         ["", "begin isolation level serializable;", "begin isolation level read committed;"]
     {
@@ -196,6 +196,29 @@ fn gathered_rows_are_released_once_their_reads_are_validated() {
         assert!(world.received(0, READER, COMPLETE) && !world.received(0, READER, "v1"));
         world.expect(0, READER, &[("commit", "COMMIT")]);
         assert_nothing_held(&mut world);
+    }
+}
+
+#[test]
+fn distributed_join_computes_rows_as_they_are_fetched() {
+    let mut world = two_replica_sets();
+    let create = "create table kind (v int primary key, name text) distributed by (v);
+                  insert into kind select g, 'v' || g from generate_series(0, 99) g; analyze";
+    world.expect(0, OTHER, &[(create, "ANALYZE")]);
+    for (setting, query) in [
+        ("enable_nestloop", "select name, repeat('x', 1000) from t join kind using (v)"),
+        ("enable_hashjoin", "select name, repeat('x', 1000) from t left join kind using (v)"),
+        ("enable_nestloop", "select 'v' || v, v in (select v from kind), repeat('x', 1000) from t"),
+        ("enable_nestloop", &format!("{WIDE} limit 20000")),
+    ] {
+        let set = format!("reset all; set {setting} = off");
+        world.expect(0, OTHER, &[("update t set v = 0", "UPDATE 20000")]);
+        world.expect(0, READER, &[(&set, "SET")]);
+        world.nodes[0].unread.insert(READER, 0);
+        assert_reads_part(&mut world, |world| assert!(world.returns(0, READER, query, "v0")));
+        world.expect(0, OTHER, &[("update t set v = 1 where id % 10 = 0", "UPDATE 2000")]);
+        resume(&mut world, COMPLETE);
+        assert!(!world.received(0, READER, "v1"), "{query}");
     }
 }
 

@@ -1,9 +1,9 @@
 //! Secondary indexes. Each covers all of its table's buckets on this shard.
 //!
-//! An index key is the encoded indexed columns followed by the primary key, so it is unique and
-//! identifies its row (a primary key belongs to exactly one bucket). Entries are not versioned: an
-//! entry exists as long as *any* version of its row has the indexed values. A reader fetches the
-//! row version visible to it and skips the entry if that version has different values:
+//! An index key is the encoded indexed and `INCLUDE` columns followed by the primary key, so it is
+//! unique and identifies its row (a primary key belongs to exactly one bucket). Entries are not
+//! versioned: an entry exists as long as *any* version of its row has the indexed values. A reader
+//! fetches the row version visible to it and skips the entry if that version has different values:
 //!
 //! ```text
 //!   row 7:  versions  (a=2, ts 30)  (a=1, ts 10)      index on a:  1·7 → 1 version   2·7 → 1 version
@@ -50,7 +50,8 @@ pub struct SecondaryIndex {
 impl SecondaryIndex {
     /// Creates an empty index. Indexed columns that the table does not have are ignored.
     pub fn new(table: &TableDef, def: &IndexDef) -> SecondaryIndex {
-        let columns = def.columns.iter().filter_map(|indexed| {
+        let stored = def.stored_columns(table);
+        let columns = stored.iter().filter_map(|indexed| {
             let column = usize::from(indexed.column);
             let ty = table.columns.get(column)?.ty;
             Some(IndexedColumn { column, ty, order: indexed.order() })
@@ -70,9 +71,9 @@ impl SecondaryIndex {
 
     /// Returns whether this index implements `def`, ignoring its name.
     pub fn implements(&self, def: &IndexDef) -> bool {
-        let IndexDef { id, columns, unique, is_partial, method, .. } = &self.def;
-        (id, columns, unique, is_partial, method)
-            == (&def.id, &def.columns, &def.unique, &def.is_partial, &def.method)
+        let IndexDef { id, columns, include, unique, is_partial, method, .. } = &self.def;
+        (id, columns, include, unique, is_partial, method)
+            == (&def.id, &def.columns, &def.include, &def.unique, &def.is_partial, &def.method)
     }
 
     pub fn rename(&mut self, name: &str) {
@@ -227,7 +228,7 @@ impl SecondaryIndex {
         }
         let row = RowRef::new(layout, row).ok()?;
         let mut key = self.def.id.0.to_be_bytes().to_vec();
-        for (at, indexed) in self.columns.iter().enumerate() {
+        for (at, indexed) in self.columns.iter().take(self.def.columns.len()).enumerate() {
             let value = row.datum(indexed.column).ok()?;
             // The first column of a partial index holds the result of its predicate.
             let is_outside = at == 0 && self.def.is_partial && value != Datum::Bool(true);

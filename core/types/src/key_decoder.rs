@@ -6,16 +6,28 @@
 //!   key  b · a · id   ──►  row  (id, NULL, b)
 //! ```
 //! The row ends with its last needed column, like one that was stored before the others were added.
+//!
+//! Equal values have equal keys, so a key drops whatever tells them apart:
+//!
+//! | type | lost | restored |
+//! |---|---|---|
+//! | `numeric(p, s)`, `char(n)` | the scale or the padding | from the column's type modifier |
+//! | `real`, `double precision` | the sign of a zero | by fetching the row |
+//! | `numeric`, `interval`, `citext` | the scale, the units or the case | never |
+
+use std::borrow::Cow;
 
 use basalt_base::SqlResult;
 
-use crate::schema::{ColumnIndex, IndexColumn, TableDef};
-use crate::{Datum, KeyOrder, RowLayout, SqlType, memcomparable};
+use crate::schema::{ColumnDef, ColumnIndex, IndexColumn, IndexDef, TableDef};
+use crate::{Datum, KeyOrder, RowLayout, SqlType, memcomparable, typmod};
 
 /// One column of a key.
 #[derive(Debug)]
 struct KeyColumn {
     ty: SqlType,
+    /// The type modifier that restores a decoded value, or -1.
+    typmod: i32,
     order: KeyOrder,
     /// The column's position in the table, or `None` if its value is skipped.
     target: Option<usize>,
@@ -46,12 +58,21 @@ impl KeyDecoder {
         Some(KeyDecoder { columns, layout, values: vec![Datum::Null; width], row: Vec::new() })
     }
 
+    /// Returns whether a needed column has a floating-point type. The caller must then fetch the row
+    /// of each key that [may have a zero](memcomparable::may_have_float_zero).
+    pub fn has_floats(&self) -> bool {
+        self.columns.iter().any(|column| column.target.is_some() && is_float(column.ty))
+    }
+
     /// Returns the encoded row for `key`. Errors: XX001 if the key is invalid.
     pub fn row_of(&mut self, mut key: &[u8]) -> SqlResult<&[u8]> {
-        for KeyColumn { ty, order, target } in &self.columns {
+        for KeyColumn { ty, typmod, order, target } in &self.columns {
             let value = memcomparable::decode(*ty, *order, &mut key)?;
             if let Some(at) = *target {
-                self.values[at] = value;
+                self.values[at] = match *typmod {
+                    -1 => value,
+                    typmod => typmod::apply(*ty, typmod, value, false)?,
+                };
             }
         }
         self.row.clear();
@@ -82,13 +103,18 @@ fn needed_prefix(
     let mut columns: Vec<KeyColumn> = Vec::new();
     while missing > 0 {
         let (at, order): (ColumnIndex, _) = key.next()?;
-        let (at, ty) = (usize::from(at), table.columns.get(usize::from(at))?.ty);
+        let (at, column) = (usize::from(at), table.columns.get(usize::from(at))?);
+        let (ty, has_modifier) = (column.ty, column.typmod >= 0 && !column.hidden);
         let is_new = is_needed(at) && columns.iter().all(|known| known.target != Some(at));
-        if !(is_exact(ty) || !is_new && is_skippable(ty)) {
+        let is_restored = has_modifier && matches!(ty, SqlType::Numeric | SqlType::Bpchar);
+        // Only the scan of a secondary index in memory can fetch single rows without waiting.
+        let is_fetched = is_float(ty) && !indexed.is_empty() && !table.is_cold();
+        if !(is_exact(ty) || is_restored || is_fetched || !is_new && is_skippable(ty)) {
             return None;
         }
+        let typmod = if is_restored { column.typmod } else { -1 };
         missing -= usize::from(is_new);
-        columns.push(KeyColumn { ty, order, target: is_new.then_some(at) });
+        columns.push(KeyColumn { ty, typmod, order, target: is_new.then_some(at) });
     }
     Some(columns)
 }
@@ -110,4 +136,28 @@ fn is_exact(ty: SqlType) -> bool {
 fn is_skippable(ty: SqlType) -> bool {
     use SqlType::*;
     matches!(ty, Numeric | Float4 | Float8 | Bpchar | Citext | Interval)
+}
+
+fn is_float(ty: SqlType) -> bool {
+    matches!(ty, SqlType::Float4 | SqlType::Float8)
+}
+
+impl IndexDef {
+    /// Returns the columns that precede the primary key in the entries of this index of `table`: the
+    /// key columns, and then the `INCLUDE` columns that an index-only scan could decode.
+    ///
+    /// The keys of a cold table must fit in a block, so they include only values of a fixed size.
+    pub fn stored_columns(&self, table: &TableDef) -> Cow<'_, [IndexColumn]> {
+        let is_stored = |at: &&ColumnIndex| {
+            table.columns.get(usize::from(**at)).is_some_and(|ColumnDef { ty, .. }| {
+                (is_exact(*ty) || is_float(*ty) || matches!(ty, SqlType::Numeric | SqlType::Bpchar))
+                    && (!table.is_cold() || ty.info().len > 0)
+            })
+        };
+        let mut columns = Cow::Borrowed(&self.columns[..]);
+        for column in self.include.iter().filter(is_stored).copied() {
+            columns.to_mut().push(IndexColumn { column, descending: false, nulls_first: false });
+        }
+        columns
+    }
 }

@@ -142,6 +142,19 @@ pub fn encode_text(ty: SqlType, text: &str, out: &mut Vec<u8>) {
     encode_bytes(text.as_bytes(), out);
 }
 
+/// Appends the same bytes as [`encode`] does for `value` in an ascending `bigint` column.
+#[inline]
+pub fn encode_int8(value: i64, out: &mut Vec<u8>) {
+    out.push(NOT_NULL);
+    out.extend_from_slice(&(value ^ i64::MIN).to_be_bytes());
+}
+
+/// Returns whether `key` may contain a floating-point zero, whose sign the encoding drops.
+pub fn may_have_float_zero(key: &[u8]) -> bool {
+    let zero = float_bits(0.0);
+    key.windows(8).any(|bytes| bytes == zero.to_be_bytes() || bytes == (!zero).to_be_bytes())
+}
+
 /// Returns the exclusive upper bound of all keys whose leading columns encode to `columns`.
 #[inline]
 pub fn columns_end(mut columns: Vec<u8>) -> Vec<u8> {

@@ -299,8 +299,8 @@ pub struct IndexDef {
     pub is_constraint: bool,
     /// Whether this is a partial index, whose first column is the predicate.
     pub is_partial: bool,
-    /// The `INCLUDE` columns. They are recorded only for the catalog, so a scan that needs one
-    /// fetches the row.
+    /// The `INCLUDE` columns. Most are [stored](IndexDef::stored_columns) after `columns`, for
+    /// index-only scans.
     pub include: Vec<ColumnIndex>,
     pub method: IndexMethod,
     pub options: IndexOptions,

@@ -378,7 +378,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         "CREATE INDEX IF NOT EXISTS items_g ON items (g)".to_owned(),
         "CREATE TABLE IF NOT EXISTS lists (id BIGINT PRIMARY KEY, g BIGINT NOT NULL, items TEXT NOT NULL)"
             .to_owned(),
-        "CREATE INDEX IF NOT EXISTS lists_g ON lists (g)".to_owned(),
+        "CREATE INDEX IF NOT EXISTS lists_g ON lists (g) INCLUDE (items)".to_owned(),
         fill("registers", &mut (0..REGISTERS as i64), 0),
         fill("pairs", &mut (0..PAIRS as i64 * 2), 0),
         fill("accounts", &mut (0..ACCOUNTS as i64), ACCOUNT_START),
@@ -388,7 +388,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     let bulk = "CREATE TABLE IF NOT EXISTS bulk (id BIGINT PRIMARY KEY, c BIGINT NOT NULL, n BIGINT NOT NULL)";
     let some = [
         (SetupOption::Bulk, bulk),
-        (SetupOption::Bulk, "CREATE INDEX IF NOT EXISTS bulk_c ON bulk (c)"),
+        (SetupOption::Bulk, "CREATE INDEX IF NOT EXISTS bulk_c ON bulk (c) INCLUDE (n)"),
         (SetupOption::SequenceAndForeignKey, "CREATE SEQUENCE IF NOT EXISTS numbers"),
         (SetupOption::SequenceAndForeignKey, "CREATE SEQUENCE IF NOT EXISTS cached CACHE 3"),
         (

@@ -112,22 +112,23 @@ impl ValueDictionary {
             Values::Texts { text, ends } => {
                 let is_padded = values.ty() == SqlType::Bpchar;
                 let (mut start, mut ids) = (0, Vec::with_capacity(ends.len()));
-                for (row, end) in ends.iter().enumerate() {
+                for end in ends {
                     let text = &text[start..*end];
                     start = *end;
                     let text = if is_padded { compare::trim_padding(text) } else { text };
-                    let code = match pack_short_text(text.as_bytes()) {
-                        Some(code) => code,
-                        None => long_code(&mut self.long, values, row)?,
-                    };
+                    // No string equals the encoded key of one, which contains a zero byte.
+                    let code = pack_short_text(text.as_bytes())
+                        .unwrap_or_else(|| LONG | self.long.insert(text.as_bytes()) as u64);
                     ids.push(codes.insert(code) as u32 + 1);
                 }
                 ids
             }
             _ => {
+                let mut key = Vec::new();
                 let number = |row| {
-                    let code = long_code(&mut self.long, values, row)?;
-                    Ok(codes.insert(code) as u32 + 1)
+                    key.clear();
+                    values.group_key(row, &mut key)?;
+                    Ok(codes.insert(LONG | self.long.insert(&key) as u64) as u32 + 1)
                 };
                 (0..values.len()).map(number).collect::<SqlResult<_>>()?
             }
@@ -145,12 +146,6 @@ impl ValueDictionary {
 /// The bit that marks a code as an index into the table of long values. Codes of packed short
 /// strings never have it.
 const LONG: u64 = 1 << 63;
-
-fn long_code(table: &mut KeyTable, values: &Vector, row: usize) -> SqlResult<u64> {
-    let mut key = Vec::new();
-    values.group_key(row, &mut key)?;
-    Ok(LONG | table.insert(&key) as u64)
-}
 
 /// Packs a string of up to seven bytes and its length into a code. Returns `None` for a longer one.
 fn pack_short_text(text: &[u8]) -> Option<u64> {

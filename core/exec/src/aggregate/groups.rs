@@ -22,8 +22,8 @@ use crate::operator::{Row, eval_exprs};
 #[derive(Default)]
 pub struct GroupTable {
     ids: KeyTable,
-    /// A cache from key values to group ids, used for vectorized input.
-    pub batch_ids: GroupIdCache,
+    /// A cache from key values to group ids for each grouping set, used for vectorized input.
+    pub batch_ids: Vec<GroupIdCache>,
     /// The group ids in key order, which is the output order.
     pub order: BTreeMap<Vec<u8>, usize>,
     /// The groups by id. An entry is `None` once its group has been emitted or spilled.
@@ -39,7 +39,7 @@ impl GroupTable {
     /// Drops the group id cache when the aggregation stops using vectorized input. Returns the
     /// number of bytes that were reserved for the cache.
     pub fn drop_batch_ids(&mut self) -> usize {
-        std::mem::take(&mut self.batch_ids).memory_bytes()
+        self.batch_ids.drain(..).map(|cache| cache.memory_bytes()).sum()
     }
 
     /// Removes and returns the group with the smallest key. The key remains mapped to its id.
@@ -82,7 +82,7 @@ pub struct Group {
 pub struct AggregateState {
     pub accumulator: Accumulator,
     /// The arguments seen so far, for a DISTINCT aggregate.
-    seen: Option<SpillingDistinct>,
+    seen: Option<Box<SpillingDistinct>>,
     /// The buffered (sort keys, arguments) pairs of an ordered aggregate. The sort keys are the
     /// ORDER BY expressions, followed by the arguments if the call is DISTINCT.
     ordered: Option<Vec<KeyedRow>>,
@@ -104,13 +104,35 @@ pub fn allocate_group(
     let mut keys = Vec::with_capacity(plan.keys.len() + plan.calls.len() + 1);
     keys.extend(values);
     context.memory.reserve_row(&keys)?;
-    context.memory.reserve(2 * key.len() + plan.calls.len() * size_of::<AggregateState>())?;
+    let distinct = plan.calls.iter().filter(|call| call.distinct).count();
+    let states =
+        plan.calls.len() * size_of::<AggregateState>() + distinct * size_of::<SpillingDistinct>();
+    context.memory.reserve(2 * key.len() + states)?;
     Ok(new_group(plan, set, keys))
 }
 
 pub fn new_group(plan: &HashAggregate, set: usize, keys: Row) -> Group {
     let set = plan.sets.as_ref().map(|_| set as i32 + 1);
     Group { keys, states: plan.calls.iter().map(AggregateState::new).collect(), set }
+}
+
+/// Returns the number of grouping sets, which is 1 without GROUPING SETS.
+pub fn set_count(plan: &HashAggregate) -> usize {
+    plan.sets.as_ref().map_or(1, Vec::len)
+}
+
+/// Returns whether grouping set `set` includes the key at position `key`.
+pub fn has_key(plan: &HashAggregate, set: usize, key: usize) -> bool {
+    plan.sets.as_ref().is_none_or(|sets| sets[set].contains(&key))
+}
+
+/// Returns the bytes that start every encoded group key of the grouping set at index `set`, and so
+/// keep the groups of different sets apart. The prefix is empty without GROUPING SETS.
+pub fn set_prefix(plan: &HashAggregate, set: usize) -> Vec<u8> {
+    match &plan.sets {
+        None => Vec::new(),
+        Some(_) => (set as u32).to_be_bytes().to_vec(),
+    }
 }
 
 /// Returns whether the call must buffer its input and sort it once the group is complete.
@@ -122,7 +144,7 @@ impl AggregateState {
     fn new(call: &AggregateCall) -> AggregateState {
         AggregateState {
             accumulator: Accumulator::new(call.aggregate),
-            seen: call.distinct.then(SpillingDistinct::default),
+            seen: call.distinct.then(Box::default),
             ordered: is_ordered(call).then(Vec::new),
             reserved_bytes: 0,
         }
@@ -167,11 +189,11 @@ impl AggregateState {
             None => Row::new(),
         };
         if let Some(seen) = &mut self.seen {
-            let mut key = Vec::new();
+            let mut key = Vec::with_capacity(32);
             for (arg, expr) in args.iter().zip(&call.args) {
                 group_key(expr.ty(), arg, &mut key)?;
             }
-            if !seen.insert(key, || [args.as_slice(), &keys].concat(), context)? {
+            if !seen.insert(&key, || [args.as_slice(), &keys].concat(), context)? {
                 return Ok(());
             }
         }
@@ -277,7 +299,7 @@ impl Group {
             let state = accumulator.state()?;
             head.push(Datum::Int8(state.len() as i64));
             head.extend(state);
-            let seen = seen.into_iter().flat_map(SpillingDistinct::into_keys);
+            let seen = seen.into_iter().flat_map(|seen| seen.into_keys());
             rest.push(Box::new(chunks(
                 seen.map(|key| Datum::Bytea(key.into())),
                 CHUNK_LEN,
@@ -329,7 +351,7 @@ impl Group {
         if let (0, Some(seen)) = (tag % 2, &mut state.seen) {
             for value in values {
                 let Datum::Bytea(key) = value else { return Err(invalid_chunk()) };
-                seen.mark_emitted(key.to_vec(), context)?;
+                seen.mark_emitted(&key, context)?;
             }
             return Ok(());
         }
@@ -368,7 +390,7 @@ impl Group {
 
     /// Returns the number of bytes spilled for DISTINCT aggregates.
     pub fn disk_bytes(&self) -> u64 {
-        self.states.iter().flat_map(|state| &state.seen).map(SpillingDistinct::disk_bytes).sum()
+        self.states.iter().flat_map(|state| &state.seen).map(|seen| seen.disk_bytes()).sum()
     }
 
     /// Adds an input row to every aggregate, or merges its partial states in the final phase.

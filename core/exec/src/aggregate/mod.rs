@@ -27,7 +27,7 @@ use super::operator::{BATCH_ROWS, Operator, Row, RowInput, open};
 use crate::key_encoding::group_key;
 use crate::vectorized_plan::{BatchInput, BatchOutput};
 use first_groups::FirstGroups;
-use groups::{Group, GroupTable, allocate_group, new_group};
+use groups::{Group, GroupTable, allocate_group, has_key, new_group, set_count, set_prefix};
 use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;
 
@@ -108,28 +108,9 @@ impl<'p> HashAggregateExec<'p> {
     }
 }
 
-/// Returns the number of grouping sets, which is 1 without GROUPING SETS.
-fn set_count(plan: &HashAggregate) -> usize {
-    plan.sets.as_ref().map_or(1, Vec::len)
-}
-
 /// Returns whether the aggregation has exactly one group, which exists before any input is read.
 fn is_one_group(plan: &HashAggregate) -> bool {
     plan.keys.is_empty() && plan.sets.is_none()
-}
-
-/// Returns whether grouping set `set` includes the key at position `key`.
-fn has_key(plan: &HashAggregate, set: usize, key: usize) -> bool {
-    plan.sets.as_ref().is_none_or(|sets| sets[set].contains(&key))
-}
-
-/// Returns the bytes that start every encoded group key of the grouping set at index `set`, and so
-/// keep the groups of different sets apart. The prefix is empty without GROUPING SETS.
-fn set_prefix(plan: &HashAggregate, set: usize) -> Vec<u8> {
-    match &plan.sets {
-        None => Vec::new(),
-        Some(_) => (set as u32).to_be_bytes().to_vec(),
-    }
 }
 
 impl GroupBuilder {
@@ -183,16 +164,14 @@ impl GroupBuilder {
         if is_one_group(plan) {
             return self.poll_group(context, |group| group.poll_ready(context));
         }
-        if let Some(spill) = &mut self.spill {
-            return spill.poll_ready(plan, &mut self.groups, &mut self.bytes, context);
-        }
-        if context.memory.should_spill(self.bytes) {
+        if self.spill.is_none() && context.memory.should_spill(self.bytes) {
             let freed = self.groups.drop_batch_ids();
             context.memory.release(freed);
             self.bytes = self.bytes.saturating_sub(freed);
             self.spill = Some(AggregateSpill::new(self.bytes));
         }
-        Poll::Ready(Ok(()))
+        let Some(spill) = &mut self.spill else { return Poll::Ready(Ok(())) };
+        spill.poll_ready(plan, &mut self.groups, &mut self.bytes, context)
     }
 
     /// Calls `poll` on the only group of an aggregation without GROUP BY and returns its result.

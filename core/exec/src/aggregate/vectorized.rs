@@ -13,11 +13,14 @@ use basalt_expr::aggregate::Aggregate;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::logical::AggregateCall;
 use basalt_plan::physical::{AggregatePhase, HashAggregate};
-use basalt_types::{SqlType, compare};
+use basalt_types::{Datum, SqlType, compare};
 
-use super::groups::{GroupTable, allocate_group, is_ordered};
+use super::groups::{GroupTable, allocate_group, has_key, is_ordered, set_count, set_prefix};
 use crate::ExecContext;
 use crate::vectorized::{self, Batch, NO_ROW, Values, Vector};
+
+/// The number of grouping sets to which a batch can be added without yielding in between.
+const SETS_MAX: usize = 16;
 
 /// The evaluated group keys and aggregate arguments of one batch of rows.
 pub struct BatchValues {
@@ -37,7 +40,7 @@ struct CallArguments {
 pub fn is_vectorizable(plan: &HashAggregate) -> bool {
     let exprs = plan.calls.iter().flat_map(|call| call.args.iter().chain(&call.filter));
     plan.phase != AggregatePhase::Final
-        && plan.sets.is_none()
+        && set_count(plan) <= SETS_MAX
         && !plan.calls.iter().any(|call| call.distinct || is_ordered(call))
         && !plan.keys.iter().chain(exprs).any(Expr::is_volatile)
 }
@@ -77,7 +80,20 @@ impl BatchValues {
         groups: &mut GroupTable,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let numbers = self.find_groups(plan, groups, context)?;
+        (0..set_count(plan)).try_for_each(|set| self.add_to_set(plan, set, groups, context))
+    }
+
+    fn add_to_set(
+        &self,
+        plan: &HashAggregate,
+        set: usize,
+        groups: &mut GroupTable,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let numbers = self.find_groups(plan, set, groups, context)?;
+        if set > 0 {
+            context.slice.charge_rows(self.rows);
+        }
         // Per-group partial results only pay off if there are no more groups than rows.
         let has_few_groups = groups.by_id.len() <= self.rows.max(1);
         for (at, (call, arguments)) in plan.calls.iter().zip(&self.calls).enumerate() {
@@ -95,28 +111,37 @@ impl BatchValues {
         Ok(())
     }
 
-    /// Returns the id in `groups` of the group that each row of the batch belongs to, creating
-    /// groups for new keys.
+    /// Returns the id in `groups` of the group of grouping set `set` that each row of the batch
+    /// belongs to, creating groups for new keys.
     fn find_groups(
         &self,
         plan: &HashAggregate,
+        set: usize,
         groups: &mut GroupTable,
         context: &ExecContext<'_>,
     ) -> SqlResult<Vec<u32>> {
-        if self.keys.is_empty() {
-            return Ok(vec![0; self.rows]);
+        let (prefix, all) = (set_prefix(plan, set), self.keys.iter().enumerate());
+        let keys = all.clone().filter(|(at, _)| has_key(plan, set, *at));
+        let keys: Vec<Rc<Vector>> = keys.map(|(_, values)| values.clone()).collect();
+        if keys.is_empty() {
+            let only = groups.find(&prefix).expect("a set without keys always has its group");
+            return Ok(vec![only as u32; self.rows]);
         }
-        let mut numbers = std::mem::take(&mut groups.batch_ids);
-        let mut key = Vec::new();
-        let found = numbers.find(&self.keys, context, |row| {
-            key.clear();
-            for values in &self.keys {
+        groups.batch_ids.resize_with(set_count(plan), Default::default);
+        let mut numbers = std::mem::take(&mut groups.batch_ids[set]);
+        let mut key = prefix.clone();
+        let found = numbers.find(&keys, context, |row| {
+            key.truncate(prefix.len());
+            for values in &keys {
                 values.group_key(row, &mut key)?;
             }
-            let values = self.keys.iter().map(|values| values.datum(row));
-            groups.find_or_add(&key, || allocate_group(plan, 0, &key, values, context))
+            let values = all.clone().map(|(at, values)| match has_key(plan, set, at) {
+                true => values.datum(row),
+                false => Datum::Null,
+            });
+            groups.find_or_add(&key, || allocate_group(plan, set, &key, values, context))
         });
-        groups.batch_ids = numbers;
+        groups.batch_ids[set] = numbers;
         found
     }
 }

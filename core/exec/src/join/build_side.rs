@@ -261,14 +261,46 @@ impl BuildTable {
         }
         (left, right)
     }
+
+    /// Continues `probe` by testing up to `per_row` candidates of each of the left `rows`, and
+    /// returns the pairs with equal keys.
+    pub fn candidates(&self, probe: &mut Probe, rows: &[u32], per_row: usize) -> RowPairs {
+        let (mut left, mut right) = (Vec::new(), Vec::new());
+        for row in rows {
+            let (link, key) = (&mut probe.next[*row as usize], probe.keys[*row as usize]);
+            for _ in 0..per_row {
+                let Some(candidate) = link.checked_sub(1) else { break };
+                if self.keys[candidate as usize] == key {
+                    left.push(*row);
+                    right.push(candidate);
+                }
+                *link = self.next[candidate as usize];
+            }
+        }
+        (left, right)
+    }
 }
 
 impl Probe {
+    /// Returns the number of left rows.
+    pub fn len(&self) -> usize {
+        self.next.len()
+    }
+
+    /// Returns whether any right rows remain to be tested for the left `row`.
+    pub fn has_candidates(&self, row: u32) -> bool {
+        self.next[row as usize] != NO_LINK
+    }
+
+    /// Returns the positions of the left rows that [have candidates](Probe::has_candidates).
+    pub fn candidate_rows(&self) -> Vec<u32> {
+        (0..self.next.len() as u32).filter(|row| self.has_candidates(*row)).collect()
+    }
+
     /// Removes the left rows that certainly have no match, and returns the positions of the others.
     /// Does nothing and returns `None` if most rows would remain.
     pub fn drop_unmatched(&mut self) -> Option<Vec<u32>> {
-        let rows = (0..).zip(&self.next).filter(|(_, link)| **link != NO_LINK);
-        let rows: Vec<u32> = rows.map(|(row, _)| row).collect();
+        let rows = self.candidate_rows();
         if rows.len() > self.next.len() / 2 {
             return None;
         }

@@ -74,10 +74,7 @@ impl<'p> JoinMatcher<'p> {
 
     /// Returns whether the left input need not be read, given all right rows.
     pub fn may_skip_left(&self, context: &ExecContext<'_>) -> bool {
-        self.right.is_empty()
-            && matches!(self.kind, JoinKind::Inner | JoinKind::Semi)
-            // The dry run that routes a statement has no rows, but must reach all its scans.
-            && !context.reader.spans_replica_sets()
+        self.right.is_empty() && may_skip_left(self.kind, context)
     }
 
     /// Makes `row` the current left row.
@@ -204,6 +201,12 @@ impl<'p> JoinMatcher<'p> {
         let count = self.ready.len().min(BATCH_ROWS);
         Ok((count > 0).then(|| self.ready.drain(..count).collect()))
     }
+}
+
+/// Returns whether a join of this `kind` need not read its left input if it has no right rows.
+pub fn may_skip_left(kind: JoinKind, context: &ExecContext<'_>) -> bool {
+    // The dry run that routes a statement has no rows, but must reach all its scans.
+    matches!(kind, JoinKind::Inner | JoinKind::Semi) && !context.reader.spans_replica_sets()
 }
 
 /// Appends an unmatched right row to `ready`, with NULLs for the left columns.

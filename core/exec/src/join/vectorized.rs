@@ -6,9 +6,10 @@
 //!   left side  ──► batch of keys ──► pairs of row indexes ──► columns gathered on demand
 //! ```
 //!
-//! It handles inner joins, and left joins without a residual condition, provided that the key
-//! expressions cannot fail. Other joins use the row-at-a-time hash join, which returns the same
-//! result. If the build side does not fit in memory, the join falls back to sort-merge.
+//! It handles inner joins, left joins without a residual condition, and semi and anti joins whose
+//! residual condition cannot fail. The key expressions must not fail either. Other joins use the
+//! row-at-a-time hash join, which returns the same result. If the build side does not fit in memory,
+//! the join falls back to sort-merge.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -20,13 +21,13 @@ use basalt_expr::{EvalContext, Expr};
 use basalt_plan::logical::JoinKind;
 use basalt_plan::physical::HashJoin;
 use basalt_types::SqlType;
-use basalt_types::schema::ColumnIndex;
 
 use super::build_side::{BuildTable, KeyedBatch, Probe, RowPairs};
+use super::matcher::may_skip_left;
 use super::sort_merge::SortMergeJoin;
 use crate::ExecContext;
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
-use crate::vectorized::{self, Batch, JoinedRows, Vector};
+use crate::vectorized::{self, Batch, JoinedRows, NO_ROW, Vector};
 use crate::vectorized_plan::{BatchInput, BatchOutput};
 
 /// A hash join that consumes and produces column batches.
@@ -42,12 +43,21 @@ pub struct VectorizedHashJoin<'p> {
     /// values are copied into each joined row.
     pairs_max: usize,
     probe: Probe,
+    /// The progress of a semi or anti join in the current left batch.
+    existence: Option<Existence>,
     /// The matched (left, right) row indexes of a batch that fell back to row-at-a-time processing,
     /// and the number of those pairs processed so far.
     pending_pairs: Option<(RowPairs, usize)>,
     /// The bytes reserved for the build table.
     bytes: usize,
     fallback: Option<Box<SortMergeFallback<'p>>>,
+}
+
+/// The search for one match of each row of a left batch.
+struct Existence {
+    /// The rows that have no match so far, but have further candidates.
+    undecided: Vec<u32>,
+    has_match: Vec<bool>,
 }
 
 /// The sort-merge fallback, with the progress of feeding it both inputs.
@@ -70,6 +80,8 @@ enum FallbackSource {
 /// The number of build rows that can be inserted into hash chains for the time slice cost of
 /// reading one row.
 const LINKS_PER_ROW: usize = 8;
+/// The number of candidates that a semi or anti join tests together if few left rows are undecided.
+const ROUND_PAIRS: usize = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -102,17 +114,7 @@ impl KeyedBatch {
         keys: &[Expr],
         context: &EvalContext<'_>,
     ) -> SqlResult<KeyedBatch> {
-        let count = rows.len();
-        let mut columns = vec![Vec::with_capacity(count); types.len()];
-        for row in rows {
-            columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
-        }
-        let columns =
-            types.iter().zip(columns).map(|(ty, values)| Rc::new(Vector::from_datums(*ty, values)));
-        let columns: Vec<Rc<Vector>> = columns.collect();
-        let pairs: Vec<u32> = (0..count as u32).collect();
-        let rows = JoinedRows { left: &columns, right: &[], pairs: (pairs.clone(), pairs) };
-        KeyedBatch::from_batch(&Batch::joined(rows), types, keys, context)
+        KeyedBatch::from_batch(&Batch::decoded(&rows), types, keys, context)
     }
 
     /// Reads the next batch of an input and evaluates its join keys. Returns `None` at the end.
@@ -135,18 +137,21 @@ impl KeyedBatch {
 }
 
 impl<'p> VectorizedHashJoin<'p> {
-    /// Opens a vectorized join. Returns `None` if the join requires row-at-a-time execution.
-    pub fn open(plan: &'p HashJoin) -> Option<VectorizedHashJoin<'p>> {
+    /// Returns whether `plan` has a vectorized form.
+    pub fn supports(plan: &HashJoin) -> bool {
         let condition = plan.condition.as_ref();
         let is_supported = match plan.kind {
             JoinKind::Inner => !condition.is_some_and(Expr::is_volatile),
             JoinKind::Left => condition.is_none(),
-            _ => false,
+            JoinKind::Semi | JoinKind::Anti => condition.is_none_or(vectorized::cannot_fail),
+            JoinKind::Full => false,
         };
-        let mut keys = plan.left_keys.iter().chain(&plan.right_keys);
-        if !is_supported || !keys.all(vectorized::cannot_fail) {
-            return None;
-        }
+        is_supported && plan.left_keys.iter().chain(&plan.right_keys).all(vectorized::cannot_fail)
+    }
+
+    /// Opens a vectorized join. Returns `None` if the join requires row-at-a-time execution.
+    pub fn open(plan: &'p HashJoin) -> Option<VectorizedHashJoin<'p>> {
+        VectorizedHashJoin::supports(plan).then_some(())?;
         let (left, right) = (BatchInput::open_any(&plan.left)?, BatchInput::open_any(&plan.right)?);
         Some(VectorizedHashJoin {
             plan,
@@ -157,23 +162,28 @@ impl<'p> VectorizedHashJoin<'p> {
             batch: Vec::new(),
             pairs_max: 0,
             probe: Probe::default(),
+            existence: None,
             pending_pairs: None,
             bytes: 0,
             fallback: None,
         })
     }
 
-    /// Returns the output column types: the left columns, then the right columns.
-    pub fn types(&self) -> Vec<SqlType> {
-        [self.left.types(), self.right.types()].concat()
+    /// Returns the number of output columns.
+    pub fn width(&self) -> usize {
+        self.plan.left_width + if self.plan.kind.is_left_only() { 0 } else { self.plan.right_width }
     }
 
-    /// Joins the next batch of rows, projects it to `columns` and returns the result of `consume`
-    /// on it, or `None` at the end. Returns plain rows instead if vectorized evaluation fails or
-    /// the join has fallen back to sort-merge.
+    /// Returns the condition that the pairs from [`Self::next_pairs`] must still satisfy.
+    fn output_condition(&self) -> Option<&'p Expr> {
+        self.plan.condition.as_ref().filter(|_| !self.plan.kind.is_left_only())
+    }
+
+    /// Joins the next batch of rows and returns the result of `consume` on it, or `None` at the end.
+    /// Returns plain rows instead if vectorized evaluation fails or the join has fallen back to
+    /// sort-merge.
     pub fn next_with<T>(
         &mut self,
-        columns: &[ColumnIndex],
         context: &ExecContext<'_>,
         consume: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
     ) -> Poll<SqlResult<Option<BatchOutput<T>>>> {
@@ -182,10 +192,10 @@ impl<'p> VectorizedHashJoin<'p> {
         }
         ready!(self.build(context))?;
         if self.fallback.is_some() {
-            let rows = ready!(self.next_sort_merge(columns, context))?;
+            let rows = ready!(self.next_sort_merge(context))?;
             return Poll::Ready(Ok(rows.map(BatchOutput::Rows)));
         }
-        if self.table.len() == 0 && self.plan.kind == JoinKind::Inner {
+        if self.table.len() == 0 && may_skip_left(self.plan.kind, context) {
             return Poll::Ready(Ok(None));
         }
         if self.pending_pairs.is_none() {
@@ -194,18 +204,18 @@ impl<'p> VectorizedHashJoin<'p> {
             };
             let output = vectorized::try_vectorized(context, |eval| {
                 let batch = self.joined(pairs.clone());
-                let batch = match &self.plan.condition {
+                let batch = match self.output_condition() {
                     Some(condition) => vectorized::select(condition, batch, eval)?,
                     None => batch,
                 };
-                consume(&batch.with_columns(columns), eval)
+                consume(&batch, eval)
             });
             if let Some(output) = output {
                 return Poll::Ready(Ok(Some(BatchOutput::Batch(output))));
             }
             self.pending_pairs = Some((pairs, 0));
         }
-        Poll::Ready(self.process_pairs(columns, context).map(|rows| Some(BatchOutput::Rows(rows))))
+        Poll::Ready(self.process_pairs(context).map(|rows| Some(BatchOutput::Rows(rows))))
     }
 
     /// Builds the hash table from the right input, or switches to sort-merge under memory pressure.
@@ -239,13 +249,8 @@ impl<'p> VectorizedHashJoin<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Feeds both inputs to the sort-merge fallback and returns its next batch, projected to
-    /// `columns`.
-    fn next_sort_merge(
-        &mut self,
-        columns: &[ColumnIndex],
-        context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<Option<Vec<Row>>>> {
+    /// Feeds both inputs to the sort-merge fallback and returns its next batch.
+    fn next_sort_merge(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let Some(fallback) = &mut self.fallback else { return Poll::Ready(Ok(None)) };
         loop {
             let is_left = fallback.from == FallbackSource::Left;
@@ -277,10 +282,7 @@ impl<'p> VectorizedHashJoin<'p> {
                 None => fallback.from = FallbackSource::Left,
             }
         }
-        let joined = ready!(fallback.join.poll_next(context))?;
-        let wanted =
-            |row: Row| columns.iter().map(|at| row[usize::from(*at)].clone()).collect::<Row>();
-        Poll::Ready(Ok(joined.map(|rows| rows.into_iter().map(wanted).collect())))
+        fallback.join.poll_next(context)
     }
 
     /// Returns the number of bytes written to temporary files.
@@ -290,10 +292,14 @@ impl<'p> VectorizedHashJoin<'p> {
 
     /// Probes the hash table with the left input and returns the next (left, right) indexes of rows
     /// with equal join keys, or `None` at the end. A left join also pairs each unmatched left row
-    /// with `NO_ROW`.
+    /// with `NO_ROW`, and a semi or anti join does so with each row that it outputs.
     fn next_pairs(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<RowPairs>>> {
         let keeps_left = self.plan.kind == JoinKind::Left;
         loop {
+            if let Some(rows) = ready!(self.next_existing(context))? {
+                let unmatched = vec![NO_ROW; rows.len()];
+                return Poll::Ready(Ok(Some((rows, unmatched))));
+            }
             while !self.probe.is_done() {
                 if context.slice.is_exhausted() {
                     return Poll::Pending;
@@ -312,12 +318,50 @@ impl<'p> VectorizedHashJoin<'p> {
             };
             let longest = side.longest_bytes() + self.table.longest_bytes();
             self.pairs_max = (BATCH_BYTES / longest.max(1)).max(1);
+            self.existence = self.plan.kind.is_left_only().then(|| Existence {
+                undecided: probe.candidate_rows(),
+                has_match: vec![false; probe.len()],
+            });
             (self.batch, self.probe) = (side.columns, probe);
         }
     }
 
-    /// Reads the next left batch and looks up its keys. Returns `None` at the end. An inner join
-    /// decodes the other columns only of the rows that can have a match.
+    /// Returns the rows of the current left batch that a semi or anti join outputs, or `None` if
+    /// there are no more.
+    fn next_existing(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<u32>>>> {
+        let Some(Existence { undecided, has_match }) = &mut self.existence else {
+            return Poll::Ready(Ok(None));
+        };
+        // Each round tests a few candidates of many rows, because the first often suffices.
+        while !undecided.is_empty() {
+            if context.slice.is_exhausted() {
+                return Poll::Pending;
+            }
+            let mut rows = undecided.split_off(undecided.len().saturating_sub(self.pairs_max));
+            let per_row = (ROUND_PAIRS.min(self.pairs_max) / rows.len()).max(1);
+            let pairs = self.table.candidates(&mut self.probe, &rows, per_row);
+            context.slice.charge_rows(rows.len().max(pairs.0.len()));
+            let mut matched = pairs.0.clone();
+            if let Some(condition) = &self.plan.condition {
+                let (left, right) = (&self.batch[..], self.table.columns());
+                let batch = Batch::joined(JoinedRows { left, right, pairs });
+                let holds = vectorized::condition_holds(condition, &batch, &context.eval)?;
+                matched = vectorized::filter_values(&matched, &holds);
+                context.slice.check_steps();
+            }
+            matched.into_iter().for_each(|row| has_match[row as usize] = true);
+            rows.retain(|row| !has_match[*row as usize] && self.probe.has_candidates(*row));
+            undecided.append(&mut rows);
+        }
+        let is_wanted = self.plan.kind == JoinKind::Semi;
+        let rows = (0..).zip(&*has_match).filter(|(_, has_match)| **has_match == is_wanted);
+        let rows: Vec<u32> = rows.map(|(row, _)| row).collect();
+        (self.existence, self.probe) = (None, Probe::default());
+        Poll::Ready(Ok((!rows.is_empty()).then_some(rows)))
+    }
+
+    /// Reads the next left batch and looks up its keys. Returns `None` at the end. An inner or
+    /// semi join decodes the other columns only of the rows that can have a match.
     fn next_probe(
         &mut self,
         context: &ExecContext<'_>,
@@ -326,7 +370,8 @@ impl<'p> VectorizedHashJoin<'p> {
         let found = self.left.next_with(context, |batch, eval| {
             let keys = plan.left_keys.iter().map(|key| vectorized::eval(key, batch, eval));
             let mut probe = table.probe(&keys.collect::<SqlResult<Vec<_>>>()?)?;
-            let candidates = (plan.kind == JoinKind::Inner).then(|| probe.drop_unmatched());
+            let needs_match = matches!(plan.kind, JoinKind::Inner | JoinKind::Semi);
+            let candidates = needs_match.then(|| probe.drop_unmatched());
             let candidates = candidates.flatten().map(|rows| batch.take(&rows));
             let batch = candidates.as_ref().unwrap_or(batch);
             Ok((KeyedBatch::from_batch(batch, &types, &[], eval)?, probe))
@@ -347,20 +392,15 @@ impl<'p> VectorizedHashJoin<'p> {
         Batch::joined(JoinedRows { left, right, pairs })
     }
 
-    /// Returns the next joined rows, projected to `columns`, of a batch that fell back to
-    /// row-at-a-time processing. Applies the join filter to the pending row pairs until none remain
-    /// or the time slice runs out.
-    fn process_pairs(
-        &mut self,
-        columns: &[ColumnIndex],
-        context: &ExecContext<'_>,
-    ) -> SqlResult<Vec<Row>> {
+    /// Returns the next joined rows of a batch that fell back to row-at-a-time processing. Applies
+    /// the join filter to the pending row pairs until none remain or the time slice runs out.
+    fn process_pairs(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
         let Some((pairs, mut at)) = self.pending_pairs.take() else { return Ok(Vec::new()) };
         let count = pairs.0.len();
         let batch = self.joined(pairs.clone());
         let mut rows = Vec::new();
         for pair in batch.rows().skip(at) {
-            let wanted = match &self.plan.condition {
+            let wanted = match self.output_condition() {
                 Some(condition) => condition.eval_condition(&pair, &context.eval),
                 None => Ok(true),
             };
@@ -373,7 +413,7 @@ impl<'p> VectorizedHashJoin<'p> {
             };
             at += 1;
             if wanted {
-                let values = columns.iter().map(|column| pair.datum((*column).into()));
+                let values = (0..self.width()).map(|column| pair.datum(column));
                 rows.push(values.collect::<SqlResult<_>>()?);
             }
             if context.slice.check_steps() {

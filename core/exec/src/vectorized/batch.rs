@@ -1,5 +1,6 @@
 //! Batches of encoded or joined rows, whose columns are decoded on demand.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,6 +18,10 @@ use crate::ExecContext;
 use crate::operator::Row;
 use crate::storage_reader::ScanSink;
 use crate::time_slice::SLICE_STEPS;
+
+/// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
+/// paths.
+pub const BATCH_ROWS_MIN: usize = if cfg!(test) { 2 } else { 16 };
 
 /// Owned copies of encoded rows, stored contiguously.
 #[derive(Debug, Default)]
@@ -113,22 +118,29 @@ impl<'s> ScanSink<'s> for ScannedRows<'s> {
 }
 
 /// A batch of rows, possibly filtered. Each column is decoded on first use and then cached.
+#[derive(Clone)]
 pub struct Batch<'a> {
     rows: BatchRows<'a>,
     /// The mapping from column numbers in expressions to columns of the rows. `None` is the
     /// identity.
-    columns: Option<&'a [ColumnIndex]>,
+    columns: Option<Cow<'a, [ColumnIndex]>>,
     /// The columns decoded so far, by position in the underlying rows.
     decoded: RefCell<BTreeMap<usize, Rc<Vector>>>,
 }
 
+#[derive(Clone)]
 enum BatchRows<'a> {
     /// Encoded rows of a table.
     Stored(&'a RowLayout, Vec<&'a [u8]>),
     Joined(JoinedRows<'a>),
+    /// The rows of an operator that has no vectorized form.
+    Decoded(Vec<&'a Row>),
+    /// This many rows, of which the batch already has all columns.
+    Computed(usize),
 }
 
 /// The output of a join, as pairs of row indexes into the columns of its two sides.
+#[derive(Clone)]
 pub struct JoinedRows<'a> {
     pub left: &'a [Rc<Vector>],
     pub right: &'a [Vector],
@@ -147,8 +159,25 @@ impl<'a> Batch<'a> {
         Batch { rows: BatchRows::Joined(rows), columns: None, decoded: RefCell::default() }
     }
 
-    /// Projects the batch, so that column `i` in an expression refers to `columns[i]`.
-    pub fn with_columns(self, columns: &'a [ColumnIndex]) -> Batch<'a> {
+    pub fn decoded(rows: &'a [Row]) -> Batch<'a> {
+        let rows = BatchRows::Decoded(rows.iter().collect());
+        Batch { rows, columns: None, decoded: RefCell::default() }
+    }
+
+    /// Creates a batch of `len` rows from their `columns`.
+    pub fn computed(len: usize, columns: Vec<Rc<Vector>>) -> Batch<'a> {
+        let decoded = RefCell::new(columns.into_iter().enumerate().collect());
+        Batch { rows: BatchRows::Computed(len), columns: None, decoded }
+    }
+
+    /// Projects the batch, so that column `i` in an expression refers to its column `columns[i]`.
+    pub fn with_columns(self, columns: impl Into<Cow<'a, [ColumnIndex]>>) -> Batch<'a> {
+        let mut columns = columns.into();
+        if let Some(earlier) = &self.columns {
+            let position =
+                |at: &ColumnIndex| *earlier.get(usize::from(*at)).unwrap_or(&ColumnIndex::MAX);
+            columns = columns.iter().map(position).collect();
+        }
         Batch { columns: Some(columns), ..self }
     }
 
@@ -156,6 +185,8 @@ impl<'a> Batch<'a> {
         match &self.rows {
             BatchRows::Stored(_, rows) => rows.len(),
             BatchRows::Joined(rows) => rows.pairs.0.len(),
+            BatchRows::Decoded(rows) => rows.len(),
+            BatchRows::Computed(len) => *len,
         }
     }
 
@@ -167,11 +198,11 @@ impl<'a> Batch<'a> {
         (0..self.len()).map(|row| BatchRow { batch: self, row })
     }
 
-    /// Copies the encoded rows of a table, with all their columns. Fails for the output of a join.
+    /// Copies the encoded rows of a table, with all their columns. Fails for any other rows.
     pub fn to_copies(&self) -> SqlResult<RowCopies> {
         match &self.rows {
             BatchRows::Stored(_, rows) => Ok(RowCopies::of(rows.iter().copied())),
-            BatchRows::Joined(_) => Err(SqlError::internal("joined rows are not encoded")),
+            _ => Err(SqlError::internal("the rows of the batch are not encoded")),
         }
     }
 
@@ -201,6 +232,11 @@ impl<'a> Batch<'a> {
         let values = match &self.rows {
             BatchRows::Stored(layout, rows) => Rc::new(Vector::decode(ty, layout, column, rows)?),
             BatchRows::Joined(rows) => rows.column(column)?,
+            BatchRows::Decoded(rows) => {
+                let values = rows.iter().map(|row| row.datum(column));
+                Rc::new(Vector::from_datums(ty, values.collect::<SqlResult<_>>()?))
+            }
+            BatchRows::Computed(_) => return Err(missing_column()),
         };
         self.decoded.borrow_mut().insert(column, values.clone());
         Ok(values)
@@ -219,13 +255,18 @@ impl<'a> Batch<'a> {
                 let pairs = (filter_values(&pairs.0, keep), filter_values(&pairs.1, keep));
                 BatchRows::Joined(JoinedRows { left, right, pairs })
             }
+            BatchRows::Decoded(rows) => BatchRows::Decoded(filter_values(&rows, keep)),
+            BatchRows::Computed(_) => BatchRows::Computed(keep.iter().filter(|is| **is).count()),
         };
+        // Copying the strings that remain would cost as much as decoding them again.
+        let is_computed = matches!(rows, BatchRows::Computed(_));
         let decoded = self.decoded.into_inner().into_iter();
+        let decoded = decoded.filter(|(_, values)| is_computed || values.is_fixed_width());
         let decoded = decoded.map(|(column, values)| (column, Rc::new(values.filter(keep))));
         Batch { rows, columns: self.columns, decoded: RefCell::new(decoded.collect()) }
     }
 
-    /// Returns a batch of the rows at the given positions. Its columns are decoded again.
+    /// Returns a batch of the rows at the given positions.
     pub fn take(&self, positions: &[u32]) -> Batch<'a> {
         fn pick<T: Copy>(values: &[T], positions: &[u32]) -> Vec<T> {
             positions.iter().map(|at| values[*at as usize]).collect()
@@ -236,15 +277,22 @@ impl<'a> Batch<'a> {
                 let pairs = (pick(&pairs.0, positions), pick(&pairs.1, positions));
                 BatchRows::Joined(JoinedRows { left, right, pairs })
             }
+            BatchRows::Decoded(rows) => BatchRows::Decoded(pick(rows, positions)),
+            BatchRows::Computed(_) => BatchRows::Computed(positions.len()),
         };
-        Batch { rows, columns: self.columns, decoded: RefCell::default() }
+        let mut decoded = BTreeMap::new();
+        if matches!(rows, BatchRows::Computed(_)) {
+            let all = self.decoded.borrow();
+            decoded.extend(all.iter().map(|(at, values)| (*at, Rc::new(values.take(positions)))));
+        }
+        Batch { rows, columns: self.columns.clone(), decoded: RefCell::new(decoded) }
     }
 
     /// Maps a column number in an expression to its position in the underlying rows.
     fn column_position(&self, number: usize) -> usize {
         // An out-of-range number maps to a position that is also out of range.
         let at = |columns: &[ColumnIndex]| columns.get(number).map(|at| usize::from(*at));
-        self.columns.map_or(number, |columns| at(columns).unwrap_or(usize::MAX))
+        self.columns.as_deref().map_or(number, |columns| at(columns).unwrap_or(usize::MAX))
     }
 }
 
@@ -256,9 +304,7 @@ impl JoinedRows<'_> {
             return Ok((values, &self.pairs.0));
         }
         let values = self.right.get(column - self.left.len());
-        let values =
-            values.ok_or_else(|| SqlError::internal("join column index is out of range"))?;
-        Ok((values, &self.pairs.1))
+        Ok((values.ok_or_else(missing_column)?, &self.pairs.1))
     }
 
     fn column(&self, column: usize) -> SqlResult<Rc<Vector>> {
@@ -279,6 +325,10 @@ impl JoinedRows<'_> {
             row => values.datum(row as usize),
         })
     }
+}
+
+fn missing_column() -> SqlError {
+    SqlError::internal("column index is out of range for a batch")
 }
 
 /// Runs `work`, a vectorized evaluation, with the step budget of one slice. Returns `None` if it
@@ -307,6 +357,11 @@ impl ColumnSource for BatchRow<'_> {
         match &self.batch.rows {
             BatchRows::Stored(layout, rows) => RowRef::new(layout, rows[self.row])?.datum(column),
             BatchRows::Joined(rows) => rows.datum(column, self.row),
+            BatchRows::Decoded(rows) => rows[self.row].datum(column),
+            BatchRows::Computed(_) => {
+                let columns = self.batch.decoded.borrow();
+                Ok(columns.get(&column).ok_or_else(missing_column)?.datum(self.row))
+            }
         }
     }
 }

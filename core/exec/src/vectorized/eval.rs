@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::function::Function;
 use basalt_expr::like::LikePattern;
@@ -16,10 +16,12 @@ use basalt_expr::step_budget::{COMPARISON_STEPS, SHORT_LIST_MAX};
 use basalt_expr::tree::CaseArm;
 use basalt_expr::{CompareOp, EvalContext, Expr};
 use basalt_types::datetime::DAY_MICROS;
+use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, SqlType, compare};
 
 use super::batch::Batch;
 use super::vector::{DIGITS_LIMIT, Values, Vector, filter_values, is_integer, is_text, text_at};
+use crate::operator::BATCH_BYTES;
 
 /// Returns the rows of a batch that satisfy `condition`. Each operand of an AND is evaluated only
 /// on the rows that passed the preceding ones.
@@ -39,6 +41,23 @@ pub fn select<'a>(
     }
     let holds = condition_holds(condition, &batch, context)?;
     Ok(batch.filter(&holds))
+}
+
+/// Returns the batch whose columns are the values of `exprs` for the rows of `batch`.
+///
+/// # Errors
+/// Fails if an expression fails for any row, or if the values are too large for one batch.
+pub fn project<'a>(
+    exprs: &[Expr],
+    batch: &Batch<'a>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Batch<'a>> {
+    let position = |expr: &Expr| ColumnIndex::try_from(expr.column_position()?).ok();
+    if let Some(positions) = exprs.iter().map(position).collect::<Option<Vec<_>>>() {
+        return Ok(batch.clone().with_columns(positions));
+    }
+    let columns = exprs.iter().map(|expr| eval(expr, batch, context));
+    Ok(Batch::computed(batch.len(), columns.collect::<SqlResult<_>>()?))
 }
 
 /// Returns whether `condition` is true for each row. NULL counts as false.
@@ -62,13 +81,21 @@ pub fn condition_holds(
 /// Evaluates an expression for each row of a batch.
 ///
 /// # Errors
-/// Fails if the expression fails for any row.
+/// Fails if the expression fails for any row, or if its values are too large for one batch.
 pub fn eval(expr: &Expr, batch: &Batch<'_>, context: &EvalContext<'_>) -> SqlResult<Rc<Vector>> {
     if let Some(values) = eval_vectorized(expr, batch, context)? {
         return Ok(values);
     }
-    let values = batch.rows().map(|row| expr.eval(&row, context));
-    Ok(Rc::new(Vector::from_datums(expr.ty(), values.collect::<SqlResult<_>>()?)))
+    let (mut values, mut bytes) = (Vec::with_capacity(batch.len()), 0);
+    for row in batch.rows() {
+        let value = expr.eval(&row, context)?;
+        bytes += value.memory_bytes();
+        if bytes > BATCH_BYTES && !cannot_fail(expr) {
+            return Err(SqlError::internal("values are too large for one batch"));
+        }
+        values.push(value);
+    }
+    Ok(Rc::new(Vector::from_datums(expr.ty(), values)))
 }
 
 /// Evaluates an expression with a vectorized kernel. Returns `None` if it must be evaluated row by
@@ -130,6 +157,7 @@ fn eval_vectorized(
         Expr::Case { operand: None, arms, otherwise, ty } => {
             Some(eval_case(arms, otherwise.as_deref(), *ty, batch, context)?)
         }
+        Expr::Coalesce { args, ty } => return eval_coalesce(args, *ty, batch, context).map(Some),
         _ => None,
     };
     Ok(whole.map(Rc::new))
@@ -276,6 +304,32 @@ fn eval_case(
     }
     otherwise.map_or(Ok(()), |result| assign(&remaining, result))?;
     Ok(Vector::from_datums(ty, values))
+}
+
+/// Evaluates a COALESCE of type `ty`. Each argument is evaluated only for the rows in which the
+/// earlier ones are NULL.
+fn eval_coalesce(
+    args: &[Expr],
+    ty: SqlType,
+    batch: &Batch<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Rc<Vector>> {
+    let mut values = Vec::new();
+    let mut remaining: Vec<u32> = (0..batch.len() as u32).collect();
+    for arg in args {
+        context.budget.charge(remaining.len() as u64)?;
+        let found = match remaining.len() == batch.len() {
+            true => eval(arg, batch, context)?,
+            false => eval(arg, &batch.take(&remaining), context)?,
+        };
+        if found.len() == batch.len() && found.nulls().is_empty() && found.ty() == ty {
+            return Ok(found);
+        }
+        values.resize(batch.len(), Datum::Null);
+        remaining.iter().enumerate().for_each(|(at, row)| values[*row as usize] = found.datum(at));
+        remaining = filter_values(&remaining[..found.nulls().len()], found.nulls());
+    }
+    Ok(Rc::new(Vector::from_datums(ty, values)))
 }
 
 /// Returns whether evaluating the expression can never raise an error. The test is conservative.
@@ -514,12 +568,38 @@ fn eval_comparison(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vecto
         }
         (left_values, right_values) if is_text(left.ty()) && is_text(right.ty()) => {
             let ty = compare::common_type(left.ty(), right.ty());
-            let (a, b) = (texts(left_values, ty)?, texts(right_values, ty)?);
-            a.zip(b).take(left.len()).map(|(a, b)| op.holds(a.cmp(b))).collect()
+            match (left_values, right_values) {
+                (Values::Texts { text, ends }, Values::Repeated(Datum::Text(constant)))
+                    if matches!(op, CompareOp::Eq | CompareOp::Ne) =>
+                {
+                    equal_texts(text, ends, constant, ty, op == CompareOp::Eq)
+                }
+                _ => {
+                    let (a, b) = (texts(left_values, ty)?, texts(right_values, ty)?);
+                    a.zip(b).take(left.len()).map(|(a, b)| op.holds(a.cmp(b))).collect()
+                }
+            }
         }
         _ => return None,
     };
     Some(Vector::new(SqlType::Bool, Values::Bools(values), either_null(left, right)))
+}
+
+/// Returns for each string of a [`Values::Texts`] whether its equality with `constant`, as type
+/// `ty`, is `wanted`.
+fn equal_texts(text: &str, ends: &[usize], constant: &str, ty: SqlType, wanted: bool) -> Vec<bool> {
+    let is_padded = ty == SqlType::Bpchar;
+    let constant = if is_padded { compare::trim_padding(constant) } else { constant }.as_bytes();
+    let mut start = 0;
+    let holds = |end: &usize| {
+        let value = &text.as_bytes()[std::mem::replace(&mut start, *end)..*end];
+        let is_equal = match is_padded {
+            true => value.strip_prefix(constant).is_some_and(|rest| all(rest, |at| *at == b' ')),
+            false => value == constant,
+        };
+        is_equal == wanted
+    };
+    ends.iter().map(holds).collect()
 }
 
 /// Converts dates to timestamps. Returns `None` if a date is infinite or too large for that.
@@ -543,7 +623,7 @@ fn compare_slices<T: Ord>(op: CompareOp, a: &[T], b: &[T]) -> Vec<bool> {
 }
 
 /// Returns the bytes by which each string is compared as type `ty`, or `None` if the values are not
-/// all strings.
+/// all strings or NULL.
 fn texts(values: &Values, ty: SqlType) -> Option<Box<dyn Iterator<Item = &[u8]> + '_>> {
     let bytes = move |text| match ty {
         SqlType::Bpchar => compare::trim_padding(text).as_bytes(),
@@ -554,7 +634,9 @@ fn texts(values: &Values, ty: SqlType) -> Option<Box<dyn Iterator<Item = &[u8]> 
             Some(Box::new((0..ends.len()).map(move |row| bytes(text_at(text, ends, row)))))
         }
         Values::Repeated(Datum::Text(text)) => Some(Box::new(std::iter::repeat(bytes(text)))),
-        Values::Others(values) if values.iter().all(|v| matches!(v, Datum::Text(_))) => {
+        Values::Others(values)
+            if values.iter().all(|value| matches!(value, Datum::Text(_) | Datum::Null)) =>
+        {
             Some(Box::new(values.iter().map(move |value| match value {
                 Datum::Text(text) => bytes(text),
                 _ => &[],

@@ -16,6 +16,6 @@ mod eval;
 mod tests;
 mod vector;
 
-pub use batch::{Batch, JoinedRows, RowCopies, ScannedRows, try_vectorized};
-pub use eval::{cannot_fail, condition_holds, eval, select};
-pub use vector::{NO_ROW, Values, Vector, is_integral};
+pub use batch::{BATCH_ROWS_MIN, Batch, JoinedRows, RowCopies, ScannedRows, try_vectorized};
+pub use eval::{cannot_fail, condition_holds, eval, project, select};
+pub use vector::{NO_ROW, Values, Vector, filter_values, is_integral};

@@ -183,6 +183,11 @@ impl Vector {
         }
     }
 
+    /// Returns whether the values are stored in one array, without a buffer or allocation each.
+    pub fn is_fixed_width(&self) -> bool {
+        !matches!(self.values, Values::Texts { .. } | Values::Others(_))
+    }
+
     pub fn ty(&self) -> SqlType {
         self.ty
     }
@@ -242,6 +247,10 @@ impl Vector {
         match &self.values {
             Values::Texts { text, ends } if !self.is_null(row) => {
                 memcomparable::encode_text(self.ty, text_at(text, ends, row), out);
+                Ok(())
+            }
+            Values::Integers(values) if is_integer(self.ty) && !self.is_null(row) => {
+                memcomparable::encode_int8(values[row], out);
                 Ok(())
             }
             _ => group_key(self.ty, &self.datum(row), out),
@@ -341,6 +350,8 @@ impl Vector {
                     ends.push(text.len());
                 }
             }
+            (Values::Repeated(value), Values::Repeated(next))
+                if *value == *next && matches!(value, Datum::Text(_) | Datum::Null) => {}
             (Values::Others(values), _) => values.extend((0..next.len).map(|row| next.datum(row))),
             _ => {
                 let all = (0..self.len).map(|row| self.datum(row));

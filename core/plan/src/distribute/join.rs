@@ -13,6 +13,7 @@
 
 use basalt_expr::Expr;
 
+use super::paging::is_paged;
 use super::partitioning::{Partitioning, hashes_alike, is_hash_key, shifted};
 use super::planner::{Demand, Locus, Output, Planner, broadcast, gather, repartition};
 use super::shipping::Mobility;
@@ -62,7 +63,7 @@ impl Planner<'_> {
         let mut sides = inputs.each_mut().map(|input| self.place(input, &Demand::All));
         let is_replicated = shape.mobility == Mobility::Anywhere
             && sides.iter().all(|side| matches!(side.locus, Locus::Replicated));
-        let is_paged = inputs[LEFT].driving_scans().iter().any(|scan| scan.is_paged);
+        let is_paged = is_paged(inputs[LEFT]);
         let locus = match self.choose_strategy(shape, &sides).filter(|_| !is_paged) {
             None if is_replicated => Locus::Replicated,
             None => {

@@ -26,6 +26,7 @@ mod dml;
 mod grouping;
 mod join;
 mod operators;
+mod paging;
 mod partitioning;
 mod planner;
 mod shipping;
@@ -64,6 +65,9 @@ impl Prepared {
             if let Some(source) = subquery.plan.source_mut() {
                 planner.place_on_coordinator(source, &demand);
             }
+        }
+        if let (Plan::Query(plan), true) = (&mut prepared.plan, layout.pages_result) {
+            paging::page_driving_scans(plan);
         }
         planner.place_statement(&mut prepared);
         Some(prepared)

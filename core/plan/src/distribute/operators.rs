@@ -163,7 +163,7 @@ impl Planner<'_> {
 }
 
 /// Returns the estimated fraction of rows that satisfy `condition`.
-fn selectivity(condition: &Expr) -> f64 {
+pub fn selectivity(condition: &Expr) -> f64 {
     Selectivity { column: &|_| ColumnProfile::UNKNOWN, values: KnownValues::default() }
         .of(condition)
 }

@@ -19,6 +19,7 @@ pub fn of_node(plan: &Physical, inputs: &[Estimate]) -> Estimate {
     match plan {
         Physical::Scan(scan) => scan.estimate,
         Physical::Values { rows } => leaf(rows.len() as f64),
+        Physical::CteScan(scan) if scan.rows > 0 => leaf(scan.rows as f64),
         Physical::VirtualScan(_)
         | Physical::Series(_)
         | Physical::CteScan(_)

@@ -206,6 +206,7 @@ impl Binder<'_> {
                     param: SUBQUERY_PARAM + subquery,
                     name: table.name.clone(),
                     columns: columns.collect(),
+                    rows: 0,
                 });
             }
             None if table.uses > 1 && table.is_volatile => {

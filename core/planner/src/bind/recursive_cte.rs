@@ -96,7 +96,7 @@ impl Binder<'_> {
         let param = WORKING_TABLE + self.recursive_cte_count;
         self.recursive_cte_count += 1;
         let columns = first.columns.iter().map(|column| (column.name.clone(), column.ty)).collect();
-        let rows = Logical::CteScan(CteScan { param, name: name.to_owned(), columns });
+        let rows = Logical::CteScan(CteScan { param, name: name.to_owned(), columns, rows: 0 });
         let bound = BoundQuery { plan: rows, columns: first.columns.clone() };
         let before = self.subqueries.len();
         self.ctes.push(BoundCte {

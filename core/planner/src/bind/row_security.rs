@@ -96,7 +96,12 @@ impl Binder<'_> {
             return scan;
         }
         let columns = target.table.columns.iter().map(|of| (of.name.clone(), of.ty)).collect();
-        Logical::CteScan(CteScan { param: PENDING_TARGET, name: rows.alias.clone(), columns })
+        Logical::CteScan(CteScan {
+            param: PENDING_TARGET,
+            name: rows.alias.clone(),
+            columns,
+            rows: 0,
+        })
     }
 
     /// Returns the target of a statement whose clauses are all bound, or `None` if no policies apply.

@@ -29,12 +29,20 @@ const GUARDS_MAX: usize = 8;
 /// The cost from which a query is unlikely to finish in one time slice.
 const LONG_RUN_COST: f64 = 4_000.0;
 
+/// The estimated result of a materialized CTE.
+struct CteProfile {
+    rows: f64,
+    columns: Vec<ColumnProfile>,
+}
+
 /// The estimator of one statement.
 pub struct Estimator<'a> {
     pub catalog: &'a dyn Catalog,
     /// The number of the statement's own parameters.
     statement_params: usize,
     profiles: RefCell<BTreeMap<TableId, TableProfile>>,
+    /// The materialized CTEs that have been planned, by parameter number.
+    ctes: RefCell<BTreeMap<usize, CteProfile>>,
     null_guards: RefCell<Vec<usize>>,
     guards: RefCell<Vec<Guard>>,
     /// Whether any decision has depended on an estimate.
@@ -49,6 +57,7 @@ impl<'a> Estimator<'a> {
             catalog,
             statement_params,
             profiles: RefCell::default(),
+            ctes: RefCell::default(),
             null_guards: RefCell::default(),
             guards: RefCell::default(),
             has_choice: Cell::new(false),
@@ -59,6 +68,17 @@ impl<'a> Estimator<'a> {
     /// Records that the plan could be different with other estimates.
     pub fn record_choice(&self) {
         self.has_choice.set(true);
+    }
+
+    /// Records that the scans of the CTE with the number `param` read the rows of `plan`.
+    pub fn record_cte(&self, param: usize, plan: &Logical) {
+        let rows = self.rows(plan);
+        let column = |at: usize| {
+            let source = self.column(plan, at);
+            ColumnProfile { distinct: source.distinct.min(rows), ..source }
+        };
+        let columns = (0..plan.width()).map(column).collect();
+        self.ctes.borrow_mut().insert(param, CteProfile { rows, columns });
     }
 
     /// Records the `cost` of one of the statement's plans.
@@ -233,7 +253,9 @@ impl<'a> Estimator<'a> {
             Logical::Scan(scan) => self.scan_rows(scan),
             Logical::Series(series) => self.series_rows(series).unwrap_or(SMALL_TABLE_ROWS),
             Logical::CteScan(scan) if scan.param >= WORKING_TABLE => WORKING_TABLE_ROWS,
-            Logical::CteScan(_) => DEFAULT_LIMIT,
+            Logical::CteScan(scan) => {
+                self.ctes.borrow().get(&scan.param).map_or(DEFAULT_LIMIT, |cte| cte.rows)
+            }
             Logical::RecursiveCte(recursion) => {
                 self.rows(&recursion.first) + 10.0 * self.rows(&recursion.next)
             }
@@ -403,6 +425,10 @@ impl<'a> Estimator<'a> {
             Logical::Values { .. } | Logical::Series(_) => {
                 ColumnProfile { distinct: self.rows(plan), ..ColumnProfile::UNKNOWN }
             }
+            Logical::CteScan(scan) if self.ctes.borrow().contains_key(&scan.param) => {
+                let ctes = self.ctes.borrow();
+                ctes[&scan.param].columns.get(at).cloned().unwrap_or(ColumnProfile::UNKNOWN)
+            }
             Logical::CteScan(_) | Logical::RecursiveCte(_) | Logical::ProjectSet(_) => {
                 ColumnProfile { distinct: SET_ROWS, ..ColumnProfile::UNKNOWN }
             }
@@ -412,7 +438,7 @@ impl<'a> Estimator<'a> {
 }
 
 /// Returns the positions of the two columns that `condition` equates, if it has that form.
-fn equated_columns(condition: &Expr) -> Option<[usize; 2]> {
+pub fn equated_columns(condition: &Expr) -> Option<[usize; 2]> {
     let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { return None };
     match (&**left, &**right) {
         (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => Some([*a, *b]),

@@ -13,6 +13,9 @@
 //!                                                          └── Scan b
 //! ```
 //!
+//! An `EXISTS` that is only part of a condition becomes a left join with its distinct keys, if that is
+//! cheaper than running it for each row.
+//!
 //! A subquery is left alone if it references the outer row anywhere but in its WHERE clause.
 //! `NOT IN` is also left alone, because its NULL semantics differ from an anti join. Column
 //! positions are preserved: after a semi or anti join, the mark column becomes a constant.
@@ -22,13 +25,17 @@ use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::access_path::substitute_index_exprs;
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind};
+use basalt_plan::cost::Estimate;
+use basalt_plan::logical::{
+    CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan,
+};
 use basalt_plan::{Logical, cost, is_hashable, plain_columns};
 use basalt_types::{Datum, SqlType};
 
 use super::cardinality::Estimator;
 use super::is_volatile;
 use super::lookup::push_to_scans;
+use super::predicate_pushdown::pushdown;
 
 /// Converts subqueries to joins where possible.
 pub fn decorrelate(plan: Logical, estimator: &Estimator<'_>) -> Logical {
@@ -228,13 +235,100 @@ fn with_column(plan: Logical, width: usize, column: Expr) -> Logical {
     Logical::Project { input: Box::new(plan), exprs }
 }
 
-/// Converts `mark`, a scalar aggregate subquery that is correlated by equalities, to a left join
-/// with a grouped aggregation. Returns `None` if that is impossible, or if it is cheaper to run the
-/// subquery once for each of the `wanted` outer rows that the query needs.
+/// Converts `mark`, an `EXISTS` or scalar aggregate subquery that is correlated by equalities, to a
+/// left join with a grouped aggregation. Returns `None` if that is impossible, or if it is cheaper to
+/// run the subquery once for each of the `wanted` outer rows that the query needs.
 pub fn as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -> Option<Logical> {
-    if mark.kind != MarkKind::Scalar || mark.arguments.is_empty() {
+    match mark.kind {
+        _ if mark.arguments.is_empty() => None,
+        MarkKind::Exists => exists_as_left_join(mark, wanted, estimator),
+        MarkKind::Scalar => aggregate_as_left_join(mark, wanted, estimator),
+        MarkKind::In { .. } => None,
+    }
+}
+
+/// Returns the left join of `input` with `group`, whose keys must equal the `values`
+/// over the rows of `input`.
+fn join_groups(input: &Logical, group: LogicalAggregate, values: Vec<Expr>) -> Logical {
+    let width = input.width();
+    let on = group.keys.iter().zip(values).enumerate().map(|(at, (key, value))| Expr::Compare {
+        op: CompareOp::Eq,
+        left: Box::new(value),
+        right: Box::new(Expr::column(width + at, key.ty())),
+    });
+    let on = on.collect();
+    Logical::Join(Join::new(JoinKind::Left, input.clone(), Logical::Aggregate(group), on))
+}
+
+fn exists_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -> Option<Logical> {
+    let SplitSubquery { mut plan, conditions, .. } =
+        split_subquery((*mark.subquery).clone(), &mark.arguments)?;
+    let (keys, values) = equal_keys(&conditions, &mark.arguments)?;
+    // The join also reads rows that no outer row needs, and ignores the guard.
+    let is_unsafe = |expr: &Expr| can_fail(expr) || expr.calls_user_code();
+    let mut may_fail = keys.iter().chain(&values).any(is_unsafe);
+    plan.rewrite_exprs(&mut |expr| may_fail |= is_unsafe(expr));
+    // `IS NOT NULL` is false for a row value with a NULL field.
+    let ty = keys.first()?.ty();
+    if may_fail
+        || plan.strongest_lock().is_some()
+        || matches!(ty, SqlType::Composite(_) | SqlType::Record)
+    {
         return None;
     }
+    let mut restricted = pushdown(plan.clone());
+    let all = scan_costs(&mut restricted, estimator)?;
+    conditions.iter().all(|condition| push_to_scans(&mut restricted, condition)).then_some(())?;
+    // The scans that the conditions leave as they are can be lookups from the others.
+    let changed = scan_costs(&mut restricted, estimator)?.into_iter().zip(&all);
+    let per_row: f64 = changed.filter(|(own, all)| own != *all).map(|(own, _)| own.per_row()).sum();
+    let once: f64 = all.iter().map(|scan| scan.estimate.consumed(cost::HASH_ROW, 1.0).total).sum();
+    estimator.record_choice();
+    if estimator.rows(&mark.input).min(wanted) * per_row <= once {
+        return None;
+    }
+    let width = mark.input.width();
+    let join = join_groups(&mark.input, LogicalAggregate::new(plan, keys, Vec::new()), values);
+    let has_match = Expr::IsNull { input: Box::new(Expr::column(width, ty)), negated: true };
+    Some(with_column(join, width, has_match))
+}
+
+/// The cheapest path of one scan.
+#[derive(PartialEq)]
+struct ScanCost {
+    estimate: Estimate,
+    is_lookup: bool,
+}
+
+impl ScanCost {
+    /// Returns the cost that a join would save for each outer row. Lookups are left to stop at their
+    /// first match, whereas any other scan has to read all its rows to find that there is none.
+    fn per_row(&self) -> f64 {
+        if self.is_lookup { 0.0 } else { self.estimate.total }
+    }
+}
+
+/// Returns the costs of the scans of `plan`, or `None` if it has any other source than plain tables.
+fn scan_costs(plan: &mut Logical, estimator: &Estimator<'_>) -> Option<Vec<ScanCost>> {
+    match plan {
+        Logical::Scan(Scan { relation: Relation::Table(table), conditions, .. })
+            if !table.is_partitioned() =>
+        {
+            let profile = estimator.table_profile(table);
+            let conditions = substitute_index_exprs(table, conditions.clone());
+            let best = estimator.path_chooser(table, &conditions, &profile).choose();
+            let is_lookup = best.path.access.is_lookup();
+            Some(vec![ScanCost { estimate: best.estimate, is_lookup }])
+        }
+        Logical::Filter { .. } | Logical::Project { .. } | Logical::Join(_) => {
+            let inputs = plan.inputs_mut().into_iter().map(|input| scan_costs(input, estimator));
+            Some(inputs.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
+        }
+        _ => None,
+    }
+}
+
+fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -> Option<Logical> {
     let (value, aggregate) = match &*mark.subquery {
         Logical::Project { input, exprs } => (exprs.first()?.clone(), &**input),
         aggregate => (Expr::column(0, mark.ty), aggregate),
@@ -273,12 +367,6 @@ pub fn as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -> Opti
     }
     let width = mark.input.width();
     let first_call = width + keys.len();
-    let on = keys.iter().zip(values).enumerate().map(|(at, (key, value))| Expr::Compare {
-        op: CompareOp::Eq,
-        left: Box::new(value),
-        right: Box::new(Expr::column(width + at, key.ty())),
-    });
-    let on = on.collect();
     // An outer row without a group gets each aggregate's result for empty input.
     let mut results = Vec::with_capacity(calls.len());
     for (at, call) in calls.iter().enumerate() {
@@ -305,8 +393,7 @@ pub fn as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -> Opti
         let arms = vec![CaseArm { when, then: value }];
         value = Expr::Case { operand: None, arms, otherwise: None, ty };
     }
-    let groups = Logical::Aggregate(LogicalAggregate::new(rows, keys, calls));
-    let join = Logical::Join(Join::new(JoinKind::Left, (*mark.input).clone(), groups, on));
+    let join = join_groups(&mark.input, LogicalAggregate::new(rows, keys, calls), values);
     Some(with_column(join, width, value))
 }
 

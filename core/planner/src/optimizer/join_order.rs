@@ -22,7 +22,7 @@ use basalt_plan::selectivity::ColumnProfile;
 use basalt_plan::{Logical, is_hashable, plain_columns};
 use basalt_types::SqlType;
 
-use super::cardinality::joined_rows;
+use super::cardinality::{equated_columns, joined_rows};
 use super::lookup::{Lookup, plan_lookup, push_to_scans};
 use super::search::{Goal, Planned, Search, renumber};
 
@@ -31,6 +31,12 @@ const EXHAUSTIVE_INPUTS_MAX: usize = 10;
 const JOINS_MAX: usize = InputSet::BITS as usize - 1;
 /// The number of different sets of conditions for which lookups are planned, per input.
 const LOOKUPS_PER_INPUT_MAX: usize = 16;
+/// The factor by which a fact table and its dimension must both have more rows than the former has
+/// distinct references, for those to count as [concentrated](Graph::concentration).
+const CONCENTRATION_MIN: f64 = 10.0;
+/// The number of lookups that must cost less than their whole input, if neither side of the join is
+/// a scan. The outer side is then often underestimated, and the inner side repeats much of its work.
+const UNCERTAIN_ROWS_MIN: f64 = 16.0;
 
 /// A set of inputs, with one bit for each.
 type InputSet = u64;
@@ -273,14 +279,44 @@ impl Graph {
                 members.iter().map(|at| self.conditions[*at].expr.clone()).collect();
             let is_left = |id: usize| self.owners[id] == inputs.trailing_zeros() as usize;
             self.conditions[members[0]].selectivity =
-                search.estimator.join_selectivity(&on, &column, &is_left);
+                search.estimator.join_selectivity(&on, &column, &is_left)
+                    * self.concentration(search, &on, &column);
         }
+    }
+
+    /// Returns the factor by which the join on the equality `on` has more rows than independence
+    /// suggests.
+    ///
+    /// A fact table often refers to a small part of a dimension, such as five years of a calendar
+    /// that has two hundred. A condition on the dimension then usually selects from that part.
+    fn concentration(
+        &self,
+        search: &Search<'_>,
+        on: &[Expr],
+        column: &dyn Fn(usize) -> ColumnProfile,
+    ) -> f64 {
+        let [condition] = on else { return 1.0 };
+        let Some([a, b]) = equated_columns(condition) else { return 1.0 };
+        let factor = |(fact, key): (usize, usize)| {
+            let (fact, unique) = (column(fact), column(key));
+            let referenced = fact.statistics.as_ref()?.distinct_values(fact.rows).max(1.0);
+            let is_concentrated = unique.distinct >= unique.rows
+                && referenced * CONCENTRATION_MIN <= unique.rows.min(fact.rows);
+            let selected = || search.estimator.rows(&self.inputs[self.owners[key]].plan);
+            is_concentrated.then(|| (unique.rows / referenced.max(selected())).max(1.0))
+        };
+        [(a, b), (b, a)].into_iter().find_map(factor).unwrap_or(1.0)
     }
 
     /// Returns the position and role of the only input in `set`, if it has only one.
     fn only(&self, set: InputSet) -> Option<(usize, &Role)> {
         let at = set.trailing_zeros() as usize;
         set.is_power_of_two().then(|| (at, &self.inputs[at].role))
+    }
+
+    /// Returns whether `set` has only one input, which is a scan.
+    fn is_scan(&self, set: InputSet) -> bool {
+        self.only(set).is_some_and(|(at, _)| matches!(self.inputs[at].plan, Logical::Scan(_)))
     }
 
     /// Returns how the inputs `left` and `right` are joined, or `None` if they cannot be in this
@@ -531,12 +567,15 @@ impl Enumerator<'_> {
             let with_lookup =
                 |cost| outer.dependent_join(cost, rows).penalized_unless(settings.enable_nestloop);
             let is_better = |cost| with_lookup(cost).cost_of(fraction) < estimate.cost_of(fraction);
+            let is_uncertain =
+                !self.graph.is_scan(left.inputs) && !self.graph.is_scan(right.inputs);
+            let margin = if is_uncertain { UNCERTAIN_ROWS_MIN } else { 1.0 };
             // A lookup that costs as much as the whole input would be ruinous for one more outer
             // row.
             if is_better(0.0)
                 && let Some(cost) = self.lookup_cost(&step, right)
                 && is_better(cost)
-                && (cost < inner.total || outer.rows <= 1.0 && cost < cost::ALL_BUCKETS)
+                && (cost * margin < inner.total || outer.rows <= 1.0 && cost < cost::ALL_BUCKETS)
             {
                 (estimate, method) = (with_lookup(cost), Method::Lookup { left: outer_path });
             }

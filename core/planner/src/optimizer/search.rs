@@ -188,6 +188,9 @@ impl Search<'_> {
         let inputs = inputs.map(|input| self.plan_input(input, below.clone(), goal));
         let inputs = inputs.reduce(Planned::followed_by);
         let rows = self.estimator.rows(plan);
+        if let Logical::CteScan(scan) = plan {
+            scan.rows = rows as u64;
+        }
         match inputs {
             Some(inputs) => Planned { estimate: inputs.estimate.streamed(per_row, rows), ..inputs },
             None => Planned {

@@ -24,13 +24,18 @@ impl IndexOnlyRows {
         let (table, needed) = (request.table, position.index_only?);
         let indexed = match request.source {
             ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => {
-                &table.indexes.iter().find(|index| index.id == id)?.columns[..]
+                table.indexes.iter().find(|index| index.id == id)?.stored_columns(table)
             }
-            ScanSource::KeyOrder => &[],
+            ScanSource::KeyOrder => Default::default(),
             ScanSource::AllBuckets | ScanSource::Bucket(_) => return None,
         };
-        let decoder = KeyDecoder::new(table, indexed, |at| needed.contains(at))?;
+        let decoder = KeyDecoder::new(table, &indexed, |at| needed.contains(at))?;
         Some(IndexOnlyRows { decoder, count: 0, error: None })
+    }
+
+    /// Returns whether the rows of keys with a floating-point zero must be fetched.
+    pub fn has_floats(&self) -> bool {
+        self.decoder.has_floats()
     }
 
     /// Adds the row of the entry `key` to `rows`, and returns its size in bytes.

@@ -9,8 +9,8 @@ use basalt_consensus::raft::{Entry, EntryKind, ProposeError};
 use basalt_runtime::{Now, WorkKind};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::lsm::Access;
-use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
+use basalt_types::{RowRef, RowWrite};
 use bytes::Bytes;
 
 use super::ShardReplica;
@@ -265,7 +265,15 @@ impl ShardReplica {
         let Some(new) = &write.row else { return false };
         table.indexes.iter().filter(|index| index.unique).any(|index| {
             let key_of = |row| self.store.index_keys(table.id, index.id, row, &write.key).next();
+            // The entry also changes with an `INCLUDE` column.
             key_of(old) != key_of(new)
+                && (index.include.is_empty() || {
+                    let layout = basalt_plan::layout_of(table);
+                    let value =
+                        |row, at| RowRef::new(&layout, row).and_then(|row| row.raw(at)).ok();
+                    let mut columns = index.columns.iter().map(|key| usize::from(key.column));
+                    columns.any(|at| value(old, at) != value(new, at))
+                })
         })
     }
 }

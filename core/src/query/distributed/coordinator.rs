@@ -425,11 +425,11 @@ async fn attempt(
         interrupt,
     };
     let mut cache = RemoteRowCache::new(&instance.borrow(), transaction);
-    let distributed = instance.borrow().distribute(statement.prepared, statement.context);
+    cache.is_paged = transaction.has_global_snapshot() && is_paged(statement, rows);
+    let distributed =
+        instance.borrow().distribute(statement.prepared, statement.context, cache.is_paged);
     // A fragment would check the foreign keys of its rows at once.
     let distributed = distributed.filter(|_| !statement.defers_keys_to_copy());
-    let is_fetched_in_pages = transaction.has_global_snapshot() && is_paged(statement, rows);
-    let distributed = distributed.filter(|_| !is_fetched_in_pages);
     if let Some(tier) = distributed.as_ref().and_then(|_| statement.prepared.fragment_tier()) {
         cache.run_fragments_in(tier);
     }

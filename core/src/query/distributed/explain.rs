@@ -37,7 +37,8 @@ impl State {
             side_effects,
             receipt: None,
         })?;
-        let distributed = self.distribute(&plan.statement, context).filter(|_| accessed.len() > 1);
+        let distributed =
+            self.distribute(&plan.statement, context, false).filter(|_| accessed.len() > 1);
         let distributed =
             distributed.map(|statement| Explain { statement: statement.into(), ..plan.clone() });
         let plan = distributed.as_ref().unwrap_or(plan);

@@ -91,7 +91,9 @@ impl Reader for DistributedReader<'_> {
             if let Some(page) = self.cache.take_page(&key) {
                 break page;
             }
-            self.cache.queue_page(request.table.version, &key, Urgency::Needed)?;
+            // A top-N sort narrows the range before the scan reaches the other replica sets.
+            let reads_ahead = !position.is_paged;
+            self.cache.queue_page(request.table.version, &key, Urgency::Needed, reads_ahead)?;
             self.fiber.wait(self.executor.fetch_queued(self.cache))?;
         };
         self.cache.advance_scan(&key, &page, position)?;
@@ -117,7 +119,7 @@ impl Reader for DistributedReader<'_> {
             Prefetch::Range(request, position) => {
                 let key = PageKey::new(request, position);
                 // The scan itself reports the error.
-                drop(self.cache.queue_page(table.version, &key, Urgency::Announced));
+                drop(self.cache.queue_page(table.version, &key, Urgency::Announced, true));
             }
             Prefetch::Lock(bucket, key, mode) => {
                 self.cache.queue_lock(table.version, locator(table, bucket, key), mode);

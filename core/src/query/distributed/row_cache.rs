@@ -33,6 +33,8 @@ const BATCH_READS_MAX: usize = SLICE_ROWS;
 const BATCH_BYTES: usize = 1 << 20;
 /// The total size in bytes of the consumed pages that are kept for repeated scans.
 const CONSUMED_BYTES_MAX: usize = 1 << 20;
+/// The number of rows by key that a paged query keeps.
+const PAGED_ROWS_MAX: usize = 4 * SLICE_ROWS;
 /// The approximate memory cost in bytes of a kept page, and of each of its rows, apart from their data.
 const PAGE_OVERHEAD_BYTES: usize = 256;
 const ROW_OVERHEAD_BYTES: usize = size_of::<Bytes>();
@@ -48,6 +50,9 @@ pub struct RemoteRowCache {
     global_copy: GroupId,
     /// Whether all copies of the global tables have accepted the statement as a writer.
     pub may_write_globally: Cell<bool>,
+    /// Whether the statement is a paged query. It reads a global snapshot, so it can fetch a row
+    /// again instead of keeping it.
+    pub is_paged: bool,
     rows: RefCell<BTreeMap<RowKey, Slot<Option<Bytes>>>>,
     /// The pages that their scans have not consumed yet.
     pages: RefCell<BTreeMap<PageKey, PageSlot>>,
@@ -183,6 +188,7 @@ impl RemoteRowCache {
             owners: state.bucket_map.clone(),
             global_copy: state.global_copy_for(Some(transaction)),
             may_write_globally: Cell::new(false),
+            is_paged: false,
             rows: RefCell::default(),
             pages: RefCell::default(),
             consumed: RefCell::default(),
@@ -263,12 +269,13 @@ impl RemoteRowCache {
     }
 
     /// Queues the read of a page, whose table must have the definition `version`. At the start of a
-    /// scan, queues the first pages of all its replica sets.
+    /// scan that `reads_ahead`, queues the first pages of all its replica sets.
     pub fn queue_page(
         &self,
         version: CatalogVersion,
         page: &PageKey,
         urgency: Urgency,
+        reads_ahead: bool,
     ) -> SqlResult<()> {
         self.versions.borrow_mut().insert(page.table, version);
         let groups = self.groups_of(page);
@@ -276,8 +283,8 @@ impl RemoteRowCache {
         if *first >= groups.len() {
             return Err(SqlError::internal("scan position is past the end"));
         }
-        let count =
-            if page.position == DistributedScanPosition::default() { groups.len() } else { 1 };
+        let is_start = page.position == DistributedScanPosition::default();
+        let count = if is_start && reads_ahead { groups.len() } else { 1 };
         for (set, group) in groups.into_iter().enumerate().skip(*first).take(count) {
             let position = DistributedScanPosition { set, after: after.clone() };
             let key = PageKey { position, ..page.clone() };
@@ -307,6 +314,9 @@ impl RemoteRowCache {
 
     /// Removes the reads for one request from each queue that has any.
     pub fn take_batches(&self) -> Vec<ReadBatch> {
+        if self.is_paged && self.rows.borrow().len() > PAGED_ROWS_MAX {
+            self.rows.borrow_mut().retain(|_, slot| !matches!(slot, Slot::Fetched(_)));
+        }
         let mut batches = Vec::new();
         for (id, queue) in self.queues.borrow_mut().iter_mut() {
             let mut batch = ReadBatch { queue: *id, lookups: Vec::new(), reads: Vec::new() };

@@ -34,8 +34,13 @@ use crate::wait;
 
 impl State {
     /// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs
-    /// none.
-    pub fn distribute(&self, prepared: &Prepared, context: &SessionContext) -> Option<Prepared> {
+    /// none. `pages_result` is as in [`ClusterLayout`].
+    pub fn distribute(
+        &self,
+        prepared: &Prepared,
+        context: &SessionContext,
+        pages_result: bool,
+    ) -> Option<Prepared> {
         let groups = self.bucket_map.groups_in(prepared.fragment_tier()?);
         let copies = self.bucket_map.global_copies();
         // Buckets are spread evenly, so the local replica is a sample of each sharded table.
@@ -54,6 +59,7 @@ impl State {
                 .is_some_and(|own| own.has_draft())
                 || prepared.access.locking.locks_conflicts
                     && context.settings.borrow().is_read_committed()),
+            pages_result,
             table_bytes: &table_bytes,
         })
     }

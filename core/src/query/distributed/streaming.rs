@@ -8,8 +8,9 @@
 //! | reads a global snapshot | at once | nothing further is fetched |
 //! | has made all its reads | once they are validated | its rows stay in the replica sets' streams |
 //!
-//! A fragment always runs to its end. A large [plain scan](is_paged) therefore takes a global
-//! snapshot instead, and the coordinator fetches its pages as they are needed.
+//! A fragment always runs to its end. A large query [without a blocking operator](is_paged)
+//! therefore takes a global snapshot instead, and the coordinator fetches the pages of its driving
+//! scan as they are needed.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -25,36 +26,20 @@ use crate::query::statement::Statement;
 use crate::query::streaming::{release, wait_for_reader};
 use crate::txn::coordinator::{validate_participants, validate_reads};
 
-/// The estimated number of rows from which a plain scan is worth a global snapshot.
+/// The estimated number of rows from which a query is worth a global snapshot.
 const PAGED_ROWS_MIN: f64 = 10_000.0;
-/// The smallest fraction of its table that a filtered scan must return. A fragment is faster at
-/// discarding rows.
-const PAGED_FRACTION_MIN: f64 = 0.1;
 /// The longest that a query waits for its reader at a time. It holds back garbage collection and
 /// bucket handovers on other instances, which cannot ask it to continue.
 const SUSPENSION_MAX: Duration = Duration::from_secs(10);
 
-/// Returns whether `statement` is a large scan whose rows can be released to `sink` page by page.
+/// Returns whether `statement` is a large query whose rows can be released to `sink` page by page.
 pub fn is_paged(statement: Statement<'_>, sink: &dyn RowSink) -> bool {
     let Plan::Query(plan) = &statement.prepared.plan else { return false };
     sink.can_release()
-        && scanned_rows(plan).is_some_and(|rows| {
+        && statement.prepared.access.relations.writes.is_empty()
+        && plan.paged_rows().is_some_and(|rows| {
             rows >= PAGED_ROWS_MIN || basalt_runtime::buggify!("distribute: a small scan is paged")
         })
-}
-
-/// Returns the estimated number of rows of `plan`, if it only outputs much of what it scans.
-fn scanned_rows(plan: &Physical) -> Option<f64> {
-    match plan {
-        Physical::Scan(scan) => {
-            let rows = scan.estimate.rows;
-            let is_dense = scan.filter.is_none() || rows >= scan.table_rows * PAGED_FRACTION_MIN;
-            (scan.spans_replica_sets() && is_dense).then_some(rows)
-        }
-        Physical::Project { input, .. } => scanned_rows(input),
-        Physical::Append { left, right } => Some(scanned_rows(left)? + scanned_rows(right)?),
-        _ => None,
-    }
 }
 
 /// Returns whether the coordinator's `plan` has made all its reads once it outputs a row.

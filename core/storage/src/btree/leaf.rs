@@ -233,12 +233,12 @@ impl Leaf {
         let slots = self.bytes.len() - SLOT * at.end..self.bytes.len() - SLOT * at.start;
         let mut end = self.end(at.end - 1);
         // Slots are stored in reverse order.
-        let targets = rows[before..].iter_mut().rev().zip(at.rev());
-        for ((row, at), slot) in targets.zip(self.bytes[slots].as_chunks().0) {
+        let targets = rows[before..].iter_mut().rev();
+        for (row, slot) in targets.zip(self.bytes[slots].as_chunks().0) {
             let slot = u32::from_le_bytes(*slot);
             let start = (slot & OFFSET_MASK) as usize;
             *row = match stamp_number(slot) {
-                0 => self.entry(at).row,
+                0 => row_after_header(&self.bytes[start..end]),
                 _ => &self.bytes[start..end],
             };
             end = start;
@@ -881,4 +881,18 @@ fn abbreviated_key(rest: KeyRef<'_>) -> u32 {
 
 fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// Returns the row in the `bytes` of an entry that is not a bare row, without decoding its stamp.
+#[inline]
+fn row_after_header(bytes: &[u8]) -> &[u8] {
+    let (flags, mut at) = (bytes[0], 1);
+    if flags & HAS_KEY == 0 {
+        let len = varint(bytes, &mut at) as usize;
+        at += len;
+    }
+    if flags.is_multiple_of(STAMPS as u8) {
+        skip_deltas(bytes, &mut at, flags & IS_INTENT != 0);
+    }
+    &bytes[at..]
 }

@@ -84,6 +84,7 @@ fn motions(db: &TestDb, sql: &str) -> String {
         replica_sets: 3,
         copies_global_tables: true,
         allows_remote_writes: true,
+        pages_result: false,
         table_bytes: &table_bytes,
     };
     let prepared: Option<Prepared> = db.prepare(sql).unwrap().distributed(layout);

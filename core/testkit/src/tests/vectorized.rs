@@ -148,4 +148,40 @@ proptest! {
         check(&mut db, &format!("select {keys}, {aggregates}, max(u.s), sum(u.n) {from} group by {keys}"));
         check(&mut db, &format!("select v.i, count(*) {from} join t v on v.id = u.i group by v.i"));
     }
+
+    #[test]
+    fn pipelines_match_row_mode(
+        t in rows(), u in rows(), aggregates in some(AGGREGATES, 3), keys in some(KEYS, 2),
+        source in prop::sample::select(vec![
+            "(select * from t union all select * from u where k) t",
+            "(select * from c where i > 0 or s = 'a' union all select * from c) t",
+            "(select id, i + 1 as i, b, coalesce(n, 2.5) as n, f, coalesce(s, 'x') as s, c, k,
+                null::date as d from c where c = 'a') t join c on c.id = t.id",
+            "(select id, 6 / i as i, b, n, f, 'a'::text as s, c, k, d from t union all select * from u) t
+                left join u on u.s = t.s",
+            "t where exists (select from u where u.i = t.i)",
+            "t where not exists (select from u where u.s = t.s)",
+            "t where exists (select from u where u.k = t.k and u.b > t.b)",
+            "t where not exists (select from u where u.b = t.i and u.c = t.c and u.id <> t.id)",
+        ]),
+    ) {
+        let mut db = database(&t, &u);
+        let (aggregates, keys) = (aggregates.join(", "), keys.join(", "));
+        let select = "with c as materialized (select * from t) select";
+        check(&mut db, &format!("{select} string_agg(t.id::text, ' '), {aggregates} from {source}"));
+        check(&mut db, &format!("{select} {keys}, {aggregates} from {source} group by cube ({keys})"));
+    }
+
+    #[test]
+    fn top_n_sort_matches_full_sort(
+        t in rows(), u in rows(), key in prop::sample::select(KEYS), count in 1..20_usize,
+        order in prop::sample::select(vec!["", "desc", "nulls first", "desc nulls last"]),
+    ) {
+        let mut db = database(&t, &u);
+        let rows = "(select * from t union all select * from u) t";
+        let query = format!("select id, {key}, s from {rows} order by 2 {order}, 1");
+        // Only a limit directly above a sort makes it a top-N sort.
+        let all = db.run(&format!("select * from ({query} offset 0) t limit {count}"));
+        prop_assert_eq!(db.run(&format!("{query} limit {count}")), all);
+    }
 }

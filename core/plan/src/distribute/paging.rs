@@ -1,0 +1,112 @@
+//! The plans whose rows a coordinator can compute on demand.
+//!
+//! A fragment runs to its end. For a large result to stream, the coordinator instead fetches the
+//! pages of the *driving* scan as they are needed, and runs the joins above it itself:
+//!
+//! ```text
+//!   Gather                              Join                         on the coordinator
+//!   └─ Join                    ──►      ├─ Scan orders               page by page
+//!      ├─ Scan orders                   └─ Gather
+//!      └─ Broadcast                        └─ Scan part              on each replica set
+//!         └─ Scan part
+//! ```
+//!
+//! The coordinator handles every row of the result anyway. The plan is therefore paged unless that
+//! brings many more rows to the coordinator than the result has.
+
+use basalt_types::Datum;
+
+use crate::physical::{HashJoin, NestedLoop, Physical};
+
+/// The smallest ratio of a paged plan's result to the rows that its coordinator has to request.
+const RESULT_FRACTION_MIN: f64 = 0.1;
+
+/// The estimated sizes of a plan that has no blocking operator above its driving scans.
+#[derive(Clone, Copy)]
+struct Sizes {
+    result: f64,
+    /// The rows that the driving scans examine, and those of the other sides of joins.
+    requested: f64,
+}
+
+impl Physical {
+    /// Returns the estimated number of rows of the plan, or `None` unless it can be paged.
+    pub fn paged_rows(&self) -> Option<f64> {
+        let Sizes { result, requested } = sizes(self)?;
+        (result >= requested * RESULT_FRACTION_MIN).then_some(result)
+    }
+}
+
+fn sizes(plan: &Physical) -> Option<Sizes> {
+    match plan {
+        Physical::Scan(scan) => {
+            // A fragment is faster at discarding rows.
+            let result = scan.estimate.rows;
+            let requested = if scan.filter.is_some() { scan.table_rows } else { result };
+            scan.spans_replica_sets().then_some(Sizes { result, requested })
+        }
+        Physical::Project { input, .. } => sizes(input),
+        Physical::Filter { input, condition } => {
+            let input = sizes(input)?;
+            Some(Sizes { result: input.result * super::operators::selectivity(condition), ..input })
+        }
+        Physical::Limit { input, limit, .. } => {
+            let input = sizes(input)?;
+            let result = match limit.as_ref().map(|limit| limit.as_constant()) {
+                None | Some(Some(Datum::Null)) => input.result,
+                Some(Some(Datum::Int8(count))) => input.result.min(*count as f64),
+                Some(_) => return None,
+            };
+            Some(Sizes { result, ..input })
+        }
+        Physical::HashJoin(HashJoin { left, right, rows, .. })
+        | Physical::NestedLoop(NestedLoop { left, right, rows, .. }) => {
+            let requested = sizes(left)?.requested + right.estimated_rows();
+            Some(Sizes { result: *rows, requested })
+        }
+        Physical::DependentJoin(join) if is_batched(&join.right) => {
+            let left = sizes(&join.left)?;
+            Some(Sizes { result: join.rows, requested: left.requested + left.result })
+        }
+        Physical::Mark(mark) if mark.arguments.is_empty() || is_batched(&mark.subquery) => {
+            let input = sizes(&mark.input)?;
+            let runs = if mark.arguments.is_empty() { 1.0 } else { input.result };
+            let requested = input.requested + runs * mark.subquery.estimated_rows();
+            Some(Sizes { requested, ..input })
+        }
+        Physical::Append { left, right } => {
+            let (left, right) = (sizes(left)?, sizes(right)?);
+            let requested = left.requested + right.requested;
+            Some(Sizes { result: left.result + right.result, requested })
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether the coordinator can fetch the rows of the correlated `subplan` for many outer
+/// rows together. It would otherwise need a round trip for each.
+fn is_batched(subplan: &Physical) -> bool {
+    match (subplan, &subplan.inputs()[..]) {
+        (Physical::Scan(scan), _) => scan.access.is_lookup(),
+        (_, [input]) => is_batched(input),
+        _ => false,
+    }
+}
+
+/// Makes the coordinator fetch the driving scans of `plan`, which must have [paged
+/// rows](Physical::paged_rows).
+pub fn page_driving_scans(plan: &mut Physical) {
+    match plan {
+        Physical::Scan(scan) => scan.is_paged = true,
+        Physical::Append { left, right } => {
+            page_driving_scans(left);
+            page_driving_scans(right);
+        }
+        _ => plan.inputs_mut().into_iter().take(1).for_each(page_driving_scans),
+    }
+}
+
+/// Returns whether the coordinator fetches a driving scan of `plan` in pages.
+pub fn is_paged(plan: &mut Physical) -> bool {
+    plan.driving_scans().iter().any(|scan| scan.is_paged)
+}
