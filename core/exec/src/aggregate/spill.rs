@@ -84,7 +84,9 @@ impl AggregateSpill {
         bytes: &mut usize,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
-        if *bytes > self.bytes_max {
+        // The batch that started the spill may have overcommitted the memory that the merge needs.
+        let limit = context.memory.limit();
+        if *bytes > self.bytes_max.min(limit - limit / GROWTH_DIVISOR) {
             basalt_runtime::sometimes!("exec: hash aggregation evicts growing groups");
             self.is_evicting = true;
         }
