@@ -134,6 +134,8 @@ def main():
         for application in options.applications:
             with recorded.grown(application, databases, options.users) as (copies, shapes):
                 compare_all(copies, shapes)
+    if not results:
+        sys.exit(f"no statement contains {options.only!r}")
     times, rows, differences = zip(*results)
     print(
         f"{len(times)} shapes, of which {len(times) - own} are recorded: "
