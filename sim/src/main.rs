@@ -118,7 +118,8 @@ enum CliCommand {
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
-    /// Counts the messages and log entries per TPC-C transaction, with four warehouses per replica set.
+    /// Counts the messages and log entries per TPC-C transaction, with four warehouses per replica
+    /// set.
     Tpcc {
         /// Number of replica sets, of three instances each.
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(2..=1_000))]

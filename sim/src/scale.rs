@@ -3,7 +3,8 @@
 //!
 //! The ordinary simulator models every link and checks every turn, which limits it to about ten
 //! instances. This scenario runs the same instances on a [lighter host](crate::light_cluster), and checks only
-//! progress and that no acknowledged write is lost. [`tpcc`] counts the cost of a transaction there.
+//! progress and that no acknowledged write is lost. [`tpcc`] counts the cost of a transaction
+//! there.
 
 use basalt_core::base::TierBuckets;
 use basalt_core::runtime::Rng;
@@ -77,7 +78,9 @@ pub fn tpcc(sets: u16, transactions: u32, seed: u64) -> Result<TransactionCost, 
     run.cluster.run_for(5 * SECOND_NS)?;
     (1..=warehouses)
         .try_for_each(|w| run.value(&format!("CALL payment({w}, 1, {w})")).map(drop))?;
-    let counts = |of: &Cluster| [of.rpc_messages, of.replication_messages, of.log_entries()];
+    let counts = |cluster: &Cluster| {
+        [cluster.rpc_messages, cluster.replication_messages, cluster.log_entries()]
+    };
     let (before, mut rng) = (counts(&run.cluster), Rng::from_u64(seed));
     for _ in 0..transactions {
         run.value(&draw_tpcc(warehouses, &mut rng))?;

@@ -220,7 +220,7 @@ impl State {
     }
 
     /// Returns the outcome that ends `attempt` if it may no longer write.
-    fn readmit(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
+    fn check_admission(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
         if self.is_locked_out(attempt) {
             basalt_runtime::sometimes!("statement: restarted by a table lock");
             return Some(AttemptOutcome::Outdated);
@@ -252,7 +252,7 @@ impl State {
         mut outcome: ExecOutcome,
     ) -> AttemptOutcome {
         if !attempt.is_admitted
-            && let Some(end) = self.readmit(attempt)
+            && let Some(end) = self.check_admission(attempt)
         {
             return end;
         }

@@ -9,7 +9,8 @@ use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::{Mono, Rng};
 use basalt_session::CommitBarrier;
 
-/// The resources shared by all statements: the plan cache, a key buffer and the generator for `random()`.
+/// The resources shared by all statements: the plan cache, a key buffer and the generator for
+/// `random()`.
 #[derive(Debug)]
 pub struct StatementResources {
     pub plans: PlanCache,

@@ -34,7 +34,7 @@ pub struct ProgramKey {
 pub struct CachedProgram {
     pub def: Arc<FunctionDef>,
     pub program: Rc<Program>,
-    /// The lookup that has found `def` in the committed catalog, or none.
+    /// The lookup that has found `def` in the committed catalog. It is empty if there was none.
     pub reads: DefinitionReads,
 }
 

@@ -141,7 +141,7 @@ impl SqlHost<'_> {
         self.read_definitions(&reads)?;
         let def = self.find_function(key.routine)?;
         let program = self.program(&def, key.variant)?;
-        // Otherwise the transaction has changed the catalog, and `def` may be its own.
+        // Do not cache a definition that this transaction may have changed.
         if reads.is_valid_at(version) {
             let cached = CachedProgram { def: def.clone(), program: program.clone(), reads };
             self.instance.borrow_mut().query.programs.insert(key, Rc::new(cached));

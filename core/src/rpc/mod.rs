@@ -7,8 +7,8 @@
 //! that its outcome is unknown.
 //!
 //! If the link between two instances is down, a third can [`relay`] their messages. Rows that
-//! do not fit in a response are pulled in [streams](stream_message). A forwarded statement names its
-//! text and settings by a handle ([`templates`]).
+//! do not fit in a response are pulled in [streams](stream_message). A forwarded statement names
+//! its text and settings by a handle ([`templates`]).
 
 pub(crate) mod address_book;
 pub(crate) mod broadcast;

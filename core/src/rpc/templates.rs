@@ -39,7 +39,8 @@ const VARIANTS_MAX: usize = 16;
 fn size_of_template(template: &StatementTemplate) -> usize {
     let settings = template.settings.iter().flat_map(|(name, value)| [name, value]);
     let strings = settings.chain(&template.search_path).chain([&template.sql]);
-    OVERHEAD_BYTES + strings.map(String::len).sum::<usize>()
+    let lists = size_of_val(&*template.parameter_types) + size_of_val(&*template.definitions);
+    OVERHEAD_BYTES + lists + strings.map(String::len).sum::<usize>()
 }
 
 /// The templates to which this process has given handles.

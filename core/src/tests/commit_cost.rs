@@ -167,3 +167,18 @@ fn a_forwarded_statement_sends_its_text_once_and_again_if_the_leader_has_forgott
     world.expect(0, A, &[("set timezone = 'Asia/Tokyo'", "SET")]);
     assert_eq!(forms(&mut world, &select, "Asia/Tokyo"), ["text"]);
 }
+
+#[test]
+fn a_lock_wait_skips_no_sequence_values() {
+    let (mut world, holder) = (replica_sets(3), ConnId(2));
+    let ids = one_account_per_set(&world, 3);
+    let create = "create table card (id int primary key references account, number serial)";
+    world.expect(0, A, &[(create, "CREATE TABLE"), ("begin", "BEGIN")]);
+    world.connect(0, holder);
+    let lock = format!("select from account where id = {} for update", ids[1]);
+    world.expect(0, holder, &[("begin", "BEGIN"), (&lock, "SELECT 1")]);
+    world.query(0, A, &format!("insert into card select unnest(array{ids:?})"));
+    world.run(Duration::from_secs(1));
+    world.expect(0, holder, &[("commit", "COMMIT")]);
+    world.expect(0, A, &[("select 'last ' || max(number) from card", "last 3")]);
+}

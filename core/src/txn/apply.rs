@@ -1,14 +1,7 @@
 //! The locks and writes that a distributed statement sends to a replica set's leader.
 //!
-//! A statement's share for one replica set is divided into [`batches`], and each is one `Apply`
-//! request. A small statement has one batch, with the parents of its foreign keys and its writes:
-//!
-//! ```text
-//!   small   locks and writes
-//!   large   1,000 locks │ the other locks, and writes 0 │ writes 1 │ writes 2, the last
-//! ```
-//! The leader takes the locks of a batch and buffers its writes in one turn. The request's
-//! [`OnConflict`] determines what happens if another transaction is in the way.
+//! The leader takes the locks of a [batch](super::apply_batches) and buffers its writes in one turn.
+//! The request's [`OnLockConflict`] determines what happens if a lock is not free.
 
 use std::collections::BTreeSet;
 
@@ -24,58 +17,35 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::{RowWrite, row};
 use bytes::Bytes;
 
+use super::apply_batches::batches;
 use super::commit::roll_back_in_slices;
-use super::large_commit::entry_batch_len;
 use super::lock_wait::{LockAcquirer, LockConflict};
-use super::message::{ApplyBatch, OnConflict, RowLocator, WaitingSession};
+use super::message::{ApplyBatch, OnLockConflict, RowLocator, WaitingSession};
 use super::write_admission::WriteDelay;
 use crate::cold::spill::wait_until_spilled;
 use crate::query::distributed::held_writes::HeldWrites;
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 
-/// The maximum number of rows that one batch locks, apart from those that it writes.
-pub const LOCKS_MAX: usize = 1_000;
 /// The cost of buffering one write, in units of scanned rows.
 const WRITE_COST_ROWS: usize = 4;
 
-/// Divides a statement's `locks` in `mode` and its `writes` into batches, none of which is empty.
-/// The writes of a batch fit in a log entry of `entry_rows` rows.
-pub fn batches(
-    locks: impl IntoIterator<Item = RowLocator>,
-    mode: RowLock,
-    writes: Vec<RowWrite>,
-    entry_rows: usize,
-) -> impl Iterator<Item = ApplyBatch> {
-    let (mut locks_left, mut writes_left) = (locks.into_iter().peekable(), writes.into_iter());
-    let mut next_part = 0;
-    std::iter::from_fn(move || {
-        let locks: Vec<_> = locks_left.by_ref().take(LOCKS_MAX).collect();
-        let mut batch =
-            ApplyBatch { locks, mode, writes: Vec::new(), part: next_part, is_last: false };
-        if locks_left.peek().is_none() && !writes_left.as_slice().is_empty() {
-            let count = entry_batch_len(writes_left.as_slice(), entry_rows);
-            batch.writes.extend(writes_left.by_ref().take(count));
-            batch.is_last = writes_left.as_slice().is_empty();
-            next_part += 1;
-        }
-        (!batch.locks.is_empty() || !batch.writes.is_empty()).then_some(batch)
-    })
-}
-
 /// Takes the locks of `batch` and buffers its writes in the transaction that `progress` identifies.
-/// Returns `Done`, or `RowsLocked` for [`OnConflict::Skip`].
+/// Returns `Done`, or `RowsLocked` for [`OnLockConflict::Skip`].
 ///
 /// # Errors
-/// `40001` if the statement's reads or the transaction are no longer valid, or the batch is refused,
-/// and the errors of a lock wait.
+/// `40001` if the statement's reads or the transaction are no longer valid, or the batch is
+/// refused, and the errors of a lock wait.
 pub async fn apply(
     instance: &InstanceHandle,
     progress: TransactionProgress,
     mut batch: ApplyBatch,
-    on_conflict: OnConflict,
+    on_conflict: OnLockConflict,
     interrupt: &Interrupt,
 ) -> SqlResult<ResponseKind> {
+    if on_conflict == OnLockConflict::Skip && !batch.writes.is_empty() {
+        return Err(SqlError::internal("a batch that skips locked rows has writes"));
+    }
     if batch.part == 0 {
         roll_back_in_slices(instance, progress).await;
     }
@@ -84,27 +54,29 @@ pub async fn apply(
         instance.borrow().redirect_to_draft_storage(progress.id, &mut batch.writes);
     }
     let waiter = match on_conflict {
-        OnConflict::Wait(waiter) => waiter,
-        OnConflict::Refuse | OnConflict::Skip => WaitingSession { pid: 0, timeout_ms: None },
+        OnLockConflict::Wait(waiter) => waiter,
+        OnLockConflict::Refuse | OnLockConflict::Skip => {
+            WaitingSession { pid: 0, timeout_ms: None }
+        }
     };
     let (locks, locker) =
         (lock_requests(&batch.locks, batch.mode), Locker::for_statement(progress));
     let (mut response, mut has_waited) = (ResponseKind::Done, false);
     let attempt = |state: &mut State| {
         let conflict = match on_conflict {
-            OnConflict::Skip => state
+            OnLockConflict::Skip => state
                 .lock_available_rows(progress, &locks)?
                 .map(|locked| response = ResponseKind::RowsLocked(locked))
                 .err(),
             _ => state.try_apply(progress, &locks, &batch)?,
         };
-        if conflict.is_some() && on_conflict == OnConflict::Refuse {
+        if conflict.is_some() && on_conflict == OnLockConflict::Refuse {
             basalt_runtime::sometimes!("transaction: a batch that would wait is refused");
             return Err(read_conflict());
         }
         // Restart now, so that a `DELETE` does not go on to wait for the children of a row that no
         // longer qualifies.
-        let is_waiting = matches!(on_conflict, OnConflict::Wait(_));
+        let is_waiting = matches!(on_conflict, OnLockConflict::Wait(_));
         if conflict.is_none() && has_waited && is_waiting && batch.mode == RowLock::Update {
             let (transactions, shard) = state.transactions_and_shard()?;
             transactions.check_locked_rows(shard, progress)?;
@@ -116,7 +88,8 @@ pub async fn apply(
     Ok(response)
 }
 
-/// Applies the locks and writes that the latest attempt of a transaction has computed on this leader.
+/// Applies the locks and writes that the latest attempt of a transaction has computed on this
+/// leader.
 ///
 /// # Errors
 /// `40001` if there are none, or as [`apply`].
@@ -129,7 +102,8 @@ pub async fn apply_held(
     let held = instance.borrow_mut().take_held_writes(progress);
     let HeldWrites { writes, locks, memory: _reservation, .. } =
         held.ok_or_else(transaction_lost)?;
-    // Otherwise, validating the reads that searched for children detects new ones.
+    // Only READ COMMITTED on a global snapshot locks removed keys. Other transactions detect
+    // new children by validating their reads.
     let checks_removed_keys = progress.is_read_committed && progress.has_global_snapshot;
     let locks = locks
         .into_iter()
@@ -137,7 +111,7 @@ pub async fn apply_held(
         .map(|(table, bucket, key)| (table, (bucket, Bytes::from(key))));
     let entry_rows = instance.borrow().config.limits.entry_rows;
     for batch in batches(locks, RowLock::KeyShare, writes, entry_rows) {
-        apply(instance, progress, batch, OnConflict::Wait(waiter), interrupt).await?;
+        apply(instance, progress, batch, OnLockConflict::Wait(waiter), interrupt).await?;
     }
     Ok(())
 }
@@ -149,6 +123,19 @@ pub fn lock_requests(rows: &[RowLocator], mode: RowLock) -> Vec<LockRequest> {
 }
 
 impl State {
+    /// Takes the writes of the attempt in `progress`, unless a later attempt has begun.
+    fn take_held_writes(&mut self, progress: TransactionProgress) -> Option<HeldWrites> {
+        let held = &mut self.query.held_writes;
+        // A late request of an earlier attempt must not take them.
+        held.get(&progress.id).filter(|held| held.progress.attempt == progress.attempt)?;
+        held.remove(&progress.id).filter(|_| self.transactions.is_latest_attempt(progress))
+    }
+
+    /// Discards the held writes of attempts that have ended.
+    pub fn expire_held_writes(&mut self) {
+        self.query.held_writes.retain(|_, held| self.transactions.is_latest_attempt(held.progress));
+    }
+
     /// Takes `locks`, which are those of `batch`, and buffers its writes. Returns the conflict
     /// instead if that must wait.
     fn try_apply(
@@ -340,31 +327,5 @@ impl State {
         let delay =
             delay.filter(|reason| *reason != WriteDelay::ExclusiveStatement || !holds_locks);
         Ok(delay.map(|_| LockConflict::Table))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_base::BucketId;
-
-    use super::*;
-
-    #[test]
-    fn locks_precede_the_writes_and_share_a_batch_with_the_first_of_them() {
-        let (table, bucket, key) = (TableId(9), BucketId(1), Bytes::from_static(b"k"));
-        let shapes = |locks: usize, writes: usize| -> Vec<_> {
-            let locks = vec![(table, (bucket, key.clone())); locks];
-            let writes = vec![RowWrite { table, bucket, key: key.clone(), row: None }; writes];
-            batches(locks, RowLock::KeyShare, writes, 10)
-                .map(|batch| (batch.locks.len(), batch.writes.len(), batch.part, batch.is_last))
-                .collect()
-        };
-        assert_eq!(shapes(0, 0), []);
-        assert_eq!(shapes(2, 0), [(2, 0, 0, false)]);
-        assert_eq!(shapes(LOCKS_MAX, 10), [(LOCKS_MAX, 10, 0, true)]);
-        assert_eq!(
-            shapes(LOCKS_MAX + 1, 11),
-            [(LOCKS_MAX, 0, 0, false), (1, 10, 0, false), (0, 1, 1, true)]
-        );
     }
 }

@@ -50,7 +50,7 @@ pub enum ShardRequest {
     Apply {
         transaction: TransactionProgress,
         batch: ApplyBatch,
-        on_conflict: OnConflict,
+        on_conflict: OnLockConflict,
         then: Option<Box<ShardRequest>>,
     },
     /// Applies the locks and writes that the attempt's DML fragment has computed on this leader.
@@ -151,7 +151,8 @@ pub type RowLocator = (TableId, (BucketId, Bytes));
 /// As many locks and writes of one statement as a leader handles in one turn.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyBatch {
-    /// The rows to lock in `mode` before writing. Only batches up to the first with writes have any.
+    /// The rows to lock in `mode` before writing. Only batches up to the first with writes have
+    /// any.
     pub locks: Vec<RowLocator>,
     pub mode: RowLock,
     /// The writes, which also lock their rows.
@@ -166,7 +167,7 @@ wire_struct!(ApplyBatch { locks, mode, writes, part, is_last });
 
 /// The action of a leader that cannot take a lock of an [`ApplyBatch`] at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnConflict {
+pub enum OnLockConflict {
     Wait(WaitingSession),
     /// Fail with `40001`. Some locks may have been taken, so the sender must roll back.
     Refuse,
@@ -174,23 +175,23 @@ pub enum OnConflict {
     Skip,
 }
 
-impl Wire for OnConflict {
+impl Wire for OnLockConflict {
     fn write(&self, w: &mut Writer) {
         match self {
-            OnConflict::Wait(waiter) => {
+            OnLockConflict::Wait(waiter) => {
                 w.u8(1);
                 waiter.write(w);
             }
-            OnConflict::Refuse => w.u8(2),
-            OnConflict::Skip => w.u8(3),
+            OnLockConflict::Refuse => w.u8(2),
+            OnLockConflict::Skip => w.u8(3),
         }
     }
 
-    fn read(r: &mut Reader) -> CodecResult<OnConflict> {
+    fn read(r: &mut Reader) -> CodecResult<OnLockConflict> {
         match r.u8()? {
-            1 => Ok(OnConflict::Wait(Wire::read(r)?)),
-            2 => Ok(OnConflict::Refuse),
-            3 => Ok(OnConflict::Skip),
+            1 => Ok(OnLockConflict::Wait(Wire::read(r)?)),
+            2 => Ok(OnLockConflict::Refuse),
+            3 => Ok(OnLockConflict::Skip),
             tag => r.unknown_tag(tag),
         }
     }
@@ -641,9 +642,9 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
             lookups: lookups.clone(),
         },
         ShardRequest::ReadUnchecked { transaction, waiter, mode: RowLock::NoKeyUpdate, lookups },
-        apply(OnConflict::Refuse, Some(Box::new(ShardRequest::Validate { transaction }))),
-        apply(OnConflict::Wait(waiter), None),
-        apply(OnConflict::Skip, None),
+        apply(OnLockConflict::Refuse, Some(Box::new(ShardRequest::Validate { transaction }))),
+        apply(OnLockConflict::Wait(waiter), None),
+        apply(OnLockConflict::Skip, None),
         ShardRequest::RollBackTo { transaction },
         ShardRequest::Release { transaction: id },
         ShardRequest::Delivered { transaction: id },

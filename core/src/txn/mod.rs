@@ -13,6 +13,7 @@
 //! `docs/transactions.md` describes the guarantees.
 
 pub mod apply;
+pub mod apply_batches;
 pub mod commit;
 pub mod coordinator;
 pub mod deadlocks;

@@ -1,7 +1,7 @@
 //! The writes of an autocommit statement that travel with the first phase of its commit.
 //!
-//! A statement must lock and buffer its writes on one replica set after another if it is to wait for
-//! locks without causing deadlocks. Most locks are free, though. The first attempt of a small
+//! A statement must lock and buffer its writes on one replica set after another if it is to wait
+//! for locks without causing deadlocks. Most locks are free, though. The first attempt of a small
 //! autocommit statement therefore sends each replica set its share together with the `Prepare` or
 //! `Validate` request:
 //!
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use basalt_base::{GroupId, TransactionProgress};
 use basalt_types::RowWrite;
 
-use super::message::{ApplyBatch, OnConflict, ShardRequest};
+use super::message::{ApplyBatch, OnLockConflict, ShardRequest};
 
 /// The locks and writes of a statement on one replica set, with the progress of its transaction
 /// during the statement.
@@ -37,7 +37,7 @@ impl UnsentWrites {
     pub fn attach_to(&self, group: GroupId, request: ShardRequest) -> ShardRequest {
         match self.0.borrow_mut().remove(&group) {
             Some((transaction, batch)) => {
-                let (on_conflict, then) = (OnConflict::Refuse, Some(Box::new(request)));
+                let (on_conflict, then) = (OnLockConflict::Refuse, Some(Box::new(request)));
                 ShardRequest::Apply { transaction, batch, on_conflict, then }
             }
             None => request,

@@ -128,7 +128,7 @@ pub async fn run(
             && !statement.prepared.access.effects.has_lasting_effects
         {
             let unsent = Some(&mut unsent);
-            run_with(instance, statement, &transaction, interrupt, unsent, rows).await
+            run_until_sent(instance, statement, &transaction, interrupt, unsent, rows).await
         } else {
             run_until_valid(instance, statement, &transaction, interrupt, rows).await
         };
@@ -402,11 +402,11 @@ async fn run_once(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    run_with(instance, statement, transaction, interrupt, None, rows).await
+    run_until_sent(instance, statement, transaction, interrupt, None, rows).await
 }
 
 /// Does the work of [`run_once`]. If `unsent` is given, the writes may be left there instead.
-async fn run_with(
+async fn run_until_sent(
     instance: &InstanceHandle,
     statement: Statement<'_>,
     transaction: &Transaction,
@@ -427,7 +427,11 @@ async fn run_with(
 /// only once. A refusal rolls it back, which must lose nothing but its own locks and writes.
 fn may_send_at_once(statement: Statement<'_>, transaction: &Transaction) -> bool {
     let side_effects = statement.side_effects;
+    // A second attempt reuses only the sequence values that were taken in advance.
+    let would_skip_values = statement.prepared.access.effects.uses_sequences
+        && side_effects.sequence_values.borrow().is_empty();
     !side_effects.has_sent_shares.replace(true)
+        && !would_skip_values
         && side_effects.is_reversible()
         && !statement.prepared.access.effects.has_lasting_effects
         && !transaction.has_global_snapshot()
@@ -435,8 +439,8 @@ fn may_send_at_once(statement: Statement<'_>, transaction: &Transaction) -> bool
         && !transaction.has_draft()
 }
 
-/// Makes one attempt at [`run_with`]. Returns `None` if a leader has refused to wait for a lock, and
-/// the statement has been rolled back.
+/// Makes one attempt at [`run_until_sent`]. Returns `None` if a leader has refused to wait for a
+/// lock, and the statement has been rolled back.
 async fn attempt(
     instance: &InstanceHandle,
     statement: Statement<'_>,

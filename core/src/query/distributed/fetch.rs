@@ -10,11 +10,12 @@ use basalt_plan::{RowLock, TableAccess};
 use basalt_session::horizon::ReadReport;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::transaction_lost;
+use basalt_shard::write_buffer::size_of_write;
+use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
 use basalt_types::schema::TableDef;
 
 use super::row_cache::{ReadBatch, RemoteRowCache};
-use super::shares::Share;
 use crate::errors;
 use crate::follower::client::call_participant;
 use crate::rebalance::global_copies::locks_all_copies;
@@ -23,12 +24,25 @@ use crate::rpc::message::{
 };
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
-use crate::txn::apply;
-use crate::txn::message::{OnConflict, RowLocator};
+use crate::txn::apply_batches::batches;
+use crate::txn::message::{OnLockConflict, RowLocator};
 use crate::wait::{self, unless_interrupted};
 
 /// The number of rows that are partitioned by owner, or freed, per turn.
 pub const ROWS_PER_TURN: usize = 5_000;
+
+/// The locks and writes of one statement on one replica set.
+pub struct Share {
+    pub locks: Vec<RowLocator>,
+    pub mode: RowLock,
+    pub writes: Vec<RowWrite>,
+}
+
+impl Default for Share {
+    fn default() -> Share {
+        Share { locks: Vec::new(), mode: RowLock::KeyShare, writes: Vec::new() }
+    }
+}
 
 /// The context in which a distributed statement sends requests to replica sets.
 pub struct RemoteExecutor<'a> {
@@ -147,7 +161,7 @@ impl RemoteExecutor<'_> {
     ) -> SqlResult<()> {
         for (group, locks) in self.group_locks(cache, &rows, mode).await? {
             let share = Share { locks, mode, writes: Vec::new() };
-            self.send_share(group, share, OnConflict::Wait(self.waiter)).await?;
+            self.send_share(group, share, OnLockConflict::Wait(self.waiter)).await?;
         }
         Ok(())
     }
@@ -210,9 +224,9 @@ impl RemoteExecutor<'_> {
         for (group, mut wanted) in self.group_locks(cache, &rows, mode).await? {
             // A global row may have been unavailable on an earlier copy.
             wanted.retain(|row| !unavailable.contains(row));
-            for batch in apply::batches(wanted, mode, Vec::new(), 0) {
+            for batch in batches(wanted, mode, Vec::new(), 0) {
                 let (transaction, rows) = (self.transaction.progress(group), batch.locks.clone());
-                let on_conflict = OnConflict::Skip;
+                let on_conflict = OnLockConflict::Skip;
                 let request = ShardRequest::Apply { transaction, batch, on_conflict, then: None };
                 match self.call(group, request).await? {
                     ResponseKind::RowsLocked(taken) if taken.len() == rows.len() => {
@@ -266,5 +280,29 @@ impl RemoteExecutor<'_> {
             Ok(())
         };
         wait::join(cache.owners.global_copies().iter().map(begin)).await.into_iter().collect()
+    }
+
+    /// Has the leader of `group` take the locks and buffer the writes of `share`.
+    pub(super) async fn send_share(
+        &self,
+        group: GroupId,
+        Share { locks, mode, writes }: Share,
+        on_conflict: OnLockConflict,
+    ) -> SqlResult<()> {
+        self.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
+        let entry_rows = self.instance.borrow().config.limits.entry_rows;
+        for batch in batches(locks, mode, writes, entry_rows) {
+            let (has_locks, is_last) = (!batch.locks.is_empty(), batch.is_last);
+            let transaction = self.transaction.progress(group);
+            self.call(group, ShardRequest::Apply { transaction, batch, on_conflict, then: None })
+                .await?;
+            if is_last {
+                self.transaction.record_execution(group, true);
+            } else if has_locks {
+                // A new leader must not accept the next batch, because it lacks these locks.
+                self.transaction.record_participant(group);
+            }
+        }
+        Ok(())
     }
 }

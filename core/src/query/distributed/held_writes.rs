@@ -10,8 +10,6 @@ use basalt_plan::explain::Traffic;
 use basalt_shard::write_buffer::size_of_write;
 use basalt_types::RowWrite;
 
-use crate::state::State;
-
 /// The outcome of a DML fragment on one replica set.
 pub struct HeldWrites {
     /// The attempt that computed the writes. They are discarded when it ends.
@@ -39,20 +37,5 @@ impl HeldWrites {
         memory.reserve(bytes)?;
         let size = Traffic { rows: writes.len() as u64, bytes: bytes as u64 };
         Ok(HeldWrites { progress, writes, locks, size, memory })
-    }
-}
-
-impl State {
-    /// Takes the writes of the attempt in `progress`, unless a later attempt has begun.
-    pub fn take_held_writes(&mut self, progress: TransactionProgress) -> Option<HeldWrites> {
-        let held = &mut self.query.held_writes;
-        // A late request of an earlier attempt must not take them.
-        held.get(&progress.id).filter(|held| held.progress.attempt == progress.attempt)?;
-        held.remove(&progress.id).filter(|_| self.transactions.is_latest_attempt(progress))
-    }
-
-    /// Discards the held writes of attempts that have ended.
-    pub fn expire_held_writes(&mut self) {
-        self.query.held_writes.retain(|_, held| self.transactions.is_latest_attempt(held.progress));
     }
 }

@@ -19,7 +19,7 @@ use basalt_plan::{RowLock, RowLocking, WaitPolicy};
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::row_cache::RemoteRowCache;
 use crate::rpc::message::ShardRequest;
-use crate::txn::apply::LOCKS_MAX;
+use crate::txn::apply_batches::LOCKS_MAX;
 use crate::txn::message::RowLocator;
 use crate::wait::next_turn;
 

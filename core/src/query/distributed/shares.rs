@@ -17,31 +17,16 @@ use std::collections::BTreeMap;
 use basalt_base::{BucketId, GroupId, SqlResult};
 use basalt_exec::ConstraintLocks;
 use basalt_exec::constraint_locks::REMOVED_KEYS;
-use basalt_plan::RowLock;
-use basalt_shard::write_buffer::size_of_write;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
+use super::fetch::{ROWS_PER_TURN, RemoteExecutor, Share};
 use super::row_cache::RemoteRowCache;
-use crate::txn::apply::{self, LOCKS_MAX};
+use crate::txn::apply_batches::LOCKS_MAX;
 use crate::txn::large_commit::is_large;
-use crate::txn::message::{ApplyBatch, OnConflict, RowLocator, ShardRequest};
+use crate::txn::message::{ApplyBatch, OnLockConflict, ShardRequest};
 use crate::txn::unsent_writes::UnsentWrites;
 use crate::wait::{self, next_turn};
-
-/// The locks and writes of one statement on one replica set.
-pub struct Share {
-    pub locks: Vec<RowLocator>,
-    pub mode: RowLock,
-    pub writes: Vec<RowWrite>,
-}
-
-impl Default for Share {
-    fn default() -> Share {
-        Share { locks: Vec::new(), mode: RowLock::KeyShare, writes: Vec::new() }
-    }
-}
 
 /// The shares of one statement.
 pub struct Shares {
@@ -99,7 +84,8 @@ impl RemoteExecutor<'_> {
         cache: &RemoteRowCache,
         locks: ConstraintLocks,
     ) -> BTreeMap<GroupId, Share> {
-        // Otherwise, validating the reads that searched for children detects new ones.
+        // Only READ COMMITTED on a global snapshot locks removed keys. Other transactions detect
+        // new children by validating their reads.
         let checks_removed_keys =
             self.transaction.is_read_committed() && self.transaction.has_global_snapshot();
         let mut shares = BTreeMap::<GroupId, Share>::new();
@@ -152,7 +138,7 @@ impl RemoteExecutor<'_> {
     /// `40001` if a leader would have had to wait. The statement may then hold locks out of order,
     /// and must [release](RemoteExecutor::release_statement) them before it waits for any.
     pub async fn send_at_once(&self, shares: Shares) -> SqlResult<()> {
-        let send = |(group, share)| self.send_share(group, share, OnConflict::Refuse);
+        let send = |(group, share)| self.send_share(group, share, OnLockConflict::Refuse);
         wait::join(shares.by_group.into_iter().map(send)).await.into_iter().collect()
     }
 
@@ -171,7 +157,8 @@ impl RemoteExecutor<'_> {
     /// rows are global, the first copy already orders the statements, and the other copies are
     /// written concurrently.
     pub async fn send_in_order(&self, shares: Shares) -> SqlResult<()> {
-        let send = |(group, share)| self.send_share(group, share, OnConflict::Wait(self.waiter));
+        let send =
+            |(group, share)| self.send_share(group, share, OnLockConflict::Wait(self.waiter));
         let mut rest = shares.by_group.into_iter();
         for (group, share) in rest.by_ref() {
             let is_first_copy = !shares.has_sharded_writes && !share.writes.is_empty();
@@ -181,29 +168,5 @@ impl RemoteExecutor<'_> {
             }
         }
         wait::join(rest.map(send)).await.into_iter().collect()
-    }
-
-    /// Has the leader of `group` take the locks and buffer the writes of `share`.
-    pub(super) async fn send_share(
-        &self,
-        group: GroupId,
-        Share { locks, mode, writes }: Share,
-        on_conflict: OnConflict,
-    ) -> SqlResult<()> {
-        self.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
-        let entry_rows = self.instance.borrow().config.limits.entry_rows;
-        for batch in apply::batches(locks, mode, writes, entry_rows) {
-            let (has_locks, is_last) = (!batch.locks.is_empty(), batch.is_last);
-            let transaction = self.transaction.progress(group);
-            self.call(group, ShardRequest::Apply { transaction, batch, on_conflict, then: None })
-                .await?;
-            if is_last {
-                self.transaction.record_execution(group, true);
-            } else if has_locks {
-                // A new leader must not accept the next batch, because it lacks these locks.
-                self.transaction.record_participant(group);
-            }
-        }
-        Ok(())
     }
 }

@@ -1,0 +1,69 @@
+//! The division of a statement's locks and writes into requests.
+//!
+//! A statement's share for one replica set is divided into [`batches`], and each is one `Apply`
+//! request. A small statement has one batch, with the parents of its foreign keys and its writes:
+//!
+//! ```text
+//!   small   locks and writes
+//!   large   1,000 locks │ the other locks, and writes 0 │ writes 1 │ writes 2, the last
+//! ```
+
+use basalt_plan::RowLock;
+use basalt_types::RowWrite;
+
+use super::large_commit::entry_batch_len;
+use super::message::{ApplyBatch, RowLocator};
+
+/// The maximum number of rows that one batch locks, apart from those that it writes.
+pub const LOCKS_MAX: usize = 1_000;
+
+/// Divides a statement's `locks` in `mode` and its `writes` into batches, none of which is empty.
+/// The writes of a batch fit in a log entry of `entry_rows` rows.
+pub fn batches(
+    locks: impl IntoIterator<Item = RowLocator>,
+    mode: RowLock,
+    writes: Vec<RowWrite>,
+    entry_rows: usize,
+) -> impl Iterator<Item = ApplyBatch> {
+    let (mut locks_left, mut writes_left) = (locks.into_iter().peekable(), writes.into_iter());
+    let mut next_part = 0;
+    std::iter::from_fn(move || {
+        let locks: Vec<_> = locks_left.by_ref().take(LOCKS_MAX).collect();
+        let mut batch =
+            ApplyBatch { locks, mode, writes: Vec::new(), part: next_part, is_last: false };
+        if locks_left.peek().is_none() && !writes_left.as_slice().is_empty() {
+            let count = entry_batch_len(writes_left.as_slice(), entry_rows);
+            batch.writes.extend(writes_left.by_ref().take(count));
+            batch.is_last = writes_left.as_slice().is_empty();
+            next_part += 1;
+        }
+        (!batch.locks.is_empty() || !batch.writes.is_empty()).then_some(batch)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_base::{BucketId, TableId};
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn locks_precede_the_writes_and_share_a_batch_with_the_first_of_them() {
+        let (table, bucket, key) = (TableId(9), BucketId(1), Bytes::from_static(b"k"));
+        let shapes = |locks: usize, writes: usize| -> Vec<_> {
+            let locks = vec![(table, (bucket, key.clone())); locks];
+            let writes = vec![RowWrite { table, bucket, key: key.clone(), row: None }; writes];
+            batches(locks, RowLock::KeyShare, writes, 10)
+                .map(|batch| (batch.locks.len(), batch.writes.len(), batch.part, batch.is_last))
+                .collect()
+        };
+        assert_eq!(shapes(0, 0), []);
+        assert_eq!(shapes(2, 0), [(2, 0, 0, false)]);
+        assert_eq!(shapes(LOCKS_MAX, 10), [(LOCKS_MAX, 10, 0, true)]);
+        assert_eq!(
+            shapes(LOCKS_MAX + 1, 11),
+            [(LOCKS_MAX, 0, 0, false), (1, 10, 0, false), (0, 1, 1, true)]
+        );
+    }
+}
