@@ -430,7 +430,8 @@ mod tests {
         let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 10 << 20, &memory);
         let row = [Datum::text("x".repeat(10_000))];
         let rows = (0..200).take_while(|_| writer.row(&row).is_ok()).count();
-        assert!((100..=110).contains(&rows), "{rows}");
+        // One account may hold eight ninths of a budget.
+        assert!((93..=100).contains(&rows), "{rows}");
         let error = writer.row(&row).unwrap_err();
         assert_eq!(error.state, SqlState::OutOfMemory);
         writer.restart();
