@@ -48,7 +48,6 @@ pub struct Msg {
 
 /// The payload of a peer message.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "boxing would cost every request an allocation")]
 pub enum Body {
     /// The Raft messages of one turn for one peer, batched across groups.
     Raft(Vec<(GroupId, raft::Message)>),
