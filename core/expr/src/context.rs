@@ -82,6 +82,20 @@ impl SessionValues {
     pub fn current_style(&self) -> &FormatSettings {
         self.style_changes.current(&self.style)
     }
+
+    /// Returns a copy that follows the running statement's changes to the format settings.
+    #[inline]
+    pub fn share(&self) -> SessionValues {
+        SessionValues {
+            current_user: self.current_user.clone(),
+            session_user: self.session_user.clone(),
+            database: self.database.clone(),
+            version: self.version.clone(),
+            backend_pid: self.backend_pid,
+            style: self.style.clone(),
+            style_changes: self.style_changes.share(),
+        }
+    }
 }
 
 /// The evaluator of functions that read the catalog or session settings. A higher layer implements

@@ -1,9 +1,11 @@
-//! The format settings that a statement selects while it runs, by calling `set_config`.
+//! The format settings that a statement selects while it runs, by calling `set_config` or through
+//! the `SET` commands and clauses of its routines.
 //!
 //! Evaluation borrows the settings for as long as the statement runs, so they cannot be replaced.
 //! They are instead kept in a list that only grows, with the position of the current ones.
 
 use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::FormatSettings;
@@ -11,12 +13,26 @@ use basalt_types::FormatSettings;
 /// The maximum number of distinct settings per statement. It exceeds the number of time zones.
 const STYLES_MAX: usize = 2_000;
 
-/// The format settings that have replaced those with which a statement began.
+/// The format settings that have replaced those with which a statement began. A clone is
+/// independent of its original, unlike the result of [`StyleChanges::share`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct StyleChanges(OnceCell<Rc<StyleList>>);
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StyleChanges {
+struct StyleList {
     first: OnceCell<Box<StyleNode>>,
     /// The position of the current settings, or `None` if the initial ones apply.
     current: Cell<Option<usize>>,
+}
+
+impl Clone for StyleChanges {
+    #[inline]
+    fn clone(&self) -> StyleChanges {
+        match self.0.get().filter(|list| list.current.get().is_some()) {
+            Some(list) => StyleChanges(Rc::new(StyleList::clone(list)).into()),
+            None => StyleChanges::default(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,8 +45,9 @@ impl StyleChanges {
     /// Returns the settings that were selected last, or `initial` if there are none.
     #[inline]
     pub fn current<'a>(&'a self, initial: &'a FormatSettings) -> &'a FormatSettings {
-        let Some(position) = self.current.get() else { return initial };
-        let mut nodes = std::iter::successors(self.first.get(), |node| node.next.get());
+        let Some(list) = self.0.get() else { return initial };
+        let Some(position) = list.current.get() else { return initial };
+        let mut nodes = std::iter::successors(list.first.get(), |node| node.next.get());
         nodes.nth(position).map_or(initial, |node| &node.style)
     }
 
@@ -39,12 +56,13 @@ impl StyleChanges {
     /// # Errors
     /// `54000` if the statement has selected too many different ones.
     pub fn select(&self, style: &FormatSettings) -> SqlResult<()> {
-        let mut link = &self.first;
+        let list = self.list();
+        let mut link = &list.first;
         for position in 0..STYLES_MAX {
             let new = || Box::new(StyleNode { style: style.clone(), next: OnceCell::new() });
             let node = link.get_or_init(new);
             if node.style == *style {
-                self.current.set(Some(position));
+                list.current.set(Some(position));
                 return Ok(());
             }
             link = &node.next;
@@ -53,8 +71,22 @@ impl StyleChanges {
         Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
     }
 
-    /// Returns to the initial settings.
-    pub fn reset(&self) {
-        self.current.set(None);
+    /// Returns a handle through which the routines of the statement see and make the same changes.
+    #[inline]
+    pub fn share(&self) -> StyleChanges {
+        StyleChanges(self.list().clone().into())
+    }
+
+    /// Returns to `earlier` settings, which were current before the statement or during it.
+    pub fn restore(&self, earlier: &FormatSettings) {
+        // A full list has all settings other than the initial ones.
+        if self.select(earlier).is_err() {
+            self.list().current.set(None);
+        }
+    }
+
+    #[inline]
+    fn list(&self) -> &Rc<StyleList> {
+        self.0.get_or_init(Rc::default)
     }
 }

@@ -252,8 +252,11 @@ impl SideEffects {
     fn undo_settings(&self, context: &SessionContext, undo: fn(&mut Settings, SettingOverrides)) {
         let saved = self.attempt.borrow_mut().as_mut().and_then(|of| of.saved_settings.take());
         if let Some(saved) = saved {
-            undo(&mut context.settings.borrow_mut(), saved);
-            context.values.style_changes.reset();
+            let settings = &mut *context.settings.borrow_mut();
+            undo(settings, saved);
+            if settings.text_style() != context.values.current_style() {
+                context.values.style_changes.restore(settings.text_style());
+            }
         }
     }
 

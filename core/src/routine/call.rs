@@ -127,6 +127,7 @@ async fn run_on_host<T>(
 ) -> SqlResult<Called<T>> {
     SqlHost::run(instance, call.interrupt, call.context.clone(), |host| {
         host.share_statement_time();
+        host.context.values.style_changes = call.context.values.style_changes.share();
         let done = match call.context.transaction {
             None => run_transaction(host, call.prepared, work),
             Some(_) => run_as_statement(host, work).map(|output| (output, None)),

@@ -283,7 +283,14 @@ impl SqlHost<'_> {
         if *context.search_path != *path {
             context.search_path = path.into();
         }
-        context.values.style.clone_from(settings.text_style());
+        // The calling statements have borrowed the old settings, and find the new ones in the list.
+        let (values, style) = (&mut context.values, settings.text_style());
+        let is_changed = style != values.current_style();
+        let selected = if is_changed { values.style_changes.select(style) } else { Ok(()) };
+        values.style.clone_from(style);
+        if let Err(error) = selected {
+            self.doom(error);
+        }
     }
 }
 

@@ -291,7 +291,7 @@ impl SqlHost<'_> {
         params: &[Datum],
         body: impl FnOnce(&Callbacks<'_, '_>, EvalContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
-        let (session, statement_time) = (self.context.values.clone(), self.frames.statement_time);
+        let (session, statement_time) = (self.context.values.share(), self.frames.statement_time);
         let (transaction_time, instance) = (self.transaction()?.began(), self.instance);
         let rng = instance.borrow().query.resources.rng.clone();
         let slice = Slice::new(instance.borrow().config.limits.slice_rows);
