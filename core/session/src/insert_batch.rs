@@ -26,6 +26,7 @@ use crate::engine::{Engine, InterruptReason};
 use crate::execution::{self, RowDestination};
 use crate::extended_query::{check_counts, fill_parameters, parameter_type};
 use crate::message_loop::{Session, execution};
+use crate::query_text;
 use crate::result_rows::ResultFormats;
 
 /// The maximum number of executions in a batch, and of the bytes of their messages.
@@ -135,8 +136,9 @@ impl<E: Engine> Session<E> {
                 // Some drivers parse the unnamed statement again for every execution.
                 Ok(Message::Parse { name: "", sql, types }) => {
                     let declared = prepared.declared_params.iter().copied().map(Ok);
+                    let range = query_text::only_statement(sql).ok().flatten();
                     is_named("")
-                        && *sql == *prepared.text
+                        && range.is_some_and(|range| sql[range] == *prepared.text)
                         && types.iter().map(parameter_type).eq(declared)
                 }
                 Ok(Message::Bind(bind)) if !std::mem::replace(&mut is_bound, true) => {

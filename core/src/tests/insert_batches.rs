@@ -38,13 +38,17 @@ fn completions(world: &World) -> usize {
 fn a_batch_costs_a_few_messages_per_replica_set() {
     let mut world = replica_sets(3);
     world.expect(0, A, &[("create table t (id serial primary key, a int)", "CREATE TABLE")]);
-    for (first, parses_each) in [(1, false), (501, true)] {
-        let request = pipeline("insert into t (a) values ($1)", first..first + 500, parses_each);
+    for (first, parses_each, end) in [(1, false, ""), (501, true, ""), (1001, true, ";\n")] {
+        let request = pipeline(
+            &format!("insert into t (a) values ($1){end}"),
+            first..first + 500,
+            parses_each,
+        );
         let cost = world.cost_of(0, vec![request]);
         assert_eq!(completions(&world), 500);
         assert!(cost.messages <= 30.0, "{cost:?}");
     }
-    world.expect(0, A, &[("select '<' || count(*) || '>' from t where id = a", "<1000>")]);
+    world.expect(0, A, &[("select '<' || count(*) || '>' from t where id = a", "<1500>")]);
 }
 
 #[test]
