@@ -454,7 +454,11 @@ impl State {
             ResponseKind::UnknownHandle => {
                 if let Some(request) = self.rpc.requests.with_template(id, sender) {
                     basalt_runtime::sometimes!("requests: resent with a template");
-                    self.send(from, Lane::Fast, Body::Request(request));
+                    self.send(from.clone(), Lane::Fast, Body::Request(request));
+                    // The first cancellation has found nothing to stop.
+                    if self.rpc.requests.is_interrupted(id) {
+                        self.send(from, Lane::Fast, Body::CancelRequest { request: id });
+                    }
                 }
             }
             kind => self.rpc.requests.complete(id, sender, kind),

@@ -166,7 +166,7 @@ pub async fn call_instance_interruptible(
     }
     let timer = {
         let state = &mut *instance.borrow_mut();
-        state.rpc.requests.end_if_unaddressed(guard.id);
+        state.rpc.requests.interrupt(guard.id);
         state.send_to(guard.to, Lane::Fast, Body::CancelRequest { request: guard.id });
         let at = state.now.mono + CANCEL_TIMEOUT;
         state.deadline(at)

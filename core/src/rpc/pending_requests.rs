@@ -46,6 +46,8 @@ struct PendingRequest {
     addressee: Addressee,
     /// The request with its [template](super::templates), if it was sent without.
     complete: Option<Box<RequestKind>>,
+    /// Whether the caller has asked the recipient to stop the request.
+    is_interrupted: bool,
     deadline: Mono,
     resolver: Resolver<RpcOutcome>,
 }
@@ -139,6 +141,7 @@ impl PendingRequests {
             is_for_follower,
             addressee,
             complete: None,
+            is_interrupted: false,
             deadline,
             resolver,
         };
@@ -246,12 +249,24 @@ impl PendingRequests {
     }
 
     /// Ends the request `id` as not executed if it has no boot ID yet, so that it is not resent.
-    pub fn end_if_unaddressed(&mut self, id: u64) {
+    fn end_if_unaddressed(&mut self, id: u64) {
         let is_unnamed =
             |pending: &PendingRequest| matches!(pending.addressee, Addressee::Unaddressed(_));
         if self.waiting.get(&id).is_some_and(is_unnamed) {
             self.end(id, RpcOutcome::NotExecuted);
         }
+    }
+
+    /// Records that the caller of the request `id` is about to ask its recipient to stop it.
+    pub fn interrupt(&mut self, id: u64) {
+        self.end_if_unaddressed(id);
+        if let Some(pending) = self.waiting.get_mut(&id) {
+            pending.is_interrupted = true;
+        }
+    }
+
+    pub fn is_interrupted(&self, id: u64) -> bool {
+        self.waiting.get(&id).is_some_and(|pending| pending.is_interrupted)
     }
 
     /// Returns the earliest deadline, at which [`PendingRequests::expire`] must be called.

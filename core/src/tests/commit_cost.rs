@@ -182,3 +182,20 @@ fn a_lock_wait_skips_no_sequence_values() {
     world.expect(0, holder, &[("commit", "COMMIT")]);
     world.expect(0, A, &[("select 'last ' || max(number) from card", "last 3")]);
 }
+
+#[test]
+fn a_statement_that_is_resent_with_its_text_can_be_canceled() {
+    let (mut world, holder) = (replica_sets(2), ConnId(2));
+    let id = one_account_per_set(&world, 2)[1];
+    let update = format!("update account set balance = 0 where id = {id}");
+    world.expect(0, A, &[("set statement_timeout = 1", "SET")]);
+    world.connect(1, holder);
+    world.expect(1, holder, &[("begin", "BEGIN"), (&update, "UPDATE 1")]);
+    world.expect(0, A, &[(&update, "57014")]);
+    // The timeout now expires while the leader's request for the text is under way.
+    let leader = world.nodes[1].instance.as_ref().unwrap().state.clone();
+    leader.borrow_mut().rpc.received_templates = Default::default();
+    world.query(0, A, &update);
+    world.run(Duration::from_millis(100));
+    assert!(world.received(0, A, "57014"), "{:?}", world.response(0, A));
+}
