@@ -109,6 +109,11 @@ impl State {
         if let Some(only) = self.owner_of_home(statement.context.database) {
             return Some(Route::One(only));
         }
+        if prepared.access.effects.uses_sequences
+            && let Some(only) = self.home_owner_for(statement)
+        {
+            return Some(Route::One(only));
+        }
         if self.needs_all_copies(&prepared.access) || lacks_sequence_values(statement) {
             return Some(Route::Several);
         }
@@ -169,6 +174,21 @@ impl State {
     fn owner_of_home(&self, database: DatabaseId) -> Option<GroupId> {
         let home = self.ring.as_ref()?.homes().get(&database)?;
         self.bucket_map.sole_owner_of(home.buckets).filter(|_| home.has_all_tables)
+    }
+
+    /// Returns the replica set that owns the whole home in which `statement` has all its tables
+    /// and sequences. Its database may also have other tables.
+    pub fn home_owner_for(&self, statement: &Statement<'_>) -> Option<GroupId> {
+        self.bucket_map.sole_owner_of(self.home_for(statement)?)
+    }
+
+    /// Returns the buckets of the home in which `statement` has all its tables and sequences.
+    fn home_for(&self, Statement { prepared, context, .. }: &Statement<'_>) -> Option<TierBuckets> {
+        let home = self.ring.as_ref()?.homes().get(&context.database)?.buckets;
+        let (access, ring) = (&prepared.access, self.ring_for(context).ok()?);
+        let used = access.tables().chain(access.effects.advanced_sequences.iter().copied());
+        let mut used = used.filter_map(|id| ring.catalog.by_id(id)).peekable();
+        (used.peek().is_some() && used.all(|table| table.buckets() == home)).then_some(home)
     }
 
     /// Returns whether the child or the parent of any deferrable foreign key is a cold table.
@@ -250,7 +270,10 @@ impl State {
         let recorder = self.dry_run_routing(statement)?;
         let mut access = recorder.access.into_inner();
         if recorder.missing_sequence.is_some() || lacks_sequence_values(statement) {
-            access.tiers.extend(self.bucket_map.tiers());
+            match self.home_for(statement) {
+                Some(home) => access.tiers.extend([home]),
+                None => access.tiers.extend(self.bucket_map.tiers()),
+            }
         }
         Ok(access)
     }

@@ -55,7 +55,11 @@ impl State {
     fn certain_nextval_calls(&self, statement: Statement<'_>) -> BTreeMap<TableId, usize> {
         let has_draft = statement.context.transaction.as_ref().is_some_and(|own| own.has_draft());
         let is_packed = statement.prepared.access.has_packed_rows;
-        if has_draft || is_packed || self.sole_owner(statement.context.database).is_some() {
+        let has_one_owner = || {
+            self.sole_owner(statement.context.database).is_some()
+                || self.home_owner_for(&statement).is_some()
+        };
+        if has_draft || is_packed || has_one_owner() {
             return BTreeMap::new();
         }
         let (time, slice) = (self.now.wall.since_2000(), Slice::new(self.config.limits.slice_rows));

@@ -211,3 +211,31 @@ fn a_home_needs_no_message_at_its_leader_and_two_per_statement_elsewhere() {
         assert!(cost.round_trips < requests + 0.1 && cost.entries < 1.1, "{name}: {cost:?}");
     }
 }
+
+#[test]
+fn a_sharded_table_does_not_slow_down_the_rest_of_a_home() {
+    let mut world = cluster("home");
+    world.expect(
+        0,
+        A,
+        &[("create table event (id int primary key) distributed by (id)", "CREATE")],
+    );
+    let cost = measure(&mut world, &[1], "away: sign-up beside a sharded table", sign_up);
+    assert!(cost.messages < 2.1 && cost.round_trips < 1.1, "{cost:?}");
+    let explain = format!("explain {}", sign_up(0)[0]);
+    world.expect(0, A, &[(&explain, "Round Trips: 0")]);
+    world.expect(1, A, &[(&explain, "Round Trips: 1 (execute)")]);
+}
+
+#[test]
+fn explain_predicts_the_round_trips_of_a_small_write() {
+    let mut world = cluster("sharded");
+    for sql in [
+        "insert into client (id) values (-1), (-2), (-3), (-4), (-5), (-6), (-7), (-8)",
+        "delete from client where id in (1, 2, 3, 4, 5, 6, 7, 8)",
+    ] {
+        world.expect(0, A, &[(&format!("explain {sql}"), "at least 2 (read, prepare)")]);
+        let cost = world.cost_of(0, vec![simple_query(sql)]);
+        assert!((1.9..2.5).contains(&cost.round_trips), "{sql}: {cost:?}");
+    }
+}

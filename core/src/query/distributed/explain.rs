@@ -69,7 +69,7 @@ impl State {
                 let is_local = self.is_shard_leader() && *only == self.own_group();
                 if is_local { Vec::new() } else { vec!["execute"] }
             }
-            Some(_) => round_trips(of, accessed.len(), commit),
+            Some(_) => round_trips(of, accessed.len(), commit, self.needs_all_copies(&of.access)),
         };
         Placement {
             replica_sets: accessed
@@ -149,8 +149,14 @@ enum CommitMode {
 
 /// Returns a label, such as `read` or `validate`, for each sequential round trip that the
 /// coordinator makes to execute the statement `of` on `sets` replica sets. `commit` determines
-/// which validation and commit round trips are included.
-fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static str> {
+/// which validation and commit round trips are included. `writes_globally` is set if it changes a
+/// global table.
+fn round_trips(
+    of: &Prepared,
+    sets: usize,
+    commit: CommitMode,
+    writes_globally: bool,
+) -> Vec<&'static str> {
     let mut trips = Vec::new();
     let subqueries = of.subqueries.iter().filter_map(|subquery| subquery.plan.source());
     subqueries.for_each(|source| add_reads(source, Sender::Coordinator, &mut trips));
@@ -169,11 +175,16 @@ fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static s
     match (of.access.relations.writes.is_empty(), commit) {
         (true, CommitMode::InTransaction) => {}
         (true, _) => trips.push("validate"),
-        (false, CommitMode::Autocommit) => {
+        (false, _) if of.access.writes_at_owners || writes_globally => {
             trips.extend(each_set("write"));
-            trips.extend(["prepare", "validate", "decide"]);
+            if commit == CommitMode::Autocommit {
+                trips.extend(["prepare", "validate", "decide"]);
+            }
         }
-        (false, _) => trips.extend(each_set("write")),
+        // The prepare delivers the writes. It is final unless other rows have been read.
+        (false, CommitMode::Autocommit) if of.foreign_keys.is_none() => trips.push("prepare"),
+        (false, CommitMode::Autocommit) => trips.extend(["prepare", "validate", "decide"]),
+        (false, _) => trips.push("write"),
     }
     trips
 }
