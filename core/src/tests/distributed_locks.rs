@@ -368,3 +368,38 @@ fn table_lock_conflict_fails_on_a_follower() {
     let polled = acquiring.poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
     assert!(matches!(polled, std::task::Poll::Ready(Err(_))));
 }
+
+/// Checks that a waiting statement keeps the rows before the one that it waits for. It would
+/// otherwise get that row first, and could deadlock with another execution of itself.
+#[test]
+fn waiting_writer_holds_the_preceding_rows() {
+    for level in ["serializable", "read committed"] {
+        let mut world = replica_sets(1);
+        let [first, second] = [2, 3].map(ConnId);
+        let begin = format!("begin isolation level {level}");
+        for conn in [first, second] {
+            world.connect(0, conn);
+        }
+        let both = "update account set balance = balance + 1 where id in (1, 2)";
+        let one = |id: u32| format!("update account set balance = 0 where id = {id}");
+        for (early, late) in [(1, 2), (2, 1)] {
+            for conn in [A, first, second] {
+                world.expect(0, conn, &[(&begin, "BEGIN")]);
+            }
+            world.expect(0, A, &[(&one(early), "UPDATE 1")]);
+            world.query(0, first, both);
+            world.run(Duration::from_millis(10));
+            world.query(0, second, both);
+            world.run(Duration::from_millis(10));
+            let locked = world.state(0, |state| state.transactions.locks.count());
+            let is_in_order = bucket_of(late) < bucket_of(early);
+            assert_eq!(locked, 1 + usize::from(is_in_order), "{level}");
+            world.expect(0, A, &[("rollback", "ROLLBACK")]);
+            for conn in [first, second] {
+                world.run(Duration::from_millis(10));
+                assert!(world.received(0, conn, "UPDATE 2"), "{:?}", world.response(0, conn));
+                world.expect(0, conn, &[("rollback", "ROLLBACK")]);
+            }
+        }
+    }
+}

@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | written rows | the first [`WRITE_LOCKS_MAX`] | all |
 //! | selected rows and constraint locks | all | all |
-//! | while a statement waits | holds the preceding selected rows | holds the locks that precede it |
 //!
 //! A serializable transaction can leave written rows unlocked, because validation detects their
 //! changes. It must still not overwrite a row that another transaction has locked, so it checks
@@ -33,18 +32,19 @@ fn is_removed_key(request: &LockRequest) -> bool {
 impl Transactions {
     /// Returns the first of `requests` that the transaction must wait for, if any.
     ///
-    /// At READ COMMITTED, the requests before it are granted. Each retry of the statement then gets
-    /// further than the last, and statements that need the same rows cannot deadlock.
+    /// The requests before it are granted. Each retry of the statement then gets further than the
+    /// last, and statements that need the same rows cannot deadlock.
     pub fn first_blocked(
         &mut self,
         progress: TransactionProgress,
-        requests: impl IntoIterator<Item = LockRequest>,
+        requests: impl Iterator<Item = LockRequest> + Clone,
     ) -> Option<LockRequest> {
-        let requests = requests.into_iter().filter(|request| !is_removed_key(request));
-        match progress.is_read_committed {
-            true => self.locks.acquire_until_conflict(requests, Locker::for_statement(progress)),
-            false => self.locks.first_conflict(requests, Some(progress.id)),
+        let requests = requests.filter(|request| !is_removed_key(request));
+        if !progress.is_read_committed {
+            // Without a wait, a serializable transaction may leave written rows unlocked.
+            self.locks.first_conflict(requests.clone(), Some(progress.id))?;
         }
+        self.locks.acquire_until_conflict(requests, Locker::for_statement(progress))
     }
 
     /// Grants `requests`, none of which may be [blocked](Transactions::first_blocked). A removed
