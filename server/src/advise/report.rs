@@ -11,6 +11,8 @@ use super::search::{Advice, GLOBAL_BYTES_MAX, GLOBAL_WRITES_PERCENT_MAX};
 const LISTED_STATEMENTS_MAX: usize = 5;
 /// The number of characters that are shown of each.
 const STATEMENT_CHARACTERS_MAX: usize = 80;
+/// The number of executed statements below which the statistics may not represent the application.
+const REPRESENTATIVE_CALLS_MIN: u64 = 1_000;
 
 /// Returns the script that applies `advice`. `tier` is the name of the default tier.
 pub fn script(tables: &[Table], workload: &Workload, advice: &Advice, tier: &str) -> String {
@@ -18,6 +20,16 @@ pub fn script(tables: &[Table], workload: &Workload, advice: &Advice, tier: &str
     let column = quote_identifier(&anchor.columns[advice.anchor[0].column].name);
     let key = format!("{}.{column}", anchor.root().sql_name());
     let mut lines = vec![comment(&format!("The best distribution key is {key}.")), String::new()];
+    let calls: u64 = workload.statements.iter().map(|statement| statement.calls).sum();
+    if (1..REPRESENTATIVE_CALLS_MIN).contains(&calls) {
+        let warning = [
+            &format!(
+                "Warning: only {calls} executions have been recorded. A table may look read-only"
+            ),
+            "or local by chance. Run the application for longer before you apply this.",
+        ];
+        lines.splice(1..1, warning.map(comment));
+    }
     let header = lines.len();
     for (table, placement) in tables.iter().zip(&advice.placements) {
         lines.extend(alterations(table, placement, tier));

@@ -99,6 +99,7 @@ fn tables_with_serial_keys_are_distributed_by_tenant() {
         "tenants BY (id)",
     ];
     assert_eq!(actions(&script), expected, "{script}");
+    assert!(script.contains("Warning: only 25 executions"), "{script}");
     assert!(script.contains("96% of 25 executed") && script.contains("87% of 8 trans"), "{script}");
     cluster.value(&script);
     sql(transaction);
