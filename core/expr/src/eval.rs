@@ -101,7 +101,7 @@ impl Expr {
                 let elements = array.eval(row, context)?;
                 let ty = compare::common_type(left.ty(), array.ty().element().unwrap_or(left.ty()));
                 if let Datum::Array(elements) = &elements {
-                    let sorted = &context.regex_cache.sorted_arrays;
+                    let sorted = &context.regex_cache.contents().sorted_arrays;
                     if *op
                         == OperatorAction::Compare(if *all { CompareOp::Ne } else { CompareOp::Eq })
                         && let Some(result) =

@@ -151,19 +151,27 @@ impl DefinitionReads {
     }
 
     /// Adds the `later` lookups. Validate this set first, because they can replace its results.
+    #[inline]
     pub fn absorb(&mut self, later: &DefinitionReads) {
+        if self.parts.capacity() == 0 {
+            self.parts = Vec::with_capacity(PARTS_MAX);
+        }
         for part in &later.parts {
             if !self.parts.iter().any(|known| Arc::ptr_eq(known, part)) {
-                self.parts.reserve(PARTS_MAX.saturating_sub(self.parts.len()));
                 self.parts.push(part.clone());
             }
         }
         if self.parts.len() > PARTS_MAX {
-            for part in self.parts.split_off(1) {
-                Arc::make_mut(&mut self.parts[0]).extend(Arc::unwrap_or_clone(part));
-            }
+            self.merge_parts();
         }
         self.valid_at = self.valid_at.filter(|_| self.valid_at == later.valid_at);
+    }
+
+    #[cold]
+    fn merge_parts(&mut self) {
+        for part in self.parts.split_off(1) {
+            Arc::make_mut(&mut self.parts[0]).extend(Arc::unwrap_or_clone(part));
+        }
     }
 
     /// Returns whether all results still hold in the `current` catalog.

@@ -232,6 +232,7 @@ impl Prepared {
     }
 
     /// Returns an internal statement of this one that has no parameters.
+    #[inline]
     pub fn internal(&self, plan: Plan, access: TableAccess) -> Prepared {
         let enforces_keys =
             matches!(&plan, Plan::Step(step) if matches!(**step, Step::ForeignKey(_)));

@@ -17,6 +17,7 @@
 //! | [`memory`], [`cost_meter`] | accounting of memory and of the work done in a turn |
 //! | [`trace`], [`recording`] | the trace hash and the flight recorder's format |
 //! | [`host_contract`], [`host_conformance`] | checks that a host keeps its guarantees |
+//! | [`sorted_map`] | a small map with a deterministic order |
 //! | [`probe`] | planted bugs, coverage marks and injected rare behavior |
 //!
 //! # Invariants
@@ -42,6 +43,7 @@ pub mod memory;
 pub mod probe;
 pub mod recording;
 pub mod rng;
+pub mod sorted_map;
 pub mod time;
 pub mod trace;
 

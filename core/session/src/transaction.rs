@@ -13,6 +13,7 @@ use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkChe
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Prepared;
 use basalt_runtime::Resolver;
+use basalt_runtime::sorted_map::SortedMap;
 
 use crate::audit::PendingRecord;
 use crate::context::SessionContext;
@@ -81,7 +82,7 @@ pub struct Transaction {
     /// from a request by [`Transaction::from_progress`], which knows just one participant.
     has_other_participants: Cell<bool>,
     /// The transaction's state on each participant.
-    participants: RefCell<BTreeMap<GroupId, ParticipantState>>,
+    participants: RefCell<SortedMap<GroupId, ParticipantState>>,
     /// The replica sets that were sent a request and may hold state for the transaction, whether or
     /// not they responded.
     contacted: RefCell<BTreeSet<GroupId>>,
@@ -389,6 +390,15 @@ impl Transaction {
             .collect()
     }
 
+    /// Returns the first of the [`Transaction::participants`].
+    pub fn first_participant(&self) -> Option<(GroupId, bool)> {
+        self.participants.borrow().iter().next().map(|(group, part)| (*group, part.has_written()))
+    }
+
+    pub fn participant_count(&self) -> usize {
+        self.participants.borrow().len()
+    }
+
     pub fn has_participant(&self, group: GroupId) -> bool {
         self.participants.borrow().contains_key(&group)
     }
@@ -459,9 +469,11 @@ impl Transaction {
     pub fn record_execution(&self, group: GroupId, wrote: bool) {
         let number = self.completed_statements.get() + 1;
         let mut parts = self.participants.borrow_mut();
-        let part = parts.entry(group).or_default();
+        let part = parts.get_or_insert_with(group, Default::default);
         part.first_answered.get_or_insert(self.attempt.get());
-        part.statements.reserve(STATEMENTS_RESERVED.saturating_sub(part.statements.len()));
+        if part.statements.capacity() == 0 {
+            part.statements = Vec::with_capacity(STATEMENTS_RESERVED);
+        }
         part.statements.push((number, wrote || part.has_written()));
     }
 
@@ -499,7 +511,7 @@ impl Transaction {
     pub fn record_participant(&self, group: GroupId) {
         let attempt = self.attempt.get();
         let parts = &mut *self.participants.borrow_mut();
-        parts.entry(group).or_default().first_answered.get_or_insert(attempt);
+        parts.get_or_insert_with(group, Default::default).first_answered.get_or_insert(attempt);
     }
 
     /// Rolls back to the state after the first `done` statements, and invalidates any request still

@@ -47,7 +47,6 @@ pub mod replica;
 pub mod row_locks;
 pub mod schema_change;
 pub mod sequences;
-mod sorted_map;
 pub mod table_locks;
 pub mod transactions;
 pub mod txn;

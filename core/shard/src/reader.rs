@@ -288,6 +288,29 @@ impl<'a> StoreReader<'a> {
         point_query::send(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
     }
 
+    /// Returns the row that the statement sees at `key`, in a replica that owns `bucket`.
+    fn look_up(
+        &self,
+        ShardReplica { store, load, .. }: &'a ShardReplica,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> SqlResult<Option<Bytes>> {
+        load.record_lookup(table, bucket);
+        if let Some(own) = &self.overlay
+            && let Some(row) = own.row(table.id, bucket, key)
+        {
+            return Ok(row.map(Bytes::copy_from_slice));
+        }
+        if store.is_cold(table.id) {
+            return self.get_cold(store, table.id, bucket, key);
+        }
+        let Some(seen) = store.get(table.id, bucket, key, self.snapshot_ts) else {
+            return Ok(None);
+        };
+        Ok(self.observe_row(&seen).map(Bytes::copy_from_slice))
+    }
+
     /// Returns the timestamp at which the writes of the transaction itself are read.
     fn writes_ts(&self) -> Timestamp {
         self.overlay.map_or(Timestamp::MAX, |own| own.writes_ts)
@@ -348,19 +371,19 @@ impl<'a> StoreReader<'a> {
 
 impl Reader for StoreReader<'_> {
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
-        self.owner_of(table, bucket)?;
-        if let Some(own) = self.overlay {
+        let shard = self.owner_of(table, bucket)?;
+        if let Some(own) = &self.overlay {
             own.reads.borrow_mut().add_key(table.id, bucket, key, self.columns_of(table.id));
         }
-        self.get_unvalidated(table, bucket, key)
+        self.look_up(shard, table, bucket, key)
     }
 
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        self.owner_of(table, bucket)?;
-        if let Some(own) = self.overlay {
+        let shard = self.owner_of(table, bucket)?;
+        if let Some(own) = &self.overlay {
             own.reads.borrow_mut().add_presence(table.id, bucket, key);
         }
-        Ok(self.get_unvalidated(table, bucket, key)?.is_some())
+        Ok(self.look_up(shard, table, bucket, key)?.is_some())
     }
 
     fn is_written_after(
@@ -413,20 +436,7 @@ impl Reader for StoreReader<'_> {
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
-        let ShardReplica { store, load, .. } = self.owner_of(table, bucket)?;
-        load.record_lookup(table, bucket);
-        if let Some(own) = self.overlay
-            && let Some(row) = own.row(table.id, bucket, key)
-        {
-            return Ok(row.map(Bytes::copy_from_slice));
-        }
-        if store.is_cold(table.id) {
-            return self.get_cold(store, table.id, bucket, key);
-        }
-        let Some(seen) = store.get(table.id, bucket, key, self.snapshot_ts) else {
-            return Ok(None);
-        };
-        Ok(self.observe_row(&seen).map(Bytes::copy_from_slice))
+        self.look_up(self.owner_of(table, bucket)?, table, bucket, key)
     }
 
     fn scan<'s>(

@@ -27,12 +27,11 @@ use basalt_cluster::activity::RequestedRowLock;
 use basalt_exec::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
 use basalt_exec::exclusion_locks::{candidates, depth, group_of, may_conflict};
 use basalt_plan::{RowLock, WaitPolicy};
+use basalt_runtime::sorted_map::SortedMap;
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::inline_key::Key;
 use basalt_storage::{Store, UniqueKeyChanges};
 use basalt_types::RowWrite;
-
-use crate::sorted_map::SortedMap;
 
 /// The maximum number of an ended transaction's locks that are released in one turn.
 const RELEASES_PER_TURN: usize = 10_000;
@@ -200,16 +199,24 @@ pub struct RowWait {
 
 wire_struct!(RowWait { transaction, number, blockers });
 
-/// The locks that are held, partitioned by table and bucket so that each tree is small.
+/// The locks that are held, partitioned by table and bucket so that each partition is small.
 #[derive(Debug)]
 struct LockTable {
-    partitions: Box<[BTreeMap<LockKey, Lock>; PARTITIONS]>,
+    partitions: Box<[Partition]>,
     len: usize,
+}
+
+/// The locks of some buckets. Short transactions leave most partitions with at most one.
+#[derive(Debug, Default)]
+struct Partition {
+    /// A lock that was added while the partition was empty.
+    first: Option<(LockKey, Lock)>,
+    others: BTreeMap<LockKey, Lock>,
 }
 
 impl Default for LockTable {
     fn default() -> LockTable {
-        LockTable { partitions: Box::new([const { BTreeMap::new() }; PARTITIONS]), len: 0 }
+        LockTable { partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(), len: 0 }
     }
 }
 
@@ -219,36 +226,62 @@ impl LockTable {
     }
 
     /// Returns the partition that has all locks in the table and bucket of `key`.
-    fn partition(&self, key: &LockKey) -> &BTreeMap<LockKey, Lock> {
+    fn partition(&self, key: &LockKey) -> &Partition {
         &self.partitions[LockTable::position(key)]
     }
 
     fn get(&self, key: &LockKey) -> Option<&Lock> {
-        self.partition(key).get(key)
+        match self.partition(key) {
+            Partition { first: Some((known, lock)), .. } if known == key => Some(lock),
+            Partition { others, .. } => others.get(key),
+        }
     }
 
     fn get_mut(&mut self, key: &LockKey) -> Option<&mut Lock> {
-        self.partitions[LockTable::position(key)].get_mut(key)
+        let Partition { first, others } = &mut self.partitions[LockTable::position(key)];
+        match first {
+            Some((known, lock)) if known == key => Some(lock),
+            _ => others.get_mut(key),
+        }
     }
 
+    #[inline]
     fn get_or_insert(&mut self, key: &LockKey) -> &mut Lock {
-        self.partitions[LockTable::position(key)].entry(key.clone()).or_insert_with(|| {
+        let Partition { first, others } = &mut self.partitions[LockTable::position(key)];
+        if first.is_none() && others.is_empty() {
             self.len += 1;
-            Lock::default()
-        })
+            return &mut first.insert((key.clone(), Lock::default())).1;
+        }
+        match first {
+            Some((known, lock)) if known == key => lock,
+            _ => others.entry(key.clone()).or_insert_with(|| {
+                self.len += 1;
+                Lock::default()
+            }),
+        }
     }
 
     /// Calls `change` on the lock of `key`, which must exist, and removes the lock if it is then
     /// free.
     fn change(&mut self, key: &LockKey, change: impl FnOnce(&mut Lock)) {
-        let Entry::Occupied(mut lock) =
-            self.partitions[LockTable::position(key)].entry(key.clone())
-        else {
+        let is_freed = |lock: &mut Lock| {
+            change(lock);
+            assert!(lock.first.is_some() || lock.waiting.is_empty(), "free row lock has waiters");
+            lock.first.is_none()
+        };
+        let Partition { first, others } = &mut self.partitions[LockTable::position(key)];
+        if let Some((_, lock)) = first.as_mut().filter(|(known, _)| known == key) {
+            if is_freed(lock) {
+                *first = None;
+                self.len -= 1;
+            }
+            return;
+        }
+        let Entry::Occupied(mut lock) = others.entry(key.clone()) else {
             panic!("a held row lock is not in the lock table");
         };
-        change(lock.get_mut());
-        if lock.get().first.is_none() {
-            assert!(lock.remove().waiting.is_empty(), "free row lock has waiters");
+        if is_freed(lock.get_mut()) {
+            lock.remove();
             self.len -= 1;
         }
     }
@@ -275,7 +308,10 @@ pub struct RowLocks {
 
 /// Returns the locks that `write` requires: one on its row and one on each unique index value it
 /// adds.
-pub fn write_locks(store: &Store, write: &RowWrite) -> impl Iterator<Item = LockRequest> + use<> {
+pub fn write_locks(
+    store: &Store,
+    write: &RowWrite,
+) -> impl Iterator<Item = LockRequest> + Clone + use<> {
     let table = write.table;
     let keys = match &write.row {
         Some(row) => store.unique_key_changes_of(write, row),
@@ -322,7 +358,11 @@ impl RowLocks {
     /// with it.
     fn candidate_locks(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
         let (wanted, at) = (key.2.as_slice(), |bytes: &[u8]| (key.0, key.1, Key::new(bytes)));
-        let (group, locks) = (group_of(wanted), self.rows.partition(key));
+        let (group, Partition { first, others: locks }) =
+            (group_of(wanted), self.rows.partition(key));
+        let first = first.iter().map(|(held, lock)| (held, lock)).filter(move |(held, _)| {
+            (held.0, held.1) == (key.0, key.1) && held.2.as_slice().starts_with(group)
+        });
         let next_depth = move |first: u8| {
             let ((table, bucket, held), _) =
                 locks.range(at(&[group, &[first]].concat())..).next()?;
@@ -335,7 +375,7 @@ impl RowLocks {
             let keys = candidates(wanted, depth);
             locks.range(at(&keys.start)..at(&keys.end))
         });
-        locks.get_key_value(&at(group)).into_iter().chain(partial)
+        first.chain(locks.get_key_value(&at(group))).chain(partial)
     }
 
     /// Returns the request with which to wait for a lock that keeps `transaction` from taking `key`
@@ -608,8 +648,11 @@ impl RowLocks {
 
     /// Releases what remains of the old locks of `transaction` before it requests new ones, which
     /// must not be mistaken for them.
+    #[inline]
     fn finish_release(&mut self, transaction: TransactionId) {
-        if let Some(held) = self.releasing.remove(&transaction) {
+        if self.is_releasing()
+            && let Some(held) = self.releasing.remove(&transaction)
+        {
             self.release_some(transaction, held, usize::MAX);
         }
     }

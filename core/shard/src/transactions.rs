@@ -78,6 +78,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity::LockHolder;
 use basalt_exec::{ConstraintModes, DeferredFkCheck, Memory};
+use basalt_runtime::sorted_map::SortedMap;
 use basalt_runtime::{Mono, WorkMeter};
 use basalt_storage::{AsOf, GcPin, Store};
 use basalt_types::RowWrite;
@@ -87,7 +88,6 @@ use itertools::Itertools;
 use crate::reader::Dependency;
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::row_locks::{LockKey, RowLocks};
-use crate::sorted_map::SortedMap;
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
 use crate::write_buffer::{WriteBuffer, size_of_write, write_position, writes_ts_after};
@@ -353,6 +353,18 @@ impl OpenTransaction {
         self.last == 0 && !has_read && !self.is_pinned
     }
 
+    /// Returns whether the reads are valid because nothing has happened since the snapshot. That
+    /// is usual, because each statement refreshes it.
+    #[inline]
+    fn is_up_to_date(&self, shard: &ShardReplica) -> bool {
+        !self.is_invalidated
+            && !self.is_pinned
+            && self.term.is_some()
+            && self.snapshot_ts == shard.newest_timestamp()
+            && self.bucket_changes == shard.ledger.changes()
+            && shard.tables_being_replaced().next().is_none()
+    }
+
     /// Validates the read set against the writes and bucket migrations since the snapshot.
     fn validity(&mut self, shard: &ShardReplica) -> ReadValidity {
         self.validity_despite(shard, |_| false)
@@ -365,6 +377,9 @@ impl OpenTransaction {
         shard: &ShardReplica,
         is_seen: impl Fn(&(TableId, BucketId, &[u8])) -> bool,
     ) -> ReadValidity {
+        if self.is_up_to_date(shard) {
+            return ReadValidity::Valid;
+        }
         let holds = |reads: &ReadSet| {
             if reads.is_empty() {
                 return true;

@@ -62,6 +62,8 @@ struct WriteList {
     writes: Vec<(LogIndex, RowWrite)>,
     /// The highest position that has been applied and not rolled back.
     applied: LogIndex,
+    /// The approximate memory use of `writes`.
+    bytes: u64,
 }
 
 impl WriteList {
@@ -162,7 +164,7 @@ impl WriteBuffer {
     pub fn bytes(&self) -> u64 {
         match self.built_store() {
             Some(store) => store.bytes(),
-            None => self.list.writes.iter().map(|(_, write)| Store::write_bytes(write)).sum(),
+            None => self.list.bytes,
         }
     }
 
@@ -256,11 +258,17 @@ impl WriteBuffer {
         {
             self.store_mut().apply(position, Timestamp(position.0), writes);
         } else if position > self.list.applied {
-            let WriteList { tables, writes: listed, applied } = &mut self.list;
-            let is_known = |write: &&RowWrite| tables.iter().any(|table| table.id == write.table);
-            listed.reserve(WRITES_RESERVED.saturating_sub(listed.len()));
-            listed.extend(writes.iter().filter(is_known).map(|write| (position, write.clone())));
-            *applied = position;
+            let list = &mut self.list;
+            if list.writes.capacity() == 0 {
+                list.writes = Vec::with_capacity(WRITES_RESERVED);
+            }
+            for write in writes {
+                if list.tables.iter().any(|table| table.id == write.table) {
+                    list.bytes += Store::write_bytes(write);
+                    list.writes.push((position, write.clone()));
+                }
+            }
+            list.applied = position;
             self.work.add(WorkKind::Apply, writes.len());
         }
     }
@@ -272,6 +280,7 @@ impl WriteBuffer {
             return self.store_mut().undo_above(position, budget);
         }
         self.list.writes.retain(|(written, _)| *written <= position);
+        self.list.bytes = self.list.writes.iter().map(|(_, write)| Store::write_bytes(write)).sum();
         self.list.applied = self.list.applied.min(position);
         true
     }

@@ -605,7 +605,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
             result: boxed(|| ddl::statement::alter_system(instance, call)).await,
             barrier: None,
         },
-        _ => match run_and_finish(instance, call, &effects, &remote_route, rows).await {
+        _ => match boxed(|| run_and_finish(instance, call, &effects, &remote_route, rows)).await {
             ExecutionResult::Local(local_result, barrier) => {
                 let mut outcome = instance.borrow_mut().outcome(local_result, barrier, call, began);
                 if let Ok(done) = &mut outcome.result {

@@ -50,7 +50,7 @@ pub fn committed() -> SqlResult<CommandCompletion> {
 /// Returns the replica set that must confirm the commit of a transaction with a single participant,
 /// or `None` if the transaction neither wrote nor locked rows.
 fn committing_group(transaction: &Transaction) -> Option<GroupId> {
-    let (group, has_written) = transaction.participants().first().copied()?;
+    let (group, has_written) = transaction.first_participant()?;
     (has_written || transaction.has_locked()).then_some(group)
 }
 
@@ -70,7 +70,7 @@ fn commit_reads(instance: &InstanceHandle, transaction: &Transaction) {
 /// Commits a transaction synchronously if possible, and otherwise returns
 /// `FastPathResult::MustWait` without side effects.
 pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastPathResult {
-    let is_distributed = transaction.participants().len() > 1 && !has_only_read(transaction);
+    let is_distributed = transaction.participant_count() > 1 && !has_only_read(transaction);
     if is_distributed
         || transaction.has_deferred_checks()
         || !instance.borrow().has_current_definitions(transaction)
@@ -131,7 +131,7 @@ async fn route_commit(
         return failed(error);
     }
     let done = match committing_group(transaction) {
-        _ if transaction.participants().len() > 1 && !has_only_read(transaction) => None,
+        _ if transaction.participant_count() > 1 && !has_only_read(transaction) => None,
         Some(group) => commit_in_one_phase(instance, transaction, group, interrupt).await,
         None => {
             commit_reads(instance, transaction);

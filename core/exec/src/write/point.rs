@@ -300,7 +300,12 @@ impl<'p> PointWrite<'p> {
             return self.add_row(change.new.expect("a change has a row"), context);
         };
         let location = self.rules.locate(old)?;
-        if !is_unchanged(self.rules, (&location, old), read_after, context)? {
+        // The row is locked, so it is as it was read unless this transaction has written it.
+        let (table, (bucket, key)) = (self.rules.table, &location);
+        let may_have_changed = table.is_cold()
+            || context.reader.is_remote()
+            || context.reader.is_written_after(table, *bucket, key, 0)?;
+        if may_have_changed && !is_unchanged(self.rules, (&location, old), read_after, context)? {
             return Err(already_modified(change));
         }
         match change.new {

@@ -226,20 +226,30 @@ impl Matches<'_> {
 /// than once per row.
 #[derive(Debug, Default)]
 pub struct RegexCache {
-    entries: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
+    /// The contents, which are allocated on demand because most statements have no pattern.
+    contents: OnceCell<Box<CacheContents>>,
     /// Whether all patterns get [`Flags::ascii_only`].
     is_ascii: bool,
-    ascii: OnceCell<Box<RegexCache>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct CacheContents {
+    entries: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
+    ascii: OnceCell<RegexCache>,
     /// The patterns of text search, which are cached for the same reason.
-    pub(crate) search_queries: crate::query_cache::QueryCache,
+    pub search_queries: crate::query_cache::QueryCache,
     /// The arrays of `= ANY`, which are likewise sorted once.
-    pub(crate) sorted_arrays: crate::array_search::SortedArrays,
+    pub sorted_arrays: crate::array_search::SortedArrays,
 }
 
 impl RegexCache {
+    pub(crate) fn contents(&self) -> &CacheContents {
+        self.contents.get_or_init(Box::default)
+    }
+
     /// Returns the cache that compiles patterns for the locale `C`.
     pub fn ascii(&self) -> &RegexCache {
-        self.ascii.get_or_init(|| Box::new(RegexCache { is_ascii: true, ..RegexCache::default() }))
+        self.contents().ascii.get_or_init(|| RegexCache { is_ascii: true, ..RegexCache::default() })
     }
 
     /// Returns whether this is the cache for the locale `C`.
@@ -252,7 +262,7 @@ impl RegexCache {
     pub fn get(&self, pattern: &str, flags: Flags) -> SqlResult<Rc<Regex>> {
         let flags = Flags { ascii_only: self.is_ascii, ..flags };
         let key = (flags, pattern.to_owned());
-        let mut entries = self.entries.borrow_mut();
+        let mut entries = self.contents().entries.borrow_mut();
         if let Some(regex) = entries.get(&key) {
             return Ok(regex.clone());
         }

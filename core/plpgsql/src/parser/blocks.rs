@@ -160,6 +160,9 @@ impl Parser<'_> {
                 && self.is_at(name.end, "%")
                 && self.is_at(name.end + 1, word)
         };
+        if let Some(ty) = keyword_type(self.source(tokens.clone())) {
+            return Ok(TypeSpec::Known(ty));
+        }
         let query = match parts.as_slice() {
             ["record"] if tokens.len() == 1 => return Ok(TypeSpec::Known(SqlType::Record)),
             ["refcursor"] if tokens.len() == 1 => return Ok(TypeSpec::Known(SqlType::Refcursor)),
@@ -239,4 +242,17 @@ impl Parser<'_> {
         };
         Ok((vec![state], code))
     }
+}
+
+/// Returns the type that `name` stands for if it is a key word, which no schema can shadow. Such a
+/// declaration needs no plan.
+fn keyword_type(name: &str) -> Option<SqlType> {
+    Some(match name.to_ascii_lowercase().as_str() {
+        "smallint" => SqlType::Int2,
+        "int" | "integer" => SqlType::Int4,
+        "bigint" => SqlType::Int8,
+        "numeric" | "decimal" => SqlType::Numeric,
+        "boolean" => SqlType::Bool,
+        _ => return None,
+    })
 }

@@ -16,14 +16,7 @@ impl Transactions {
 
     /// Returns whether the transaction may still write, that is, whether its read set is valid.
     pub fn may_write(&mut self, shard: &ShardReplica, id: TransactionId) -> bool {
-        // The statement has usually just refreshed the snapshot, which has validated the reads.
-        let is_refreshed = self.open.get(&id).is_some_and(|open| {
-            !open.is_invalidated
-                && !open.is_pinned
-                && (open.snapshot_ts, open.bucket_changes)
-                    == (shard.newest_timestamp(), shard.ledger.changes())
-        });
-        is_refreshed && shard.tables_being_replaced().next().is_none()
+        self.open.get(&id).is_some_and(|open| open.is_up_to_date(shard))
             || self.validity(shard, id) == ReadValidity::Valid
     }
 

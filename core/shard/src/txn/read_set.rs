@@ -39,6 +39,8 @@ const READS_RESERVED: usize = 8;
 #[derive(Debug, Default)]
 pub struct ReadSet {
     points: Vec<PointRead>,
+    /// The heap bytes of the keys in `points`.
+    key_bytes: usize,
     index: Option<Box<ReadIndex>>,
 }
 
@@ -105,8 +107,11 @@ impl ReadSet {
 
     /// Adds `read` to the list, which must not be full.
     fn list(&mut self, read: PointRead) {
+        if self.points.capacity() == 0 {
+            self.points = Vec::with_capacity(READS_RESERVED);
+        }
         if !self.points.contains(&read) {
-            self.points.reserve(READS_RESERVED.saturating_sub(self.points.len()));
+            self.key_bytes += read.key.heap_bytes() as usize;
             self.points.push(read);
         }
     }
@@ -162,14 +167,14 @@ impl ReadSet {
     }
 
     /// Merges another read set into this one.
-    pub fn absorb(&mut self, ReadSet { points, index }: ReadSet) {
+    pub fn absorb(&mut self, ReadSet { points, key_bytes, index }: ReadSet) {
         match (&mut self.index, index) {
             (_, None) => {}
             (Some(own), Some(other)) => own.absorb(*other),
             (own, other) => *own = other,
         }
         if self.points.is_empty() {
-            self.points = points;
+            (self.points, self.key_bytes) = (points, key_bytes);
             return;
         }
         for read in points {
@@ -184,8 +189,8 @@ impl ReadSet {
 
     /// Returns the approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
-        let listed = |read: &PointRead| size_of::<PointRead>() + read.key.heap_bytes() as usize;
-        self.points.iter().map(listed).sum::<usize>()
+        size_of_val(&self.points[..])
+            + self.key_bytes
             + self.index.as_ref().map_or(0, |index| index.bytes())
     }
 

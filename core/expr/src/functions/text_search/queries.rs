@@ -73,7 +73,7 @@ pub static ROWS: &[Function] = &[
 fn parse(syntax: QuerySyntax, args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let (configuration, args) = configured(args, context)?;
     let text = text(args, 0)?;
-    context.regex_cache.search_queries.get(syntax, configuration, text, || {
+    context.regex_cache.contents().search_queries.get(syntax, configuration, text, || {
         let query = analyze::to_query(configuration, syntax, text, context.budget);
         stored(query.and_then(|query| query.encode()))
     })

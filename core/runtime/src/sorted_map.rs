@@ -10,7 +10,7 @@ const FIRST_CAPACITY: usize = 8;
 /// A statement looks up its transaction about ten times, and only the first of those is a search.
 /// Inserting and removing move the later entries, so values must be small and keys few.
 #[derive(Debug)]
-pub(crate) struct SortedMap<K, V> {
+pub struct SortedMap<K, V> {
     entries: Vec<(K, V)>,
     last_found: Cell<usize>,
 }
@@ -54,7 +54,9 @@ impl<K: Ord, V> SortedMap<K, V> {
     /// Returns the value of `key`, which `create` provides if there is none.
     pub fn get_or_insert_with(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
         let at = self.find(&key).unwrap_or_else(|at| {
-            self.entries.reserve(FIRST_CAPACITY.saturating_sub(self.entries.len()));
+            if self.entries.capacity() == 0 {
+                self.entries = Vec::with_capacity(FIRST_CAPACITY);
+            }
             self.entries.insert(at, (key, create()));
             self.last_found.set(at);
             at
@@ -82,6 +84,10 @@ impl<K: Ord, V> SortedMap<K, V> {
 
     pub fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
     /// Returns the entries in the order of their keys.
