@@ -843,7 +843,11 @@ mod tests {
                 "back" => locks.release_above(locker.id, statement - 2),
                 _ => unreachable!("{line}"),
             }
-            let held = locks.rows.partitions.iter().flatten().map(|((_, _, key), lock)| {
+            let mut held = BTreeMap::new();
+            for Partition { first, others } in &locks.rows.partitions {
+                held.extend(first.iter().map(|(key, lock)| (key, lock)).chain(others));
+            }
+            let held = held.into_iter().map(|((_, _, key), lock)| {
                 let key = String::from_utf8_lossy(key.as_slice());
                 let waiting = lock.waiting.iter().map(|w| format!(" <{}", w.locker.id.number));
                 let holders: BTreeSet<String> =
