@@ -14,7 +14,7 @@ use basalt_base::BucketId;
 use basalt_expr::Expr;
 use basalt_types::Datum;
 use basalt_types::row::RowLayout;
-use basalt_types::schema::{ColumnIndex, Deferral, TableRef};
+use basalt_types::schema::{ColumnIndex, Deferral, TableDef, TableRef};
 
 /// The foreign keys that a statement can affect, each listed once, and their tables.
 #[derive(Clone, Debug)]
@@ -138,6 +138,11 @@ impl FkConstraint {
             return (table == self.parent).then_some(&self.referenced[..]);
         };
         partitions.leaves.iter().find(|(leaf, _)| *leaf == table).map(|(_, columns)| &columns[..])
+    }
+
+    /// Returns whether `DISABLE TRIGGER ALL` has exempted the changes of `table` from this key.
+    pub fn is_disabled_on(&self, table: &TableDef) -> bool {
+        table.constraints.disabled_keys.iter().any(|id| id.0 == self.oid)
     }
 
     /// Returns the action for the children of the `removed` key.

@@ -313,7 +313,7 @@ impl State {
         let memory =
             Memory::new(self.config.limits.statement_memory, &attempt.statement.context.memory);
         self.without_waiting(attempt, |reader, eval, slice| {
-            Poll::Ready(point.execute(reader, eval, (&memory, slice), &resources.point, sink))
+            point.execute(reader, eval, (&memory, slice), &resources.point, sink)
         })
     }
 

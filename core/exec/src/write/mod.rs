@@ -15,7 +15,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `statement`, `row_query` | the commands, with `ON CONFLICT` and `RETURNING` |
-//! | `point` | a change of one row that needs only `row_rules` |
+//! | `point` | a change of one row that needs no write set |
 //! | `table_writer`, `partitions` | the path of one row into a table, or into its partition |
 //! | `upsert_batch` | batches of `ON CONFLICT` in a hosted statement |
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |

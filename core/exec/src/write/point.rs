@@ -1,13 +1,17 @@
 //! Point writes: an `INSERT` of one row, an `UPDATE`, `DELETE` or locking `SELECT` by primary key,
 //! or the write of one row that a trigger has seen.
 //!
-//! Such a statement needs no operators and no write set if its change affects no other key. Its row
-//! passes through the same [rules](RowRules) as in the rest of the pipeline, and becomes the only
-//! write. An update of fixed-width columns that no rule reads changes them in the stored encoding.
+//! Such a statement needs no operators and no write set, unless it removes a secondary unique key or
+//! a referenced key. Its row passes through the same [rules](RowRules), [unique keys](UniqueKey) and
+//! [foreign keys](ForeignKey) as in the rest of the pipeline. An update of fixed-width columns that
+//! no constraint reads changes them in the stored encoding.
 
-use basalt_base::{BucketId, SqlResult};
+use std::task::Poll;
+
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
 use basalt_expr::context::NoRow;
 use basalt_expr::{ColumnSource, EvalContext, Expr};
+use basalt_plan::foreign_key::ForeignKeyPlan;
 use basalt_plan::hosted::{RowChange, Step};
 use basalt_plan::logical::OwnChanges;
 use basalt_plan::physical::{Access, LockPhase, TableScan};
@@ -15,30 +19,33 @@ use basalt_plan::{
     Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
 };
 use basalt_types::bucket::BucketHasher;
-use basalt_types::schema::{Distribution, TableDef};
+use basalt_types::schema::{Deferral, Distribution, TableDef};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
+use super::foreign_keys::parents::{ForeignKey, are_equal};
 use super::row_rules::{RowLocation, RowRules};
 use super::unique_key::UniqueKey;
-use super::write_set::Change;
-use crate::key_encoding::{KeyCoercion, coerce_key};
+use super::write_set::{Change, WriteSets};
+use crate::key_encoding::{KeyCoercion, check_length, coerce_key};
 use crate::operator::{eval_exprs, project};
 use crate::step::{already_modified, is_unchanged};
 use crate::{
-    CommandTag, ConstraintLocks, CteRows, ExecContext, ExecOutcome, Memory, Reader, RowSink, Slice,
-    VirtualRows, scan,
+    CommandTag, CteRows, ExecContext, ExecOutcome, Memory, Reader, RowSink, Slice, VirtualRows,
+    scan,
 };
 
 /// The space that is reserved for an encoded row, in bytes, so that most need one allocation.
 const ROW_BYTES: usize = 256;
 
-/// A statement that changes or locks at most one row, and nothing else.
+/// A statement that changes or locks at most one row.
 pub struct PointWrite<'p> {
     rules: RowRules<'p>,
     command: Command<'p>,
     /// The `RETURNING` list, or the select list of a locking query.
     returning: Option<&'p [Expr]>,
+    /// The foreign keys that the statement affects. The row is the child in all of them.
+    foreign_keys: Option<&'p ForeignKeyPlan>,
 }
 
 enum Command<'p> {
@@ -107,8 +114,7 @@ impl<'p> PointWrite<'p> {
                 let ([row], OnConflict::Error) = (&rows[..], &plan.on_conflict) else {
                     return None;
                 };
-                if !plan.policies.is_empty() || plan.table.indexes.iter().any(|index| index.unique)
-                {
+                if !plan.policies.is_empty() {
                     return None;
                 }
                 let rules = RowRules::new(&plan.table, &plan.layout, &plan.checks);
@@ -151,7 +157,7 @@ impl<'p> PointWrite<'p> {
             Plan::Step(step) => {
                 let Step::Write { table, changes, read_after } = &**step else { return None };
                 let [change] = &changes[..] else { return None };
-                if affects_other_keys(&table.table, change) {
+                if removes_other_keys(&table.table, change) {
                     return None;
                 }
                 let rules = RowRules::new(&table.table, &table.layout, &[]);
@@ -159,18 +165,34 @@ impl<'p> PointWrite<'p> {
             }
             _ => return None,
         };
+        let foreign_keys = prepared.foreign_keys.as_deref();
+        let needs_only_parents = |plan: &ForeignKeyPlan| {
+            // The row is in no write set, so it could not be found as its own parent.
+            matches!(command, Command::Insert(..) | Command::Update(..))
+                && plan.keys.iter().all(|key| {
+                    plan.tables[key.child].table.id == rules.table.id
+                        && key.referenced_in(key.child).is_none()
+                })
+        };
         let is_simple = prepared.hosted.is_none()
             && prepared.analyze.is_none()
             && prepared.outer_params == 0
             && prepared.routings.is_empty()
-            && prepared.foreign_keys.is_none()
+            && foreign_keys.is_none_or(needs_only_parents)
             && prepared.subqueries.is_empty()
             && prepared.plan.returning_query().is_none()
             && !prepared.access.has_packed_rows
             && !prepared.access.writes_at_owners;
         let is_chosen = is_simple
             && !basalt_runtime::buggify!("statement: a point write takes the general path");
-        is_chosen.then_some(PointWrite { rules, command, returning })
+        is_chosen.then_some(PointWrite { rules, command, returning, foreign_keys })
+    }
+
+    /// Returns whether a missing parent might be no error yet. Only the general path can tell, and
+    /// can queue the check for the commit.
+    pub(crate) fn has_deferrable_key(&self) -> bool {
+        let mut keys = self.foreign_keys.iter().flat_map(|plan| &plan.keys);
+        keys.any(|key| key.deferral != Deferral::NotDeferrable)
     }
 
     /// Returns the bucket of the statement's row, if its key consists of constants and `params`.
@@ -180,6 +202,10 @@ impl<'p> PointWrite<'p> {
         else {
             return None;
         };
+        if self.foreign_keys.is_some() {
+            // The parents can be in other buckets.
+            return None;
+        }
         let table = self.rules.table;
         let Distribution::Sharded { columns, tier } = &table.distribution else { return None };
         let mut hasher = BucketHasher::default();
@@ -199,7 +225,8 @@ impl<'p> PointWrite<'p> {
 
     /// Executes the statement without an [`Execution`](crate::Execution), and sends its `RETURNING`
     /// row to `sink`. `eval` must have the parameters that the statement requires, and `reader`
-    /// must be local.
+    /// must be local. Returns `Pending` if the statement must run again with an `Execution`, because
+    /// it may have to defer a foreign key check.
     ///
     /// # Errors
     /// As [`Execution::advance`](crate::Execution::advance).
@@ -210,7 +237,7 @@ impl<'p> PointWrite<'p> {
         (memory, slice): (&Memory, &Slice),
         PointScratch { cte_rows, virtual_cache }: &PointScratch,
         sink: &mut dyn RowSink,
-    ) -> SqlResult<ExecOutcome> {
+    ) -> Poll<SqlResult<ExecOutcome>> {
         let (instrumentation, hosted) = (None, None);
         let context = ExecContext {
             reader,
@@ -222,7 +249,14 @@ impl<'p> PointWrite<'p> {
             instrumentation,
             hosted,
         };
-        self.run(&context, sink)
+        match self.run(&context, sink) {
+            Err(error)
+                if error.state == SqlState::ForeignKeyViolation && self.has_deferrable_key() =>
+            {
+                Poll::Pending
+            }
+            result => Poll::Ready(result),
+        }
     }
 
     /// Executes the statement, and sends its `RETURNING` row to `sink`.
@@ -235,28 +269,18 @@ impl<'p> PointWrite<'p> {
         sink: &mut dyn RowSink,
     ) -> SqlResult<ExecOutcome> {
         context.slice.charge_rows(1);
-        let count = |write: &Option<RowWrite>| u64::from(write.is_some());
-        let (tag, write) = match &self.command {
-            Command::Insert(values, projection) => {
-                (CommandTag::Insert(1), Some(self.insert(values, *projection, context, sink)?))
-            }
-            Command::Update(lookup, plan) => {
-                let write = self.update(lookup, plan, context, sink)?;
-                (CommandTag::Update(count(&write)), write)
-            }
-            Command::Delete(lookup) => {
-                let write = self.delete(lookup, context, sink)?;
-                (CommandTag::Delete(count(&write)), write)
-            }
+        match &self.command {
+            Command::Insert(values, projection) => self.insert(values, *projection, context, sink),
+            Command::Update(lookup, plan) => self.update(lookup, plan, context, sink),
+            Command::Delete(lookup) => self.delete(lookup, context, sink),
             Command::Lock(lookup, locking) => {
-                (CommandTag::Select(self.lock(lookup, *locking, context, sink)?), None)
+                let count = self.lock(lookup, *locking, context, sink)?;
+                Ok(ExecOutcome::without_writes(CommandTag::Select(count)))
             }
             Command::Step(change, read_after) => {
-                (CommandTag::Select(0), Some(self.step(change, *read_after, context)?))
+                Ok(outcome(CommandTag::Select(0), self.step(change, *read_after, context)?))
             }
-        };
-        let writes = write.map_or(Vec::new(), |write| vec![write]);
-        Ok(ExecOutcome { tag, writes, locks: ConstraintLocks::new() })
+        }
     }
 
     fn insert(
@@ -265,7 +289,7 @@ impl<'p> PointWrite<'p> {
         projection: Option<&[Expr]>,
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
-    ) -> SqlResult<RowWrite> {
+    ) -> SqlResult<ExecOutcome> {
         let rules = self.rules;
         let mut row = eval_exprs(values.iter(), &NoRow, context)?;
         if let Some(exprs) = projection {
@@ -273,16 +297,76 @@ impl<'p> PointWrite<'p> {
         }
         rules.place_nearby(&mut row, context)?;
         rules.complete_row(&mut row, context)?;
-        let write = self.add_row(&row, context)?;
-        self.send_returning(&row, &write, RowLock::Instant, context, sink).map(|()| write)
+        let mut outcome = outcome(CommandTag::Insert(1), self.add_row(&row, context)?);
+        self.send_returning(&row, &outcome.writes[0], RowLock::Instant, context, sink)?;
+        self.lock_parents(None, &row, &mut outcome, context)?;
+        Ok(outcome)
     }
 
-    /// Returns the write of a complete new `row`. Fails with 23505 if its key exists.
-    fn add_row(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<RowWrite> {
+    /// Returns the write of a complete new `row`, followed by those of its global indexes. Fails with
+    /// 23505 if one of its unique keys exists.
+    fn add_row(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<Vec<RowWrite>> {
         let location = self.rules.locate(row)?;
         let write = self.encode(&location, context, |out| self.rules.layout.encode(row, out))?;
         UniqueKey::new(self.rules, Arbiter::PrimaryKey).require_absent(location, row, context)?;
-        Ok(write)
+        let mut writes = vec![write];
+        for (position, index) in self.rules.table.indexes.iter().enumerate() {
+            if index.unique {
+                let entry = self.add_index_entry(position, row, context).inspect_err(|error| {
+                    self.lock_before_error(error, &writes[0], RowLock::Instant, context);
+                })?;
+                writes.extend(entry);
+            }
+        }
+        Ok(writes)
+    }
+
+    /// Checks the new `row` against the unique index at `position`. Returns the write of its entry if
+    /// the index is global, because storage maintains only the local ones.
+    fn add_index_entry(
+        &self,
+        position: usize,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RowWrite>> {
+        let unique = UniqueKey::new(self.rules, Arbiter::Index(position));
+        let Some((bucket, key)) = unique.locate(row)? else { return Ok(None) };
+        check_length(&key)?;
+        unique.require_absent((bucket, key.clone()), row, context)?;
+        let Some(table) = unique.entry_table() else { return Ok(None) };
+        let value = unique.index_value(row)?;
+        context.memory.reserve(key.len() + value.len())?;
+        Ok(Some(RowWrite { table: table.id, bucket, key: key.into(), row: Some(value.into()) }))
+    }
+
+    /// Adds locks to `outcome` for the parents that the `new` row references and the `old` one does
+    /// not. Fails with 23503 if such a parent is missing.
+    fn lock_parents(
+        &self,
+        old: Option<&[Datum]>,
+        new: &[Datum],
+        outcome: &mut ExecOutcome,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let Some(plan) = self.foreign_keys else { return Ok(()) };
+        let mut sets = WriteSets::default();
+        for (position, key) in plan.keys.iter().enumerate() {
+            if key.is_disabled_on(self.rules.table)
+                || old.is_some_and(|old| are_equal(old, new, &key.columns))
+            {
+                continue;
+            }
+            let key = ForeignKey::new(plan, position);
+            let values = key.values_of(new);
+            if !key.is_satisfied(&values, &mut sets, context)? {
+                let mode = if old.is_some() { RowLock::NoKeyUpdate } else { RowLock::Instant };
+                let error = key.no_parent(values);
+                self.lock_before_error(&error, &outcome.writes[0], mode, context);
+                return Err(error);
+            }
+        }
+        outcome.locks = sets.locks;
+        Ok(())
     }
 
     fn remove_row(&self, (bucket, key): RowLocation) -> RowWrite {
@@ -294,7 +378,7 @@ impl<'p> PointWrite<'p> {
         RowChange { old, new }: &RowChange,
         read_after: Option<u64>,
         context: &ExecContext<'_>,
-    ) -> SqlResult<RowWrite> {
+    ) -> SqlResult<Vec<RowWrite>> {
         let change = Change::new(old.as_deref(), new.as_deref());
         let Some(old) = change.old else {
             return self.add_row(change.new.expect("a change has a row"), context);
@@ -308,10 +392,8 @@ impl<'p> PointWrite<'p> {
         if may_have_changed && !is_unchanged(self.rules, (&location, old), read_after, context)? {
             return Err(already_modified(change));
         }
-        match change.new {
-            Some(new) => self.encode(&location, context, |out| self.rules.layout.encode(new, out)),
-            None => Ok(self.remove_row(location)),
-        }
+        let Some(new) = change.new else { return Ok(vec![self.remove_row(location)]) };
+        Ok(vec![self.encode(&location, context, |out| self.rules.layout.encode(new, out))?])
     }
 
     /// Selects the row of `lookup` for locking and sends it to `sink`. Returns the number of rows.
@@ -336,14 +418,16 @@ impl<'p> PointWrite<'p> {
         lookup: &Lookup<'_>,
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
-    ) -> SqlResult<Option<RowWrite>> {
-        let Some((location, stored)) = lookup.find(context)? else { return Ok(None) };
+    ) -> SqlResult<ExecOutcome> {
+        let Some((location, stored)) = lookup.find(context)? else {
+            return Ok(ExecOutcome::without_writes(CommandTag::Delete(0)));
+        };
         let write = self.remove_row(location);
         if self.returning.is_some() {
             let row = project(RowRef::new(self.rules.layout, &stored)?, &lookup.scan.columns)?;
             self.send_returning(&row, &write, RowLock::Update, context, sink)?;
         }
-        Ok(Some(write))
+        Ok(outcome(CommandTag::Delete(1), vec![write]))
     }
 
     fn update(
@@ -352,14 +436,17 @@ impl<'p> PointWrite<'p> {
         plan: &Update,
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
-    ) -> SqlResult<Option<RowWrite>> {
-        let Some((location, stored)) = &lookup.find(context)? else { return Ok(None) };
+    ) -> SqlResult<ExecOutcome> {
+        let Some((location, stored)) = &lookup.find(context)? else {
+            return Ok(ExecOutcome::without_writes(CommandTag::Update(0)));
+        };
         let (rules, old) = (self.rules, RowRef::new(self.rules.layout, stored)?);
         let mut values = Vec::with_capacity(plan.assignments.len());
         for (column, value) in &plan.assignments {
             values.push((usize::from(*column), value.eval(&old, &context.eval)?));
         }
         let is_in_place = rules.checks.is_empty()
+            && self.foreign_keys.is_none()
             && values.iter().all(|(column, value)| old.can_overwrite(*column, value));
         if is_in_place {
             let write = self.encode(location, context, |out| old.encode_with(&values, out))?;
@@ -367,13 +454,31 @@ impl<'p> PointWrite<'p> {
                 let new = RowRef::new(rules.layout, new)?;
                 self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink)?;
             }
-            return Ok(Some(write));
+            return Ok(outcome(CommandTag::Update(1), vec![write]));
         }
         let mut new = project(old, &lookup.scan.columns)?;
+        let old = self.foreign_keys.map(|_| new.clone());
         values.into_iter().for_each(|(column, value)| new[column] = value);
         rules.complete_row(&mut new, context)?;
         let write = self.encode(location, context, |out| rules.layout.encode(&new, out))?;
-        self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink).map(|()| Some(write))
+        self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink)?;
+        let mut outcome = outcome(CommandTag::Update(1), vec![write]);
+        self.lock_parents(old.as_deref(), &new, &mut outcome, context)?;
+        Ok(outcome)
+    }
+
+    /// Reports that `error`, if it depends on the data, is final only once the row of `write` could
+    /// be locked in `mode`.
+    fn lock_before_error(
+        &self,
+        error: &SqlError,
+        write: &RowWrite,
+        mode: RowLock,
+        context: &ExecContext<'_>,
+    ) {
+        if error.state.is_data_error() {
+            context.reader.lock_before_error(self.rules.table, write.bucket, &write.key, mode);
+        }
     }
 
     /// Sends the `RETURNING` values of `row`, if there are any. An error in them is final only once
@@ -387,11 +492,8 @@ impl<'p> PointWrite<'p> {
         sink: &mut dyn RowSink,
     ) -> SqlResult<()> {
         let Some(exprs) = self.returning else { return Ok(()) };
-        let values = eval_exprs(exprs.iter(), row, context).inspect_err(|error| {
-            if error.state.is_data_error() {
-                context.reader.lock_before_error(self.rules.table, write.bucket, &write.key, mode);
-            }
-        })?;
+        let values = eval_exprs(exprs.iter(), row, context)
+            .inspect_err(|error| self.lock_before_error(error, write, mode, context))?;
         sink.row(&values).map(drop)
     }
 
@@ -412,6 +514,10 @@ impl<'p> PointWrite<'p> {
     }
 }
 
+fn outcome(tag: CommandTag, writes: Vec<RowWrite>) -> ExecOutcome {
+    ExecOutcome { tag, writes, locks: Default::default() }
+}
+
 /// Returns the expressions of the projection at the top of `plan`, if any, and the plan beneath it.
 fn split_projection(plan: &Physical) -> (Option<&[Expr]>, &Physical) {
     match plan {
@@ -420,8 +526,9 @@ fn split_projection(plan: &Physical) -> (Option<&[Expr]>, &Physical) {
     }
 }
 
-/// Returns whether `change` to a row of `table` involves a unique key other than one primary key.
-fn affects_other_keys(table: &TableDef, change: &RowChange) -> bool {
+/// Returns whether `change` to a row of `table` changes a unique key, or removes the entry of a
+/// global index.
+fn removes_other_keys(table: &TableDef, change: &RowChange) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => {
             let unique = table.indexes.iter().filter(|index| index.unique);
@@ -429,7 +536,7 @@ fn affects_other_keys(table: &TableDef, change: &RowChange) -> bool {
             let mut keys = keys.chain(table.primary_key.iter().copied()).map(usize::from);
             keys.any(|key| old[key] != new[key])
         }
-        (None, _) => table.indexes.iter().any(|index| index.unique),
+        (None, _) => false,
         (Some(_), None) => table.has_global_indexes(),
     }
 }

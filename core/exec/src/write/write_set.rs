@@ -92,15 +92,7 @@ impl<'p> WriteSets<'p> {
         let known = self.tables.iter().position(|set| set.rules.table.id == rules.table.id);
         let position = known.unwrap_or(self.tables.len());
         if known.is_none() {
-            let (rows, indexes, buffer) = Default::default();
-            self.tables.push_back(WriteSet {
-                rules,
-                rows,
-                indexes,
-                count: 0,
-                duplicate: None,
-                buffer,
-            });
+            self.tables.push_back(WriteSet::new(rules));
         }
         &mut self.tables[position]
     }
@@ -114,7 +106,9 @@ impl<'p> WriteSets<'p> {
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        let set = self.of(rules);
+        let unchanged = WriteSet::new(rules);
+        let set = self.tables.iter().find(|set| set.rules.table.id == rules.table.id);
+        let set = set.unwrap_or(&unchanged);
         let is_indexed = key != Arbiter::PrimaryKey && rules.table.has_global_indexes();
         let Some((bucket, key)) = set.find(key, row, context)? else { return Ok(false) };
         if set.rows.get(bucket, &key).is_none() {
@@ -206,6 +200,11 @@ impl<'p> WriteSets<'p> {
 }
 
 impl<'p> WriteSet<'p> {
+    fn new(rules: RowRules<'p>) -> WriteSet<'p> {
+        let (rows, indexes, buffer) = Default::default();
+        WriteSet { rules, rows, indexes, count: 0, duplicate: None, buffer }
+    }
+
     fn changes(&self, key: Arbiter) -> Option<&ChangeMap> {
         match key {
             Arbiter::PrimaryKey => Some(&self.rows),

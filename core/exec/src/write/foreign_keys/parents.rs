@@ -123,9 +123,14 @@ pub fn key_values(row: &[Datum], columns: &[ColumnIndex]) -> Vec<Datum> {
     columns.iter().map(|column| row[usize::from(*column)].clone()).collect()
 }
 
+/// Returns whether two versions of a row have equal values in `columns`.
+pub fn are_equal(old: &[Datum], new: &[Datum], columns: &[ColumnIndex]) -> bool {
+    columns.iter().all(|column| old[usize::from(*column)] == new[usize::from(*column)])
+}
+
 /// Returns a row that has `values` in `columns`, and NULL in all other columns.
 fn row_with(rules: RowRules<'_>, columns: &[ColumnIndex], values: Vec<Datum>) -> Vec<Datum> {
-    let mut row = vec![Datum::Null; rules.table.columns.len()];
+    let mut row = Vec::from_iter(rules.table.columns.iter().map(|_| Datum::Null));
     for (column, value) in columns.iter().zip(values) {
         row[usize::from(*column)] = value;
     }

@@ -13,7 +13,7 @@ use basalt_plan::foreign_key::{
 use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 
-use super::parents::{ForeignKey, key_values};
+use super::parents::{ForeignKey, are_equal, key_values};
 use super::values::{KeyTypes, Side};
 use crate::write::row_rules::{RowLocation, RowRules};
 use crate::write::write_set::Change;
@@ -108,7 +108,7 @@ impl KeyQueue {
         self.keys.extend(missing.map(|key| KeyState::new(ForeignKey::new(plan, key).types)));
         let rules = RowRules::new(&plan.tables[table].table, &plan.tables[table].layout, &[]);
         for (key, state) in plan.keys.iter().zip(&mut self.keys) {
-            if rules.table.constraints.disabled_keys.iter().any(|id| id.0 == key.oid) {
+            if key.is_disabled_on(rules.table) {
                 continue;
             }
             if key.child == table {
@@ -362,8 +362,4 @@ fn are_identical(old: &[Datum], new: &[Datum], columns: &[ColumnIndex]) -> bool 
         let has_one_form = matches!(old, Datum::Int4(_) | Datum::Int8(_) | Datum::Text(_));
         old == new && (has_one_form || encode(old) == encode(new))
     })
-}
-
-fn are_equal(old: &[Datum], new: &[Datum], columns: &[ColumnIndex]) -> bool {
-    columns.iter().all(|column| old[usize::from(*column)] == new[usize::from(*column)])
 }

@@ -89,6 +89,13 @@ impl KeyTypes {
         values: &[Datum],
         eval: &EvalContext<'_>,
     ) -> SqlResult<Option<Vec<Datum>>> {
+        if self
+            .0
+            .iter()
+            .all(|types| types.child == types.compared && types.parent == types.compared)
+        {
+            return Ok(Some(values.to_vec()));
+        }
         let pairs = self.0.iter().zip(values);
         pairs.map(|(types, value)| types.counterpart(side, value, eval)).collect()
     }
