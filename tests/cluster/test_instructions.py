@@ -67,6 +67,7 @@ WORKLOADS = {
     "point read": keyed(SELECT),
     "point update": keyed(UPDATE),
     "transaction": keyed("BEGIN", UPDATE, SELECT, "COMMIT"),
+    "insert with keys": keyed("INSERT INTO child VALUES (%(id)s, %(id)s, %(id)s)"),
     "UPDATE": bulk("UPDATE t SET n = n + 1"),
     "DELETE": bulk("DELETE FROM t"),
 }
@@ -88,6 +89,7 @@ def test_instruction_counts(request, tmp_path):
     with cluster, psycopg.connect(node.url(), autocommit=True, prepare_threshold=0) as db:
         for table in "tu":
             db.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, n int, pad text)")
+        db.execute("CREATE TABLE child (id int PRIMARY KEY, n int UNIQUE, u int REFERENCES u)")
         run("vgdb", f"--pid={node.process.pid}", "instrumentation", "on")
         for number, (name, workload) in enumerate(WORKLOADS.items(), 1):
             operations = workload(db)

@@ -475,8 +475,7 @@ impl<'p> Execution<'p> {
     /// Returns the statement as a point write, if it is one and has not begun.
     fn point_write(&self, reader: &dyn Reader) -> Option<PointWrite<'p>> {
         let is_new = self.writes.is_none() && self.instrumentation.is_none();
-        let point = (is_new && !reader.is_remote()).then(|| PointWrite::of(self.prepared))?;
-        point.filter(|point| !point.has_deferrable_key())
+        (is_new && !reader.is_remote()).then(|| PointWrite::of(self.prepared)).flatten()
     }
 
     fn context<'a>(

@@ -1,15 +1,16 @@
 //! The state that a transaction keeps on its coordinator: its statements, its participants and the
 //! work that it has deferred. Its reads and writes are stored with the rows.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{
-    ConstraintId, GroupId, SnapshotRef, TableId, Timestamp, TransactionId, TransactionProgress,
+    ConstraintId, GroupId, SnapshotRef, SqlResult, TableId, Timestamp, TransactionId,
+    TransactionProgress,
 };
 use basalt_cluster::draft::Draft;
-use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
+use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, Memory};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Prepared;
 use basalt_runtime::Resolver;
@@ -89,6 +90,8 @@ pub struct Transaction {
     /// Foreign key checks deferred to commit, each with the number of the statement that deferred
     /// it. Used only if the data spans several replica sets.
     deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
+    /// The memory of `deferred_checks`, once there have been any.
+    deferred_memory: OnceCell<Box<Memory>>,
     /// The foreign keys to validate at commit, each with the number of the statement that added it.
     violated_keys: RefCell<Vec<(u64, ViolatedKey)>>,
     /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
@@ -197,6 +200,7 @@ impl Transaction {
             participants: RefCell::default(),
             contacted: RefCell::default(),
             deferred_checks: RefCell::default(),
+            deferred_memory: OnceCell::new(),
             violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
             is_copying: Cell::new(false),
@@ -526,7 +530,7 @@ impl Transaction {
         }
         self.deferred_triggers.borrow_mut().roll_back_to(done);
         self.audit_records.borrow_mut().retain(|(number, _)| *number <= done);
-        self.deferred_checks.borrow_mut().retain(|(number, _)| *number <= done);
+        self.drop_checks(|number, _| number > done);
         self.violated_keys.borrow_mut().retain(|(number, _)| *number <= done);
         self.constraint_modes.borrow_mut().retain(|(number, _)| *number <= done);
         self.first_locking_statement
@@ -657,10 +661,32 @@ impl Transaction {
         self.reads.set(ReadConsistency::Unverified);
     }
 
-    /// Defers foreign key checks of the current statement until commit.
-    pub fn defer(&self, checks: Vec<DeferredFkCheck>) {
+    /// Defers foreign key checks of the current statement until commit. `memory` creates the
+    /// account to which all checks of the transaction are charged.
+    ///
+    /// # Errors
+    /// `53200` if the checks exceed a memory budget.
+    pub fn defer(
+        &self,
+        checks: Vec<DeferredFkCheck>,
+        memory: impl FnOnce() -> Memory,
+    ) -> SqlResult<()> {
+        if checks.is_empty() {
+            return Ok(());
+        }
+        let bytes = checks.iter().map(DeferredFkCheck::bytes).sum();
+        self.deferred_memory.get_or_init(|| Box::new(memory())).reserve(bytes)?;
         let number = self.completed_statements.get() + 1;
         self.deferred_checks.borrow_mut().extend(checks.into_iter().map(|check| (number, check)));
+        Ok(())
+    }
+
+    /// Drops the deferred checks that `is_obsolete` accepts, given the number of their statement.
+    fn drop_checks(&self, is_obsolete: impl Fn(u64, &DeferredFkCheck) -> bool) {
+        let Some(memory) = self.deferred_memory.get() else { return };
+        let mut checks = self.deferred_checks.borrow_mut();
+        let dropped = checks.extract_if(.., |(number, check)| is_obsolete(*number, check));
+        memory.release(dropped.map(|(_, check)| check.bytes()).sum());
     }
 
     /// Returns the foreign key checks deferred until commit.
@@ -705,7 +731,7 @@ impl Transaction {
     /// Ends a `COPY FROM`, and discards the checks that have waited for its end.
     pub fn end_copy(&self) {
         self.is_copying.set(false);
-        self.deferred_checks.borrow_mut().retain(|(_, check)| !check.ends_with_copy);
+        self.drop_checks(|_, check| check.ends_with_copy);
     }
 
     /// Returns whether `prepared` may leave foreign key checks to the end of a running `COPY`.

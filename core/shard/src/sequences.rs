@@ -54,6 +54,8 @@ pub struct Sequences {
     open: BTreeMap<TableId, CachedSequence>,
     /// Sequences whose state must be logged before any of their new values reaches a client.
     unlogged: BTreeMap<TableId, PendingRecord>,
+    /// The number of times that any sequence has been read or changed.
+    uses: u64,
 }
 
 /// The cached state of a sequence. It is invalidated by a new term, a restart of the sequence, or a
@@ -77,14 +79,40 @@ struct CachedSequence {
     /// The index of the log entry that reserved the current block of values. It must commit before
     /// any of them reaches a client.
     logged: LogIndex,
+    /// The values of [`Sequences::uses`] at the last use of this sequence and at the one before it.
+    last_use: u64,
+    previous_use: u64,
+}
+
+/// Consecutive values that were allocated from one sequence, with no other use of it in between.
+#[derive(Clone, Copy, Debug)]
+pub struct AllocatedRange {
+    pub sequence: TableId,
+    /// The state of the sequence before the first value, and the use that had left it in that state.
+    previous: SequenceValue,
+    previous_use: u64,
+    last_use: u64,
+}
+
+impl AllocatedRange {
+    /// Appends the `later` range of the same sequence, or keeps only that range if there was another
+    /// use between the two.
+    pub fn extend(&mut self, later: AllocatedRange) {
+        assert_eq!(self.sequence, later.sequence);
+        if later.previous_use == self.last_use {
+            self.last_use = later.last_use;
+        } else {
+            *self = later;
+        }
+    }
 }
 
 /// A value allocated from a sequence.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocation {
     pub value: i64,
-    /// The state of the sequence before the allocation.
-    pub previous: SequenceValue,
+    /// The range that consists of `value`.
+    pub range: AllocatedRange,
     /// The index of the sequence's latest log entry, which must commit before the value reaches a
     /// client.
     pub logged: LogIndex,
@@ -169,23 +197,36 @@ impl Sequences {
             let (value, logged) = logged_value(shard, table.id, table, def)?;
             let (version, (bucket, _)) = (table.version, row_location(table)?);
             let epoch = epoch_of(bucket);
-            let open =
-                CachedSequence { term, bucket, epoch, generation, version, value, left: 0, logged };
+            let open = CachedSequence {
+                term,
+                bucket,
+                epoch,
+                generation,
+                version,
+                value,
+                left: 0,
+                logged,
+                last_use: 0,
+                previous_use: 0,
+            };
             self.open.insert(table.id, open);
         }
         let open = self.open.get_mut(&table.id).expect("the sequence was cached above");
         if open.version != table.version {
             (open.version, open.left) = (table.version, 0);
         }
+        self.uses += 1;
+        open.previous_use = std::mem::replace(&mut open.last_use, self.uses);
         Ok(open)
     }
 
-    /// Resets the sequence `id` to the state before an allocation, so that the values allocated
-    /// since are allocated again. No such value may have been used, which requires that no other
-    /// task has run in between. The logged bound still covers all reserved values.
-    pub fn give_back(&mut self, id: TableId, previous: SequenceValue) {
-        if let Some(open) = self.open.get_mut(&id) {
-            open.value = previous;
+    /// Makes the values of `range` available again, unless its sequence has been used since. None of
+    /// them may have been stored or revealed. The logged bound still covers all reserved values.
+    pub fn give_back(&mut self, range: AllocatedRange) {
+        if let Some(open) = self.open.get_mut(&range.sequence)
+            && open.last_use == range.last_use
+        {
+            open.value = range.previous;
         }
     }
 
@@ -205,14 +246,16 @@ impl Sequences {
         let open = self.open(sequence)?;
         let last = sequence.def.next(&sequence.table.name, open.value)?;
         let previous = std::mem::replace(&mut open.value, SequenceValue { last, is_called: true });
-        let logged = open.logged;
+        let CachedSequence { logged, previous_use, last_use, .. } = *open;
+        let range =
+            AllocatedRange { sequence: sequence.table.id, previous, previous_use, last_use };
         match open.left.checked_sub(1) {
             Some(left) => open.left = left,
             None => {
                 self.unlogged.insert(sequence.table.id, PendingRecord::Block);
             }
         }
-        Ok(Allocation { value: last, previous, logged })
+        Ok(Allocation { value: last, range, logged })
     }
 
     /// Returns the current value of a sequence. It is durable once the entry at

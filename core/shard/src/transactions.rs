@@ -77,7 +77,7 @@ use basalt_base::{
     TransactionProgress,
 };
 use basalt_cluster::activity::LockHolder;
-use basalt_exec::{ConstraintModes, DeferredFkCheck, Memory};
+use basalt_exec::Memory;
 use basalt_runtime::sorted_map::SortedMap;
 use basalt_runtime::{Mono, WorkMeter};
 use basalt_storage::{AsOf, GcPin, Store};
@@ -214,12 +214,6 @@ struct OpenTransaction {
     /// `write_bytes` before it.
     write_bytes_before: Vec<(u64, usize)>,
     spill: spill_state::SpillState,
-    /// The foreign key checks deferred until commit, each with the number of the statement that
-    /// caused it.
-    deferred_checks: Vec<(u64, DeferredFkCheck)>,
-    /// The `SET CONSTRAINTS` history: each setting applies after the statement with the given
-    /// number.
-    constraint_modes: Vec<(u64, ConstraintModes)>,
     /// The number of the last statement that completed successfully.
     last: u64,
     /// Whether the buffered writes include batches of a statement that has not completed. They are
@@ -312,8 +306,6 @@ impl OpenTransaction {
             write_bytes: 0,
             write_bytes_before: Vec::new(),
             spill: spill_state::SpillState::default(),
-            deferred_checks: Vec::new(),
-            constraint_modes: Vec::new(),
             last: 0,
             has_partial_statement: false,
             is_rolling_back: false,

@@ -10,15 +10,14 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
-use basalt_exec::ConstraintName;
 use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
+use basalt_exec::{ConstraintName, DeferredFkCheck};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_session::{SessionContext, ViolatedKey};
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::{Deferral, ForeignKeyDef, TableDef, TableRef};
+use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
 
 use super::backfill;
-use super::message::CheckSelection;
 use super::owners::Owners;
 use crate::txn::deferred_fk;
 
@@ -33,16 +32,24 @@ pub async fn before_change(
     context: &SessionContext,
     tables: Vec<TableId>,
 ) -> SqlResult<()> {
-    let mut selection = CheckSelection { tables, skipped: Vec::new() };
+    let mut violated: Vec<(TableId, String)> = Vec::new();
     // Each round finds one more violated key.
     loop {
-        let violation = match run_checks(owners, &selection).await {
+        let is_due = |check: &DeferredFkCheck| {
+            check.tables().any(|used| tables.contains(&used.id))
+                && violated
+                    .iter()
+                    .all(|(table, name)| check.constraint() != (*table, name.as_str()))
+        };
+        let checked =
+            deferred_fk::check_if(owners.instance, owners.transaction, is_due, owners.interrupt);
+        let violation = match checked.await {
             Err(error) if error.state == SqlState::ForeignKeyViolation => error,
             checked => return checked,
         };
         let found = owners.with_draft(|_, ring| violated_key(&ring.catalog, &violation))?;
         let is_new = |(table, key): &(TableRef, ForeignKeyDef)| {
-            key.is_validated && !selection.skipped.contains(&(table.id, key.name.clone()))
+            key.is_validated && !violated.contains(&(table.id, key.name.clone()))
         };
         let (Some((table, key)), Some(transaction)) = (found.filter(is_new), &context.transaction)
         else {
@@ -64,16 +71,8 @@ pub async fn before_change(
             context: SessionContext { transaction: None, ..context.clone() },
             transaction: Rc::downgrade(transaction),
         });
-        selection.skipped.push((table.id, key.name));
+        violated.push((table.id, key.name));
     }
-}
-
-/// Runs the selected checks, whether the coordinator or a leader keeps them.
-async fn run_checks(owners: Owners<'_>, selection: &CheckSelection) -> SqlResult<()> {
-    let Owners { instance, transaction, interrupt } = owners;
-    deferred_fk::check_if(instance, transaction, |check| selection.includes(check), interrupt)
-        .await?;
-    owners.check_deferred_keys(selection).await
 }
 
 /// Returns the foreign key that the error `violation` is about, with its table.
@@ -94,8 +93,7 @@ fn pending_checks_error(violation: &SqlError) -> SqlError {
 }
 
 /// Does the part of `SET CONSTRAINTS names IMMEDIATE` that only a transaction with a draft needs:
-/// it runs the checks that leaders keep from before the draft, and the deferred validations. An
-/// empty `names` means `ALL`.
+/// it runs the deferred validations. An empty `names` means `ALL`.
 ///
 /// # Errors
 /// `23503` for a violation, or `42704` for an unknown name.
@@ -103,20 +101,7 @@ pub async fn make_immediate(owners: Owners<'_>, names: &[QualifiedName]) -> SqlR
     let database = owners.with_draft(|_, ring| ring.catalog.database_id())?;
     let names =
         owners.instance.borrow().resolve_deferrable(database, Some(owners.transaction), names)?;
-    let mut selection = CheckSelection { tables: Vec::new(), skipped: Vec::new() };
-    owners.with_draft(|_, ring| {
-        for table in ring.catalog.tables.iter() {
-            let keys = table.constraints.foreign_keys.iter();
-            for key in keys.filter(|key| key.deferral != Deferral::NotDeferrable) {
-                match is_named(&names, table, key) {
-                    true => selection.tables.push(table.id),
-                    false => selection.skipped.push((table.id, key.name.clone())),
-                }
-            }
-        }
-    })?;
     owners.transaction.next_attempt();
-    owners.check_deferred_keys(&selection).await?;
     validate(owners, &names).await
 }
 

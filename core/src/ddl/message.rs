@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_base::{
     CatalogVersion, LogIndex, TableId, TransactionId, TransactionProgress, wire_enum, wire_struct,
 };
-use basalt_exec::DeferredFkCheck;
 use basalt_types::RowWrite;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
@@ -44,30 +43,8 @@ pub enum DraftRequest {
     /// Keeps writes to the tables that the prepared transaction has read from committing until the
     /// draft is decided.
     HoldReads { transaction: TransactionId, opened_at: LogIndex },
-    /// Runs the selected deferred foreign key checks that the leader keeps for the transaction.
-    CheckDeferredKeys { transaction: TransactionProgress, selection: CheckSelection },
     /// Asks which of the stored `tables` have uncommitted writes of the transaction.
     FindWrites { transaction: TransactionProgress, tables: Vec<TableId> },
-}
-
-/// A subset of a transaction's deferred foreign key checks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckSelection {
-    /// The tables of which a check must have been planned for at least one.
-    pub tables: Vec<TableId>,
-    /// The foreign keys whose checks are left out, by referencing table and name.
-    pub skipped: Vec<(TableId, String)>,
-}
-
-impl CheckSelection {
-    /// Returns whether `check` is selected.
-    pub fn includes(&self, check: &DeferredFkCheck) -> bool {
-        check.tables().any(|used| self.tables.contains(&used.id))
-            && self
-                .skipped
-                .iter()
-                .all(|(table, name)| check.constraint() != (*table, name.as_str()))
-    }
 }
 
 /// The definition under which a transaction uses one relation.
@@ -133,11 +110,9 @@ wire_enum!(DraftRequest {
     3 = Fill { transaction, writes },
     4 = Sequence { transaction, sequence, operation },
     5 = Fence { transaction, opened_at, tables, rewritten },
-    6 = CheckDeferredKeys { transaction, selection },
     7 = FindWrites { transaction, tables },
     8 = HoldReads { transaction, opened_at },
 });
-wire_struct!(CheckSelection { tables, skipped });
 wire_enum!(SequenceOperation {
     0 = Next { count },
     1 = Set { last, is_called },

@@ -18,7 +18,7 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{Distribution, TableDef};
 
-use super::message::{CheckSelection, DraftRequest, DraftStatus, Installation};
+use super::message::{DraftRequest, DraftStatus, Installation};
 use super::ring_view::RingView;
 use crate::errors::{check_ring_change_size, no_leader, starting};
 use crate::membership::readiness;
@@ -364,19 +364,6 @@ impl Owners<'_> {
                 return Ok(());
             }
         }
-    }
-
-    /// Runs the deferred foreign key checks in `selection` that a leader keeps because it executed
-    /// the statement itself. Fails with `23503` on a violation.
-    pub async fn check_deferred_keys(&self, selection: &CheckSelection) -> SqlResult<()> {
-        if selection.tables.is_empty() {
-            return Ok(());
-        }
-        let request = |group| DraftRequest::CheckDeferredKeys {
-            transaction: self.transaction.progress(group),
-            selection: selection.clone(),
-        };
-        self.round(&self.writers(), request).await.map(drop)
     }
 
     /// Returns the subset of the stored `tables` in which the transaction has uncommitted writes.

@@ -12,9 +12,7 @@ use basalt_base::{
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
-use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
-use basalt_shard::row_locks::Locker;
 use basalt_shard::schema_change::{SchemaChange, ShardDraft, StorageOp};
 use basalt_shard::sequences::{self, SequenceRef};
 use basalt_shard::table_locks::TableRequest;
@@ -25,10 +23,9 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{RowRef, RowWrite};
 
-use super::message::{CheckSelection, DraftRequest, DraftStatus, Installation, SequenceOperation};
-use crate::rpc::message::{ResponseKind, WaitingSession};
+use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
+use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
-use crate::txn::lock_wait::{LockAcquirer, LockConflict};
 use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
 
 /// How long a leader repeats an incomplete request before it responds.
@@ -39,23 +36,13 @@ const FIRST_DELAY: Duration = Duration::from_micros(500);
 const SEQUENCE_VALUES_MAX: u64 = 65_536;
 
 /// Executes `request` as the leader of this instance's replica set.
-pub async fn handle_request(
-    instance: &InstanceHandle,
-    request: DraftRequest,
-    interrupt: &Interrupt,
-) -> ResponseKind {
+pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) -> ResponseKind {
     if let DraftRequest::Lock { transaction, .. }
     | DraftRequest::Install { transaction, .. }
     | DraftRequest::Fence { transaction, .. }
-    | DraftRequest::CheckDeferredKeys { transaction, .. }
     | DraftRequest::FindWrites { transaction, .. } = &request
     {
         crate::txn::commit::wait_for_rollback(instance, transaction.id).await;
-    }
-    if let DraftRequest::CheckDeferredKeys { transaction, selection } = &request
-        && let Err(error) = settle_deferred_fks(instance, *transaction, selection, interrupt).await
-    {
-        return ResponseKind::Failed(error);
     }
     let (until, mut delay) = (instance.borrow().now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
     let duplicate = match &request {
@@ -88,20 +75,6 @@ pub async fn handle_request(
         }
         delay *= 2;
     }
-}
-
-/// Runs the selected deferred foreign key checks and locks their parent rows, because the commit
-/// does not repeat the checks of changed tables.
-async fn settle_deferred_fks(
-    instance: &InstanceHandle,
-    progress: TransactionProgress,
-    selection: &CheckSelection,
-    interrupt: &Interrupt,
-) -> SqlResult<()> {
-    let locker = Locker::for_statement(progress);
-    let waiter = WaitingSession { pid: 0, timeout_ms: None };
-    let acquirer = LockAcquirer { instance, locker, waiter, interrupt };
-    acquirer.acquire_waiting(|state| state.try_settle_deferred_fks(progress, selection)).await
 }
 
 impl State {
@@ -142,7 +115,6 @@ impl State {
             DraftRequest::HoldReads { transaction, opened_at } => {
                 self.try_hold_reads(*transaction, *opened_at)?
             }
-            DraftRequest::CheckDeferredKeys { .. } => true,
             DraftRequest::FindWrites { transaction, tables } => {
                 self.begin_statement(*transaction, std::iter::empty())?;
                 status.written.clone_from(tables);
@@ -468,30 +440,6 @@ impl State {
             return Ok(false);
         }
         Ok(self.propose_draft_change(id, state, Vec::new())? && !has_large_commit)
-    }
-
-    /// Runs the selected deferred foreign key checks of the transaction, except those that were
-    /// planned for a definition that it has changed since, and tries to lock their parent rows.
-    ///
-    /// # Errors
-    /// `23503` if one of them fails.
-    fn try_settle_deferred_fks(
-        &mut self,
-        progress: TransactionProgress,
-        selection: &CheckSelection,
-    ) -> SqlResult<Option<LockConflict>> {
-        let id = progress.id;
-        if !self.is_shard_leader() && self.transactions.contains(id) {
-            // Either the lease is renewed, or the transaction is discarded with the term.
-            return Ok(Some(LockConflict::Table));
-        }
-        self.begin_statement(progress, std::iter::empty())?;
-        let is_current =
-            |used: &TableDef| self.transactions.draft_definition(id, used.id).is_none();
-        let (parents, reads) = self.check_deferred_fks_if(id, |check| {
-            selection.includes(check) && check.tables().all(is_current)
-        })?;
-        self.try_lock_parents(Locker::for_statement(progress), &parents, &reads)
     }
 }
 

@@ -8,9 +8,7 @@ use basalt_base::{
     LogIndex, SqlError, SqlResult, TableId, Term, Timestamp, TransactionId, TransactionProgress,
 };
 use basalt_cluster::activity;
-use basalt_exec::{
-    CommandTag, DeferredFkCheck, ExecOutcome, Execution, Memory, PointWrite, RowSink, Slice,
-};
+use basalt_exec::{CommandTag, ExecOutcome, Execution, Memory, PointWrite, RowSink, Slice};
 use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
@@ -220,22 +218,13 @@ impl<'a> StatementAttempt<'a> {
     fn create_execution(&mut self, state: &State) -> SqlResult<()> {
         let Statement { prepared, params, context, .. } = self.statement;
         let memory = state.statement_memory(&context.memory);
-        let mut execution = Box::new(Execution::new(prepared, params, memory)?);
-        if let Some(progress) = &self.transaction {
-            execution.set_constraint_modes(state.transactions.constraint_modes(progress.id));
-        }
-        self.execution = Some(execution);
+        self.execution = Some(Box::new(Execution::new(prepared, params, memory)?));
         Ok(())
     }
 
     /// Takes the execution for one time slice, which must put it back.
     pub fn take_execution(&mut self) -> Box<Execution<'a>> {
         self.execution.take().expect("no other slice is advancing the execution")
-    }
-
-    /// Takes the foreign key checks that the finished execution has deferred until commit.
-    pub fn take_deferred_checks(&mut self) -> Vec<DeferredFkCheck> {
-        self.execution.as_deref_mut().map_or(Vec::new(), Execution::take_deferred_checks)
     }
 
     /// Calls `read` with a reader of the attempt's snapshot in `state`. `settings` are the rows of
@@ -313,7 +302,7 @@ impl State {
         let memory =
             Memory::new(self.config.limits.statement_memory, &attempt.statement.context.memory);
         self.without_waiting(attempt, |reader, eval, slice| {
-            point.execute(reader, eval, (&memory, slice), &resources.point, sink)
+            Poll::Ready(point.execute(reader, eval, (&memory, slice), &resources.point, sink))
         })
     }
 

@@ -3,8 +3,7 @@
 
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
 use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome};
-use basalt_parser::SessionStmt;
-use basalt_plan::{Plan, WaitPolicy};
+use basalt_plan::WaitPolicy;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
 use basalt_shard::transactions::read_conflict;
@@ -193,8 +192,7 @@ impl State {
             self.read_report(progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
         });
         let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            let deferred_checks = attempt.take_deferred_checks();
-            transactions.record(shard, progress, attempt.reads.take(), writes, deferred_checks)
+            transactions.record(shard, progress, attempt.reads.take(), writes)
         });
         let transaction = attempt.statement.context.transaction.as_ref();
         let group = self.own_group();
@@ -204,16 +202,6 @@ impl State {
         }
         let outcome = result?;
         recorded?;
-        if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred }) =
-            &attempt.statement.prepared.plan
-        {
-            self.set_constraints(
-                attempt.statement.context.database,
-                progress,
-                names,
-                *is_deferred,
-            )?;
-        }
         transaction
             .inspect(|transaction| transaction.advance(group, !outcome.writes.is_empty(), report));
         Ok(outcome)
@@ -424,8 +412,7 @@ impl State {
             return end;
         }
         let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            let deferred_checks = attempt.take_deferred_checks();
-            transactions.record(shard, progress, attempt.reads.take(), Some(&[]), deferred_checks)
+            transactions.record(shard, progress, attempt.reads.take(), Some(&[]))
         });
         if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
             transaction.advance(self.own_group(), has_writes, None);

@@ -478,9 +478,19 @@ impl State {
             Ok(logged) => attempt.observed = attempt.observed.max(logged.unwrap_or_default()),
             Err(LeadershipLost) => return Poll::Ready(AttemptOutcome::LeadershipLost),
         }
-        // A statement removes the entries of global indexes without reading them, so no read has
-        // found out whether their buckets are local.
         let advanced = advanced.map(|result| match result {
+            // Only the coordinator knows the constraint modes, and keeps checks until the commit.
+            Err(error)
+                if error.state == SqlState::ForeignKeyViolation
+                    && attempt.statement.may_defer_keys() =>
+            {
+                basalt_runtime::sometimes!("statement: a deferrable key needs the coordinator");
+                attempt.error_locks.clear();
+                attempt.statement.side_effects.give_back_values(self);
+                Err(SqlError::bucket_not_owned())
+            }
+            // A statement removes the entries of global indexes without reading them, so no read
+            // has found out whether their buckets are local.
             Ok(outcome) if !outcome.writes.is_empty() && !self.owns_all_of(&outcome.writes) => {
                 Err(SqlError::bucket_not_owned())
             }

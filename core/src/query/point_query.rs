@@ -125,7 +125,7 @@ impl State {
         let observed = reader.observed();
         let is_done = sent.is_ok() || reader.take_wait().is_none();
         let written = sent.is_ok().then_some(&[][..]);
-        let recorded = self.transactions.record(shard, progress, reads.take(), written, Vec::new());
+        let recorded = self.transactions.record(shard, progress, reads.take(), written);
         match (&sent, &recorded) {
             (Ok(_), Ok(())) => transaction.advance(group, false, None),
             (Ok(_), Err(_)) => {}

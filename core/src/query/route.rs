@@ -22,7 +22,7 @@ use basalt_plan::Plan;
 use basalt_plan::catalog::VirtualTable;
 use basalt_session::follower_reads::ReadPreference;
 use basalt_types::Datum;
-use basalt_types::schema::{Deferral, TableDef};
+use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
 use super::call_context::{CallContext, CallMode};
@@ -82,31 +82,17 @@ impl State {
             // Only a coordinator takes a global snapshot, or validates locks against one.
             return Some(Route::Several);
         }
-        let (prepared, in_transaction) =
-            (statement.prepared, statement.context.transaction.is_some());
-        if statement.defers_keys_to_copy() {
-            // The session runs these checks, so its own instance must collect them.
+        let prepared = statement.prepared;
+        if needs_deferred_checks(statement) {
             return Some(Route::Several);
         }
-        let defers_keys =
-            || in_transaction && (prepared.may_defer_keys() || is_set_constraints(prepared));
         if reads_ring_only(prepared) {
             return Some(Route::One(self.own_group()));
         }
         if self.must_take_global_snapshot(statement) {
             return Some(Route::Several);
         }
-        if let Some(only) = self.bucket_map.sole_owner() {
-            // A leader runs deferred checks in the turn of the commit, where it cannot read from disk.
-            let needs_coordinator = defers_keys() && self.has_deferrable_key_on_cold_table();
-            return Some(if needs_coordinator { Route::Several } else { Route::One(only) });
-        }
-        if defers_keys() {
-            // A row's parent may be on any replica set, so the coordinator must collect the
-            // deferred checks.
-            return Some(Route::Several);
-        }
-        if let Some(only) = self.owner_of_home(statement.context.database) {
+        if let Some(only) = self.sole_owner(statement.context.database) {
             return Some(Route::One(only));
         }
         if prepared.access.effects.uses_sequences
@@ -189,20 +175,6 @@ impl State {
         let used = access.tables().chain(access.effects.advanced_sequences.iter().copied());
         let mut used = used.filter_map(|id| ring.catalog.by_id(id)).peekable();
         (used.peek().is_some() && used.all(|table| table.buckets() == home)).then_some(home)
-    }
-
-    /// Returns whether the child or the parent of any deferrable foreign key is a cold table.
-    fn has_deferrable_key_on_cold_table(&self) -> bool {
-        let Some(catalog) = self.ring.as_ref().map(|ring| &ring.state.catalog) else {
-            return false;
-        };
-        catalog.databases.relations().filter(|table| table.is_cold()).any(|table| {
-            let children =
-                table.constraints.referenced_by.iter().filter_map(|id| catalog.by_id(*id));
-            let mut keys =
-                children.chain([table]).flat_map(|child| &child.constraints.foreign_keys);
-            keys.any(|key| key.deferral != Deferral::NotDeferrable)
-        })
     }
 
     fn predict_route(&self, statement: &Statement<'_>) -> Route {
@@ -321,6 +293,19 @@ impl State {
 fn lacks_sequence_values(statement: &Statement<'_>) -> bool {
     statement.prepared.access.effects.uses_sequences
         && statement.side_effects.sequence_values.borrow().is_empty()
+}
+
+/// Returns whether `statement` must start on the coordinator, which keeps the transaction's
+/// [deferred checks](crate::txn::deferred_fk). Other statements go there only after a violation.
+fn needs_deferred_checks(statement: &Statement<'_>) -> bool {
+    let Some(transaction) = &statement.context.transaction else { return false };
+    // A lasting effect cannot be repeated, and one violation makes further ones likely.
+    let avoids_restart = || {
+        statement.prepared.access.effects.has_lasting_effects || transaction.has_deferred_checks()
+    };
+    is_set_constraints(statement.prepared)
+        || statement.defers_keys_to_copy()
+        || statement.may_defer_keys() && avoids_restart()
 }
 
 /// A [`Reader`] over an empty database that records which buckets are accessed.

@@ -205,11 +205,10 @@ impl CallContext<'_> {
         let sequence = state.local_sequence(table)?;
         let allocation = state.query.sequences.borrow_mut().next(sequence)?;
         self.observed.set(self.observed.get().max(allocation.logged));
-        if matches!(self.mode, CallMode::FastPath(_)) {
-            let saved = &mut self.statement.side_effects.current().saved_counters;
-            if saved.iter().all(|(id, _)| *id != table.id) {
-                saved.push((table.id, allocation.previous));
-            }
+        let allocated = &mut self.statement.side_effects.current().allocated;
+        match allocated.iter_mut().find(|range| range.sequence == table.id) {
+            Some(range) => range.extend(allocation.range),
+            None => allocated.push(allocation.range),
         }
         Ok(allocation.value)
     }

@@ -23,8 +23,8 @@ use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_cluster::activity::Activity;
 use basalt_session::settings::{SettingOverrides, Settings};
 use basalt_session::{Interrupt, SessionChanges, SessionContext, SessionSequences};
+use basalt_shard::sequences::AllocatedRange;
 use basalt_types::lock_tag::AdvisoryLock;
-use basalt_types::sequence::SequenceValue;
 
 use super::random_stream::RandomStream;
 use crate::advisory::held_locks::LockScope;
@@ -67,8 +67,8 @@ pub struct AttemptEffects {
     pub saved_action_count: Option<usize>,
     /// The session's `currval` and `lastval` state before its first change.
     saved_sequences: Option<SessionSequences>,
-    /// The state of each local sequence before the first `nextval`. Kept only on the fast path.
-    pub saved_counters: Vec<(TableId, SequenceValue)>,
+    /// The latest values that `nextval` has taken from each local sequence.
+    pub allocated: Vec<AllocatedRange>,
     /// The advisory locks acquired, once per acquisition.
     pub locks: Vec<(AdvisoryLock, LockScope)>,
     /// The number of holds removed from each advisory lock that is not yet released.
@@ -197,11 +197,17 @@ impl SideEffects {
     /// Undoes an attempt on the fast path, which has not waited, so that not even a sequence value
     /// is lost. No other task may have run since the attempt began.
     pub fn roll_back_fast_path(&self, state: &State, context: &SessionContext) {
-        for (id, previous) in self.attempt.borrow().iter().flat_map(|of| &of.saved_counters) {
-            state.query.sequences.borrow_mut().give_back(*id, *previous);
-        }
+        self.give_back_values(state);
         self.restore_settings(context);
         self.restore_session(context);
+    }
+
+    /// Returns the sequence values of an abandoned attempt, so that the next attempt leaves no gap. A
+    /// sequence that another statement has used since keeps its state.
+    pub fn give_back_values(&self, state: &State) {
+        for range in self.attempt.borrow_mut().iter_mut().flat_map(|own| own.allocated.drain(..)) {
+            state.query.sequences.borrow_mut().give_back(range);
+        }
     }
 
     /// Lets other sessions have the advisory locks that the current attempt has unlocked.

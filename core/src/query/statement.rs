@@ -40,6 +40,11 @@ impl Statement<'_> {
         self.context.transaction.as_ref().is_some_and(|own| own.defers_keys_to_copy(self.prepared))
     }
 
+    /// Returns whether the statement may leave a foreign key violated until its transaction commits.
+    pub fn may_defer_keys(&self) -> bool {
+        self.context.transaction.is_some() && self.prepared.may_defer_keys()
+    }
+
     /// Prepares for an attempt to execute the statement: rolls back the side effects of the
     /// previous attempt, if any, and collects the cluster's activity if the statement reads it.
     ///

@@ -5,8 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_base::{
-    BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
-    TransactionId, UserId,
+    BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, TransactionId,
 };
 use basalt_consensus::group::commit_waiters::{CommitWaiter, EntryOutcome};
 use basalt_exec::{CteRows, ExecContext, Memory, Reader, Slice, VirtualRows};
@@ -16,7 +15,6 @@ use basalt_runtime::{Rng, WorkKind};
 use basalt_session::CommitBarrier;
 use basalt_shard::ShardReplica;
 use basalt_shard::feed::WriteHistory;
-use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
@@ -258,36 +256,6 @@ impl State {
     pub fn show_sequences(&mut self, tables: &[TableId]) -> SqlResult<()> {
         let Some(shard) = &mut self.shard else { return Ok(()) };
         self.query.sequences.get_mut().log_exact_values(shard, self.now, tables)
-    }
-
-    /// Runs `body` for an internal statement, with an execution context that reads the latest local
-    /// row versions, overlaid with a transaction's buffered writes `own`, if given. `coverage`
-    /// tells the reader which buckets its scans must cover.
-    pub fn with_latest_rows<T>(
-        &self,
-        own: Option<TxnOverlay<'_>>,
-        coverage: BucketCoverage,
-        body: impl FnOnce(&ExecContext<'_>) -> SqlResult<T>,
-    ) -> SqlResult<T> {
-        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else {
-            return Err(SqlError::internal("no local store is available to this statement"));
-        };
-        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
-        let reader = reader.with_overlay(own).with_coverage(coverage);
-        let memory = Memory::new(self.config.limits.statement_memory, &self.budgets.instance);
-        self.with_reader(&reader, &memory, &Slice::unlimited(), body)
-    }
-
-    /// Runs `body` for an internal statement, with an execution context that reads from `reader`
-    /// and has no session.
-    pub fn with_reader<T>(
-        &self,
-        reader: &dyn Reader,
-        memory: &Memory,
-        slice: &Slice,
-        body: impl FnOnce(&ExecContext<'_>) -> T,
-    ) -> T {
-        self.internal_context().with_reader(reader, memory, slice, body)
     }
 
     /// Returns the context for an internal statement that starts now.

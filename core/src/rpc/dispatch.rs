@@ -205,7 +205,7 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
-            Box::pin(ddl::participant::handle_request(instance, request, interrupt)).await
+            Box::pin(ddl::participant::handle_request(instance, request)).await
         }
         RequestKind::Shard { request: ShardRequest::Sequence(request), .. } => {
             Box::pin(crate::query::remote_sequences::handle_request(instance, request, interrupt))

@@ -270,3 +270,18 @@ fn no_inherit_is_refused() {
          a: create domain d int check (value > 0) no inherit => 42P17",
     );
 }
+
+#[test]
+fn one_replica_set_defers_any_number_of_foreign_key_checks() {
+    let tables = "create table parent (id int primary key);
+        create table child (id int primary key references parent initially deferred)";
+    super::distributed::replica_sets(1).expect(
+        0,
+        ConnId(1),
+        &[
+            (tables, "CREATE"),
+            ("begin; insert into child select generate_series(1, 21000)", "INSERT 0 21000"),
+            ("insert into parent select id from child; commit", "COMMIT"),
+        ],
+    );
+}

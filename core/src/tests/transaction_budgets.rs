@@ -16,6 +16,7 @@ const SCHEMA: &str = "
     create table history (teller int, branch int, client int, delta int);
     create table team (id int primary key);
     create table member (id serial primary key, team int references team, email text unique);
+    create table post (id serial primary key, team int references team initially deferred);
     create table note (id int primary key, author int);
     create index on note (author);
     create table item (id int primary key);
@@ -64,6 +65,12 @@ fn sign_up(n: u32) -> Vec<String> {
 
 fn sign_up_in_a_block(n: u32) -> Vec<String> {
     ["begin".into()].into_iter().chain(sign_up(n + 500)).chain(["commit".into()]).collect()
+}
+
+/// Inserts a row whose foreign key is deferred, as all keys of a Django application are.
+fn deferred_key(n: u32) -> Vec<String> {
+    let insert = format!("insert into post (team) values ({}) returning id", n * 7 % 300);
+    vec!["begin".into(), insert, "commit".into()]
 }
 
 fn audited_insert(n: u32) -> Vec<String> {
@@ -195,10 +202,11 @@ fn sharded_transactions_stay_within_their_budgets() {
 fn a_home_needs_no_message_at_its_leader_and_two_per_statement_elsewhere() {
     let mut world = cluster("home");
     // Each workload is listed with the number of its statements and commits that need the leader.
-    let workloads: [(&str, Workload, f64); 6] = [
+    let workloads: [(&str, Workload, f64); 7] = [
         ("TPC-B", tpcb, 6.0),
         ("TPC-B as a function", tpcb_function, 1.0),
         ("sign-up", sign_up, 1.0),
+        ("deferred key", deferred_key, 2.0),
         ("audited insert", audited_insert, 1.0),
         ("index read", index_read, 1.0),
         ("ten reads", ten_reads, 10.0),
@@ -225,6 +233,27 @@ fn a_sharded_table_does_not_slow_down_the_rest_of_a_home() {
     let explain = format!("explain {}", sign_up(0)[0]);
     world.expect(0, A, &[(&explain, "Round Trips: 0")]);
     world.expect(1, A, &[(&explain, "Round Trips: 1 (execute)")]);
+}
+
+#[test]
+fn a_deferred_violation_skips_no_sequence_value() {
+    for (placement, at) in [("home", 0), ("home", 1), ("sharded", 1)] {
+        let many = "insert into post (team) select g / 3000 * 400 from generate_series(1, 3000) g";
+        cluster(placement).expect(
+            at,
+            A,
+            &[
+                ("begin; insert into post (team) values (300) returning 'id ' || id", "id 1"),
+                ("insert into team values (300); commit", "COMMIT"),
+                ("begin", "BEGIN"),
+                (many, "INSERT 0 3000"),
+                ("select 'last ' || max(id) from post", "last 3001"),
+                ("commit", "23503"),
+                ("begin; set constraints all immediate", "SET CONSTRAINTS"),
+                ("update post set team = 400 where id = 1", "23503"),
+            ],
+        );
+    }
 }
 
 #[test]

@@ -26,7 +26,6 @@ use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
 
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
-use super::lock_wait::lock_deferred_parents;
 use super::unsent_writes::UnsentWrites;
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk, forwarded_write};
@@ -88,8 +87,7 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     let progress = transaction.progress(group);
     let may_commit = state.is_shard_leader() && !state.is_log_full();
     let is_large = state.transactions.is_large(progress.id);
-    let has_checks = !state.transactions.deferred_checks(progress.id).is_empty();
-    if !may_commit || is_large || has_checks || state.is_commit_delayed(progress.id) {
+    if !may_commit || is_large || state.is_commit_delayed(progress.id) {
         return FastPathResult::MustWait;
     }
     notify_rollback(instance, state, transaction, transaction.bystanders());
@@ -161,11 +159,6 @@ async fn commit_in_one_phase(
         roll_back(instance, transaction);
         Some(failed(error))
     };
-    if instance.borrow().own_group() == group
-        && let Err(error) = lock_deferred_parents(instance, progress, interrupt).await
-    {
-        return abort(error);
-    }
     notify_rollback(instance, &instance.borrow(), transaction, transaction.bystanders());
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
@@ -440,9 +433,6 @@ pub async fn handle_commit(
         }
         ResponseKind::Failed(error)
     };
-    if let Err(error) = lock_deferred_parents(instance, progress, interrupt).await {
-        return abort(error);
-    }
     let deadline = instance.borrow().leader_wait_deadline();
     while instance.borrow().is_commit_delayed(progress.id) {
         let checked = instance.borrow().check_blocker_in_doubt(deadline);

@@ -1,8 +1,12 @@
-//! Deferred foreign key checks for data that is distributed over several replica sets.
+//! Deferred foreign key checks.
 //!
-//! A row's parent may be on any replica set. The coordinator therefore collects the rows with
-//! pending checks and looks up their parents like a final distributed statement of the transaction,
-//! and locks them. If one replica set owns all data, its leader runs the checks locally instead.
+//! A leader checks every foreign key at the end of its statement, and knows nothing of
+//! `SET CONSTRAINTS`. A key that holds then needs no later check, because its parent is locked. If a
+//! key of a statement with deferrable keys is violated, the statement runs again on the coordinator,
+//! which keeps the violating rows with the session's transaction.
+//!
+//! A row's parent may be on any replica set. Before the commit, the coordinator therefore looks up
+//! and locks the parents like a final distributed statement of the transaction.
 
 use crate::ddl::ring_view::RingView;
 use basalt_base::{DatabaseId, SqlError, SqlResult};
@@ -24,7 +28,7 @@ use crate::wait::{self, next_turn};
 /// The number of rows that are checked per turn.
 const ROWS_PER_TURN: usize = 1_000;
 
-/// Executes `SET CONSTRAINTS` in a distributed transaction. An empty `names` means `ALL`.
+/// Executes `SET CONSTRAINTS`. An empty `names` means `ALL`.
 ///
 /// # Errors
 /// `23503` if a constraint becomes immediate and is violated. `42704` or `42809` for a name that is

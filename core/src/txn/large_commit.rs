@@ -362,8 +362,7 @@ pub async fn lock_and_collect_writes<'a>(
         let state = &mut *instance.borrow_mut();
         let (transactions, shard) =
             state.transactions_and_shard().map_err(LargeCommitError::Failed)?;
-        let validated = transactions.validate(shard, progress).map(drop);
-        validated.and_then(|()| state.check_deferred_fks(progress.id, &[])).map(drop)
+        transactions.validate(shard, progress).map(drop)
     };
     may_commit.map_err(LargeCommitError::Failed)?;
     let spilled = {

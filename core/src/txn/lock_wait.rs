@@ -9,14 +9,13 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress};
+use basalt_base::{SqlError, SqlResult, SqlState, TransactionId};
 use basalt_cluster::activity::WaitEvent;
-use basalt_exec::constraint_locks::{ConstraintLocks, is_pseudo_bucket};
+use basalt_exec::constraint_locks::is_pseudo_bucket;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, LockWaitOutcome, Locker, deadlock};
 use basalt_shard::transactions::transaction_lost;
-use basalt_shard::txn::ReadSet;
 
 use super::deadlocks;
 use super::table_admission::{TableUse, wait_for_tables};
@@ -83,65 +82,6 @@ impl LockAcquirer<'_> {
                 }
             }
         }
-    }
-}
-
-/// Runs the deferred foreign key checks that this leader holds for a committing transaction, and
-/// locks the parent rows, so that no other transaction can be about to remove them.
-///
-/// # Errors
-/// `23503` for a violation, or the errors of [`wait_for_row`].
-pub async fn lock_deferred_parents(
-    instance: &InstanceHandle,
-    progress: TransactionProgress,
-    interrupt: &Interrupt,
-) -> SqlResult<()> {
-    if instance.borrow().transactions.deferred_checks(progress.id).is_empty() {
-        return Ok(());
-    }
-    // The locks belong to the last statement, because no further one will complete.
-    let locker =
-        Locker { statement: progress.completed_statements, ..Locker::for_statement(progress) };
-    let waiter = WaitingSession { pid: 0, timeout_ms: None };
-    let acquirer = LockAcquirer { instance, locker, waiter, interrupt };
-    acquirer.acquire_waiting(|state| state.try_lock_deferred_parents(progress, locker)).await
-}
-
-impl State {
-    fn try_lock_deferred_parents(
-        &mut self,
-        progress: TransactionProgress,
-        locker: Locker,
-    ) -> SqlResult<Option<LockConflict>> {
-        if !self.is_shard_leader() {
-            // Either the lease is renewed, or the transaction is discarded with the term.
-            return Ok(self.transactions.contains(progress.id).then_some(LockConflict::Table));
-        }
-        let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.check_intact(shard, progress)?;
-        transactions.rollback_to_savepoint(progress);
-        let (parents, reads) = self.check_deferred_fks(progress.id, &[])?;
-        self.try_lock_parents(locker, &parents, &reads)
-    }
-
-    /// Locks the `parents` that foreign key checks have found with `reads`, or returns the conflict
-    /// after which the checks must run again.
-    pub fn try_lock_parents(
-        &mut self,
-        locker: Locker,
-        parents: &ConstraintLocks,
-        reads: &ReadSet,
-    ) -> SqlResult<Option<LockConflict>> {
-        if parents.iter().any(|(table, ..)| self.is_table_locked(*table)) {
-            return Ok(Some(LockConflict::Table));
-        }
-        let (transactions, shard) = self.transactions_and_shard()?;
-        let reads = std::iter::once((reads, Timestamp::MAX));
-        if let Some(id) = shard.conflicting_prepared(Some(locker.id), reads) {
-            return Ok(Some(LockConflict::Prepared(id)));
-        }
-        let requests = parents.iter().map(LockRequest::for_constraint);
-        Ok(transactions.locks.acquire_until_conflict(requests, locker).map(LockConflict::Row))
     }
 }
 

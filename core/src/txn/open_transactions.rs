@@ -5,19 +5,16 @@
 
 use crate::ddl::ring_view::RingView;
 use basalt_session::Transaction;
-use std::cell::RefCell;
 
 use basalt_base::{
     CatalogVersion, DatabaseId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp,
     TransactionId, TransactionProgress,
 };
-use basalt_exec::{ConstraintLocks, ConstraintMode, ConstraintName, DeferredFkCheck, Memory};
+use basalt_exec::{ConstraintName, Memory};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_runtime::{PeerAddr, WorkKind};
 use basalt_shard::ShardReplica;
-use basalt_shard::reader::{BucketCoverage, TxnOverlay};
 use basalt_shard::transactions::{Transactions, transaction_lost};
-use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::receipts::Receipt;
 use basalt_types::schema::{Deferral, TableRef};
 
@@ -157,8 +154,7 @@ impl State {
         receipt: Option<&Receipt>,
     ) -> (SqlResult<()>, Option<LogIndex>) {
         self.transactions.rollback_to_savepoint(progress);
-        let done = self.check_deferred_fks(progress.id, &[]);
-        let done = done.and_then(|_| self.validate_and_commit(progress, receipt));
+        let done = self.validate_and_commit(progress, receipt);
         self.transactions.close(progress.id);
         match done {
             Ok(index) => (Ok(()), index),
@@ -186,29 +182,7 @@ impl State {
         self.commit(&writes, &history, receipt).map(Some)
     }
 
-    /// Executes `SET CONSTRAINTS` in a local transaction. An empty `names` means `ALL`.
-    ///
-    /// # Errors
-    /// `23503` if a constraint becomes immediate and is violated. `42704` or `42809` for a name
-    /// that is not a deferrable constraint.
-    pub fn set_constraints(
-        &mut self,
-        database: DatabaseId,
-        progress: TransactionProgress,
-        names: &[QualifiedName],
-        is_deferred: bool,
-    ) -> SqlResult<()> {
-        let names = self.resolve_deferrable(database, None, names)?;
-        if !is_deferred {
-            self.check_deferred_fks(progress.id, &names)?;
-        }
-        let when = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
-        let selected = self.transactions.constraint_modes(progress.id).set(names, when);
-        self.transactions.set_constraint_modes(progress, selected)
-    }
-
-    /// Resolves the constraint `names` of a `SET CONSTRAINTS` statement. `is_deferred` is `true`
-    /// for `DEFERRED` and `false` for `IMMEDIATE`.
+    /// Resolves the constraint `names` of a `SET CONSTRAINTS` statement.
     ///
     /// # Errors
     /// `42704` or `42809` for a name that is not a deferrable constraint.
@@ -255,38 +229,5 @@ impl State {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         Ok(())
-    }
-
-    /// Runs a transaction's deferred checks for the foreign keys in `names`, or for all if it is
-    /// empty. Returns the locks on the parents that were found, and the rows that were read. The
-    /// checks remain pending, because the transaction may roll back to a savepoint.
-    pub fn check_deferred_fks(
-        &self,
-        id: TransactionId,
-        names: &[ConstraintName],
-    ) -> SqlResult<(ConstraintLocks, ReadSet)> {
-        self.check_deferred_fks_if(id, |check| names.is_empty() || check.matches_any(names))
-    }
-
-    /// Runs those of a transaction's deferred foreign key checks that `is_selected` accepts.
-    pub fn check_deferred_fks_if(
-        &self,
-        id: TransactionId,
-        is_selected: impl Fn(&DeferredFkCheck) -> bool,
-    ) -> SqlResult<(ConstraintLocks, ReadSet)> {
-        let checks = self.transactions.deferred_checks(id);
-        let Some(writes) = self.transactions.writes_of(id).filter(|_| !checks.is_empty()) else {
-            return Ok(Default::default());
-        };
-        basalt_runtime::sometimes!("transaction: deferred foreign key check");
-        let reads = RefCell::default();
-        let overlay = TxnOverlay::new(writes, &reads);
-        let mut locks = ConstraintLocks::new();
-        self.with_latest_rows(Some(overlay), BucketCoverage::Owned, |context| {
-            let checks = checks.iter().map(|(_, pending)| pending);
-            let mut selected = checks.filter(|check| is_selected(check));
-            selected.try_for_each(|pending| pending.check(context).map(|found| locks.extend(found)))
-        })?;
-        Ok((locks, reads.into_inner()))
     }
 }

@@ -13,7 +13,7 @@ use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
 
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
-use super::lock_wait::{LOCK_POLL_INTERVAL, lock_deferred_parents};
+use super::lock_wait::LOCK_POLL_INTERVAL;
 use super::message::OneRoundOffer;
 use super::remote_read::{ReadMode, read};
 use super::write_admission;
@@ -217,9 +217,6 @@ async fn prepare(
     if instance.borrow_mut().touch_prepared(progress.id) {
         let index = instance.borrow().last_uncommitted_index();
         return vote(instance, progress.id, index, true).await;
-    }
-    if let Err(error) = Box::pin(lock_deferred_parents(instance, progress, interrupt)).await {
-        return ResponseKind::Failed(error);
     }
     if instance.borrow().transactions.is_large(progress.id) {
         return Box::pin(prepare_large(instance, progress, primary, interrupt)).await;
@@ -483,8 +480,6 @@ impl State {
             // A replica set without buckets may be about to be removed.
             return Err(transaction_lost());
         }
-        // Deferred checks may remain from when this replica set owned all data.
-        self.check_deferred_fks(id, &[])?;
         let (transactions, shard) = self.transactions_and_shard()?;
         let buffer = transactions.validate(shard, progress)?;
         let (writes, history) = shard.writes_to_log(buffer);

@@ -6,9 +6,7 @@
 //! [foreign keys](ForeignKey) as in the rest of the pipeline. An update of fixed-width columns that
 //! no constraint reads changes them in the stored encoding.
 
-use std::task::Poll;
-
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
+use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::{ColumnSource, EvalContext, Expr};
 use basalt_plan::foreign_key::ForeignKeyPlan;
@@ -19,7 +17,7 @@ use basalt_plan::{
     Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
 };
 use basalt_types::bucket::BucketHasher;
-use basalt_types::schema::{Deferral, Distribution, TableDef};
+use basalt_types::schema::{Distribution, TableDef};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
@@ -188,13 +186,6 @@ impl<'p> PointWrite<'p> {
         is_chosen.then_some(PointWrite { rules, command, returning, foreign_keys })
     }
 
-    /// Returns whether a missing parent might be no error yet. Only the general path can tell, and
-    /// can queue the check for the commit.
-    pub(crate) fn has_deferrable_key(&self) -> bool {
-        let mut keys = self.foreign_keys.iter().flat_map(|plan| &plan.keys);
-        keys.any(|key| key.deferral != Deferral::NotDeferrable)
-    }
-
     /// Returns the bucket of the statement's row, if its key consists of constants and `params`.
     pub fn bucket(&self, params: &[Datum]) -> Option<BucketId> {
         let (Command::Update(lookup, _) | Command::Delete(lookup) | Command::Lock(lookup, _)) =
@@ -225,8 +216,7 @@ impl<'p> PointWrite<'p> {
 
     /// Executes the statement without an [`Execution`](crate::Execution), and sends its `RETURNING`
     /// row to `sink`. `eval` must have the parameters that the statement requires, and `reader`
-    /// must be local. Returns `Pending` if the statement must run again with an `Execution`, because
-    /// it may have to defer a foreign key check.
+    /// must be local.
     ///
     /// # Errors
     /// As [`Execution::advance`](crate::Execution::advance).
@@ -237,7 +227,7 @@ impl<'p> PointWrite<'p> {
         (memory, slice): (&Memory, &Slice),
         PointScratch { cte_rows, virtual_cache }: &PointScratch,
         sink: &mut dyn RowSink,
-    ) -> Poll<SqlResult<ExecOutcome>> {
+    ) -> SqlResult<ExecOutcome> {
         let (instrumentation, hosted) = (None, None);
         let context = ExecContext {
             reader,
@@ -249,14 +239,7 @@ impl<'p> PointWrite<'p> {
             instrumentation,
             hosted,
         };
-        match self.run(&context, sink) {
-            Err(error)
-                if error.state == SqlState::ForeignKeyViolation && self.has_deferrable_key() =>
-            {
-                Poll::Pending
-            }
-            result => Poll::Ready(result),
-        }
+        self.run(&context, sink)
     }
 
     /// Executes the statement, and sends its `RETURNING` row to `sink`.

@@ -117,11 +117,8 @@ impl OpenTransaction {
     /// them.
     fn uses_any(&self, buckets: &BTreeSet<BucketId>) -> bool {
         let has_read = |reads: &ReadSet| buckets.iter().any(|bucket| reads.depends_on(*bucket));
-        // Only a replica set that has all rows can check deferred constraints by itself.
-        let has_deferred = !self.deferred_checks.is_empty() || !self.constraint_modes.is_empty();
         self.has_global_snapshot()
             || self.draft.pins_buckets
-            || has_deferred
             || has_read(&self.reads)
             || has_read(&self.latest.reads)
             || self.writes.buckets().any(|bucket| buckets.contains(&bucket))

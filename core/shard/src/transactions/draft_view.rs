@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{SqlResult, TableId, TransactionId, TransactionProgress};
-use basalt_exec::DeferredFkCheck;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 
@@ -122,9 +121,6 @@ impl Transactions {
             open.writes.store_mut().drop_table(*table);
             open.spill.forget_table(*table);
         }
-        let is_current =
-            |check: &DeferredFkCheck| check.tables().all(|t| !tables.contains_key(&t.id));
-        open.deferred_checks.retain(|(_, check)| is_current(check));
         Ok(())
     }
 

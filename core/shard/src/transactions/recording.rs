@@ -1,17 +1,12 @@
-//! Adds the reads, writes and deferred checks of a statement to its transaction.
+//! Adds the reads and writes of a statement to its transaction.
 
-use basalt_base::{SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
-use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck};
+use basalt_base::{SqlError, SqlResult, TransactionProgress};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::{LOCK_BYTES, Transactions, transaction_lost, write_position};
 use crate::replica::ShardReplica;
 use crate::txn::ReadSet;
-
-/// The maximum number of deferred foreign key checks per transaction, because all of them run in
-/// one turn at commit.
-const DEFERRED_CHECKS_MAX: usize = 20_000;
 
 impl Transactions {
     /// Records the reads of a statement that another instance coordinates. They are kept apart from
@@ -33,30 +28,21 @@ impl Transactions {
         self.record_batch(shard, progress, 0, &[])
     }
 
-    /// Records a statement's reads, writes and deferred foreign key checks in the transaction that
-    /// `progress` identifies. `writes` is `None` if the statement failed.
+    /// Records a statement's reads and writes in the transaction that `progress` identifies.
+    /// `writes` is `None` if the statement failed.
     ///
     /// # Errors
-    /// SQLSTATE `53200` if memory is exhausted, `40001` if the transaction is no longer open, or
-    /// `54000` for too many deferred checks.
+    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
     pub fn record(
         &mut self,
         shard: &ShardReplica,
         progress: TransactionProgress,
         reads: ReadSet,
         writes: Option<&[RowWrite]>,
-        deferred_checks: Vec<DeferredFkCheck>,
     ) -> SqlResult<()> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         if !open.is_read_committed || open.retained.is_active() && !open.is_pinned {
             open.reads.absorb(reads);
-        }
-        if open.deferred_checks.len() + deferred_checks.len() > DEFERRED_CHECKS_MAX {
-            return Err(too_many_deferred_checks());
-        }
-        let number = progress.completed_statements + 1;
-        if !deferred_checks.is_empty() {
-            open.deferred_checks.extend(deferred_checks.into_iter().map(|check| (number, check)));
         }
         self.record_batch(shard, progress, 0, writes.unwrap_or_default())?;
         if writes.is_some() {
@@ -120,39 +106,4 @@ impl Transactions {
         open.spill.note_writes(&shard.store, writes);
         Ok(())
     }
-
-    /// Returns the foreign key check modes for the transaction's next statement.
-    pub fn constraint_modes(&self, id: TransactionId) -> ConstraintModes {
-        let last = self.open.get(&id).and_then(|open| open.constraint_modes.last());
-        last.map_or_else(
-            || ConstraintModes::all(ConstraintMode::AsDeclared),
-            |(_, modes)| modes.clone(),
-        )
-    }
-
-    /// Implements `SET CONSTRAINTS`: sets the foreign key check modes from the next statement on.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001` if the transaction is no longer open.
-    pub fn set_constraint_modes(
-        &mut self,
-        progress: TransactionProgress,
-        modes: ConstraintModes,
-    ) -> SqlResult<()> {
-        let open = self.open.get_mut(&progress.id).ok_or_else(transaction_lost)?;
-        open.constraint_modes.push((progress.completed_statements + 1, modes));
-        Ok(())
-    }
-
-    /// Returns the transaction's deferred foreign key checks, each with its statement number.
-    pub fn deferred_checks(&self, id: TransactionId) -> &[(u64, DeferredFkCheck)] {
-        self.open.get(&id).map_or(&[], |open| &open.deferred_checks)
-    }
-}
-
-/// Returns the error (`54000`) for exceeding [`DEFERRED_CHECKS_MAX`].
-fn too_many_deferred_checks() -> SqlError {
-    let message = format!("more than {DEFERRED_CHECKS_MAX} rows violate deferred foreign keys");
-    SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint("Write the referenced rows first, or use several transactions.")
 }

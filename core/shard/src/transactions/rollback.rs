@@ -34,8 +34,6 @@ impl OpenTransaction {
         if let Some((_, bytes)) = self.write_bytes_before.drain(retained..).next() {
             self.write_bytes = bytes;
         }
-        self.deferred_checks.retain(|(statement, _)| *statement <= last);
-        self.constraint_modes.retain(|(statement, _)| *statement <= last);
         self.last = last;
         self.has_partial_statement = false;
         self.is_rolling_back = false;

@@ -198,6 +198,11 @@ impl DeferredFkCheck {
         }
     }
 
+    /// Returns the approximate memory use in bytes, without the plan, which checks share.
+    pub fn bytes(&self) -> usize {
+        size_of::<DeferredFkCheck>() + self.location.1.capacity()
+    }
+
     /// Adds the columns that this check depends on to `read`.
     pub fn add_columns_to(&self, read: &mut ColumnsRead) {
         let ForeignKeyPlan { tables, keys } = &*self.references;
