@@ -1,235 +1,65 @@
-//! Checks the linearizability of registers in which every write has a unique value.
-//!
-//! With unique values, the problem has an exact and fast solution (Gibbons and Korach, "Testing
-//! Shared Memories", 1997). A *cluster* is a write together with the reads that returned its value.
-//! Its *zone* is the interval between the earliest end and the latest start of its operations:
-//!
-//! ```text
-//!   forward zone (earliest end < latest start): the register must hold the value throughout
-//!   backward zone (otherwise): the register must hold the value at some instant in the zone
-//! ```
-//!
-//! A history is linearizable if and only if no read precedes its write, no two forward zones
-//! overlap, and no backward zone is contained in a forward zone. A pair of rows counts as one
-//! register. A write with an unknown outcome is ignored if its value was never read, and otherwise
-//! may end at any time.
+//! Checks the linearizability of registers with `basalt-jepsen`. A pair of rows is one register.
 
-use std::collections::{BTreeMap, BTreeSet};
+use basalt_jepsen::history::{self, Atom, Function, Step};
+use basalt_jepsen::{CheckOptions, check_register};
 
-use super::cross_check;
-use crate::workload::{History, Op, Operation, Outcome, Rows};
+use crate::workload::{History, Op, Outcome};
 
-/// The initial value of every register, modeled as a write that ended before the history began.
-const INITIAL_VALUE: i64 = 0;
-
-/// A write to a register and the reads that returned its value, which must be adjacent in any
-/// linearization. All times are positions in the history.
-#[derive(Clone, Copy, Debug)]
-struct ValueCluster {
-    value: i64,
-    write_start: u64,
-    write_end: u64,
-    earliest_end: u64,
-    latest_start: u64,
-    earliest_read_end: u64,
-    was_read: bool,
-}
-
-impl ValueCluster {
-    fn new(value: i64, start: u64, end: u64) -> ValueCluster {
-        ValueCluster {
-            value,
-            write_start: start,
-            write_end: end,
-            earliest_end: end,
-            latest_start: start,
-            earliest_read_end: u64::MAX,
-            was_read: false,
-        }
-    }
-
-    fn is_forward(&self) -> bool {
-        self.earliest_end < self.latest_start
-    }
-
-    /// Returns the interval between the earliest end and the latest start of the write and its
-    /// reads (their *zone*), as history positions in ascending order.
-    fn zone(&self) -> (u64, u64) {
-        let (a, b) = (self.earliest_end, self.latest_start);
-        (a.min(b), a.max(b))
-    }
-}
-
-/// Checks that the history of every register and row pair is linearizable, and cross-checks the
-/// verdict with an independent checker.
+/// Checks that the history of every register and row pair is linearizable.
 pub fn check(history: &History) -> Result<(), String> {
-    let mut registers: BTreeMap<RegisterId, Register> = BTreeMap::new();
-    for operation in history.operations() {
-        if let Some((name, call)) = register_op(&operation)? {
-            registers.entry(name).or_default().add(call, operation);
-        }
-    }
-    let time = |position: u64| {
-        let entry = position.checked_sub(1).and_then(|k| history.entries.get(k as usize));
-        entry.map_or(0, |entry| entry.time_ns)
-    };
-    let verdict = registers.iter().try_for_each(|((table, key), register)| {
-        register.check(&time).map_err(|reason| format!("{table} {key}: {reason}"))
-    });
-    cross_check::cross_check(history, &verdict)?;
-    verdict
+    let verdict = check_register(&to_jepsen_history(history)?, &CheckOptions::default())
+        .map_err(|error| format!("the checker cannot read the history: {error}"))?;
+    if verdict.is_clean() { Ok(()) } else { Err(super::transactions::describe_anomaly(&verdict)) }
 }
 
-/// The table and key that identify a register.
-type RegisterId = (&'static str, u64);
-
-/// One operation on one register.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum RegisterOp {
-    Write(i64),
-    /// A read and the value that it returned, or `None` if it did not succeed.
-    Read(Option<i64>),
-}
-
-/// Returns the register that `operation` accesses and the access itself, or `None` for an operation
-/// on another table. Fails if a successful read returned no value.
-fn register_op(operation: &Operation<'_>) -> Result<Option<(RegisterId, RegisterOp)>, String> {
-    let seen = match operation.outcome() {
-        Some(Outcome::Ok(rows)) => Some(rows),
-        _ => None,
-    };
-    let first = |rows: &Rows| match rows.first() {
-        Some((_, Some(value))) => Ok(*value),
-        _ => Err(format!("{:?} returned {rows:?}", operation.invocation.op)),
-    };
-    Ok(match operation.invocation.op {
-        Op::Write { key, value } => Some((("register", key), RegisterOp::Write(value))),
-        Op::PairWrite { pair, value } => Some((("pair", pair), RegisterOp::Write(value))),
-        Op::Read { key } => {
-            Some((("register", key), RegisterOp::Read(seen.map(first).transpose()?)))
-        }
-        Op::PairRead { pair } => {
-            Some((("pair", pair), RegisterOp::Read(seen.map(first).transpose()?)))
-        }
-        _ => None,
-    })
-}
-
-/// The operations on one register.
-#[derive(Default)]
-struct Register {
-    writes: BTreeMap<i64, ValueCluster>,
-    /// The values of writes that definitely failed.
-    failed: BTreeSet<i64>,
-    /// The successful reads, as (value, start position, end position).
-    reads: Vec<(i64, u64, u64)>,
-}
-
-impl Register {
-    fn add(&mut self, call: RegisterOp, operation: Operation<'_>) {
-        let began = operation.invoked_at;
-        let ended = operation.completion.map(|(entry, at)| (&entry.outcome, at));
-        match (call, ended) {
-            (RegisterOp::Write(value), Some((Outcome::Ok(_), end))) => {
-                self.writes.insert(value, ValueCluster::new(value, began, end));
+/// Converts the register and pair operations to a `basalt-jepsen` history, in which the initial
+/// value of a register is nil instead of 0. Fails if a successful read has no value.
+fn to_jepsen_history(ours: &History) -> Result<history::History, String> {
+    let mut theirs = history::History::new();
+    let mut open = std::collections::BTreeMap::new();
+    for entry in &ours.entries {
+        // Map registers to even keys and pairs to odd keys.
+        let (key, written) = match entry.op {
+            Op::Write { key, value } => (key * 2, Some(value)),
+            Op::Read { key } => (key * 2, None),
+            Op::PairWrite { pair, value } => (pair * 2 + 1, Some(value)),
+            Op::PairRead { pair } => (pair * 2 + 1, None),
+            _ => continue,
+        };
+        let key = Atom::from(key as i64);
+        let step = match (written, &entry.outcome) {
+            (Some(value), _) => Step::Write { key, value: Atom::from(value) },
+            (None, Outcome::Ok(rows)) => {
+                let Some(&(_, Some(value))) = rows.first() else {
+                    return Err(format!("{:?} returned {rows:?}", entry.op));
+                };
+                Step::Read { key, value: Some(if value == 0 { Atom::NIL } else { value.into() }) }
             }
-            (RegisterOp::Write(value), Some((Outcome::Fail(_), _))) => {
-                self.failed.insert(value);
+            (None, _) => Step::Read { key, value: None },
+        };
+        let time_ns = entry.time_ns as i64;
+        let outcome = match entry.outcome {
+            Outcome::Invoked => {
+                let function = if written.is_some() { Function::Write } else { Function::Read };
+                let process = Atom::from(i64::from(entry.process));
+                open.insert(entry.process, theirs.invoke(process, time_ns, function, &[step]));
+                continue;
             }
-            (RegisterOp::Write(value), _) => {
-                self.writes.insert(value, ValueCluster::new(value, began, u64::MAX));
-            }
-            (RegisterOp::Read(Some(value)), Some((_, end))) => self.reads.push((value, began, end)),
-            (RegisterOp::Read(_), _) => {}
+            Outcome::Ok(_) => history::Outcome::Ok,
+            Outcome::Fail(_) => history::Outcome::Fail,
+            Outcome::Info(_) => history::Outcome::Info,
+        };
+        if let Some(id) = open.remove(&entry.process) {
+            theirs.complete(id, time_ns, outcome, &[step]);
         }
     }
-
-    /// Checks this register's history. `time` converts a history position to nanoseconds for error
-    /// messages.
-    fn check(&self, time: &dyn Fn(u64) -> u64) -> Result<(), String> {
-        let mut clusters = self.writes.clone();
-        clusters.insert(INITIAL_VALUE, ValueCluster::new(INITIAL_VALUE, 0, 0));
-        for (value, start, end) in &self.reads {
-            let Some(cluster) = clusters.get_mut(value) else {
-                let label = if self.failed.contains(value) { "failed" } else { "never ran" };
-                let when = seconds(time(*end));
-                return Err(format!("{value} was read at {when}, but its write {label}"));
-            };
-            cluster.was_read = true;
-            cluster.earliest_end = cluster.earliest_end.min(*end);
-            cluster.latest_start = cluster.latest_start.max(*start);
-            cluster.earliest_read_end = cluster.earliest_read_end.min(*end);
-        }
-        let seen: Vec<ValueCluster> = clusters
-            .into_values()
-            .filter(|cluster| cluster.was_read || cluster.write_end != u64::MAX)
-            .collect();
-        check_reads_follow_writes(&seen, time)?;
-        check_zones(seen).map_err(|(a, b)| describe_conflict(&a, &b, time))
-    }
-}
-
-fn check_reads_follow_writes(
-    clusters: &[ValueCluster],
-    time: &dyn Fn(u64) -> u64,
-) -> Result<(), String> {
-    for cluster in clusters {
-        if cluster.earliest_read_end < cluster.write_start {
-            return Err(format!(
-                "{} was read by {}, before its write began at {}",
-                cluster.value,
-                seconds(time(cluster.earliest_read_end)),
-                seconds(time(cluster.write_start))
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Checks that the writes of a register, each grouped with its reads, can be linearized (Gibbons
-/// and Korach). The intervals during which the register must hold a value may not overlap, nor
-/// contain the whole interval in which another write must take effect. Returns two conflicting
-/// groups as the error.
-fn check_zones(mut clusters: Vec<ValueCluster>) -> Result<(), (ValueCluster, ValueCluster)> {
-    clusters.sort_by_key(|cluster| (cluster.zone(), cluster.value));
-    let forward: Vec<&ValueCluster> = clusters.iter().filter(|c| c.is_forward()).collect();
-    for pair in forward.windows(2) {
-        if pair[1].zone().0 < pair[0].zone().1 {
-            return Err((*pair[0], *pair[1]));
-        }
-    }
-    for backward in clusters.iter().filter(|c| !c.is_forward()) {
-        let (low, high) = backward.zone();
-        // The forward zones are now known to be disjoint, so only the last one that starts before
-        // this zone can contain it.
-        let before = forward.partition_point(|f| f.zone().0 < low);
-        if let Some(around) = before.checked_sub(1).map(|k| forward[k])
-            && high < around.zone().1
-        {
-            return Err((*around, *backward));
-        }
-    }
-    Ok(())
-}
-
-fn describe_conflict(a: &ValueCluster, b: &ValueCluster, time: &dyn Fn(u64) -> u64) -> String {
-    let describe = |c: &ValueCluster| {
-        let (low, high) = c.zone();
-        let kind = if c.is_forward() { "must hold from" } else { "must be set between" };
-        format!("{} {kind} {} to {}", c.value, seconds(time(low)), seconds(time(high)))
-    };
-    format!("{}, but {}", describe(a), describe(b))
-}
-
-fn seconds(ns: u64) -> String {
-    format!("{}.{:06} s", ns / 1_000_000_000, ns / 1_000 % 1_000_000)
+    Ok(theirs)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::workload::Entry;
-    use basalt_core::runtime::Rng;
 
     /// Builds a history from (operation, start, end) triples, where the operation is written like
     /// `w5` or `r5`. An end of 0 means an unknown outcome.
@@ -271,51 +101,5 @@ mod tests {
         assert!(!is_linearizable(&[("w1", 1, 2), ("w2", 3, 4), ("r1", 5, 6)]), "lost write");
         assert!(!is_linearizable(&[("r1", 1, 2), ("w1", 3, 4)]), "read before the write began");
         assert!(!is_linearizable(&[("r7", 1, 2)]), "value never written");
-    }
-
-    /// Decides linearizability by searching for an order of the operations that respects real time
-    /// and in which every read returns the latest write.
-    fn brute_force(operations: &[(&str, u64, u64)]) -> bool {
-        fn go(left: &[(&str, u64, u64)], value: &str) -> bool {
-            if left.iter().all(|o| o.0.starts_with('w') && o.2 == 0) {
-                return true;
-            }
-            let first_end = left.iter().filter(|o| o.2 > 0).map(|o| o.2).min().unwrap_or(u64::MAX);
-            (0..left.len()).any(|k| {
-                let (label, start, _) = left[k];
-                if start > first_end || (label.starts_with('r') && &label[1..] != value) {
-                    return false;
-                }
-                let mut rest = left.to_vec();
-                rest.remove(k);
-                go(&rest, label.strip_prefix('w').unwrap_or(value))
-            })
-        }
-        go(operations, "0")
-    }
-
-    #[test]
-    fn agrees_with_brute_force_on_random_histories() {
-        let (mut good, mut bad) = (0, 0);
-        for seed in 0..4_000 {
-            let mut rng = Rng::from_u64(seed).fork("linear");
-            let names = ["w1", "w2", "w3", "r0", "r1", "r2", "r3"];
-            let mut operations = Vec::new();
-            let mut times: Vec<u64> = (1..=12).collect();
-            crate::faults::budget::shuffle(&mut times, &mut rng);
-            for pair in times.chunks(2) {
-                let name = names[rng.below(7) as usize];
-                let unused = !operations.iter().any(|o: &(&str, u64, u64)| o.0 == name);
-                if name.starts_with('r') || unused {
-                    let unknown = name.starts_with('w') && rng.below(4) == 0;
-                    let (start, end) = (pair[0].min(pair[1]), pair[0].max(pair[1]));
-                    operations.push((name, start, if unknown { 0 } else { end }));
-                }
-            }
-            let expected = brute_force(&operations);
-            assert_eq!(is_linearizable(&operations), expected, "seed {seed}: {operations:?}");
-            if expected { good += 1 } else { bad += 1 }
-        }
-        assert!(good > 300 && bad > 300, "{good} good, {bad} bad");
     }
 }

@@ -9,7 +9,6 @@ mod acknowledged_writes;
 mod bucket_ownership;
 mod bulk_statements;
 pub mod conflict_evidence;
-mod cross_check;
 mod databases;
 mod ddl;
 mod disturbances;

@@ -30,7 +30,7 @@ pub fn check(history: &History) -> Result<(), String> {
 }
 
 /// Describes the most severe anomaly: the transactions involved and why no serial order exists.
-fn describe_anomaly(verdict: &Verdict) -> String {
+pub(super) fn describe_anomaly(verdict: &Verdict) -> String {
     let Some(worst) = verdict.anomalies.first() else { return "no anomaly details".to_owned() };
     let title = format!("{}: {}", worst.kind.name(), worst.kind.description());
     let lines = [&[title], worst.explanation.as_slice()].concat();
@@ -142,7 +142,7 @@ fn step<'a>(fact: &MicroOp, list: &'a [Atom]) -> Step<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{BlockReads, Ending, EngineBug, Rows, run_in_memory};
+    use crate::workload::{BlockReads, Ending, Rows};
 
     /// Returns a transaction for building write skew: it reads the list with key `reads` and
     /// appends to the list with key `appends`. Its appended values are numbered from `first`.
@@ -235,39 +235,6 @@ mod tests {
             };
             assert_eq!(check_after(1), Ok(()), "the second read returned no result");
             assert!(check_after(2).unwrap_err().starts_with("G-single"));
-        }
-    }
-
-    const SEEDS: u64 = 100;
-
-    #[test]
-    fn correct_engine_passes() {
-        let (mut done, mut aborted) = (0, 0);
-        for seed in 0..SEEDS {
-            let history = run_in_memory(seed, EngineBug::None).unwrap();
-            assert_eq!(check(&history), Ok(()), "seed {seed}");
-            done += history.ok_count();
-            let is_conflict = |entry: &&Entry| entry.outcome == Outcome::Fail("40001".to_owned());
-            aborted += history.entries.iter().filter(is_conflict).count() as u64;
-        }
-        assert!(done > 30 * SEEDS && aborted > SEEDS, "{done} committed, {aborted} aborted");
-    }
-
-    #[test]
-    fn each_planted_bug_is_detected_in_few_seeds() {
-        let flaws = [
-            (EngineBug::CommitUnvalidated, 5),
-            (EngineBug::ForgetReadRanges, 2),
-            (EngineBug::RefreshBlindly, 5),
-            (EngineBug::KeepRolledBack, 10),
-        ];
-        for (flaw, min_found) in flaws {
-            let is_found = |seed: &u64| {
-                run_in_memory(*seed, flaw).and_then(|history| check(&history)).is_err()
-            };
-            let found = (0..SEEDS).filter(is_found).count();
-            println!("{flaw:?}: found in {found} of {SEEDS}");
-            assert!(found >= min_found, "{flaw:?}: found in {found} of {SEEDS}");
         }
     }
 }

@@ -65,5 +65,3 @@ pub use transaction::{
     Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions,
     generate_transactions,
 };
-#[cfg(test)]
-pub use transaction::{EngineBug, run_in_memory};

@@ -407,7 +407,7 @@ fn lists(reply: &Reply, index: usize, is_requested: impl Fn(u8) -> bool) -> Resu
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use basalt_core::pgwire::client::{ResultEnd, ResultSet};
 
     use super::*;
@@ -418,7 +418,7 @@ pub(super) mod tests {
         Transaction { first: 8, steps: all, ending, pause_us: 0 }
     }
 
-    pub fn done(tag: &str, status: u8) -> Reply {
+    fn done(tag: &str, status: u8) -> Reply {
         let end = ResultEnd::Complete(tag.to_owned());
         Reply {
             results: vec![ResultSet { end, ..ResultSet::default() }],
@@ -427,14 +427,14 @@ pub(super) mod tests {
         }
     }
 
-    pub fn rows(rows: &[[&str; 2]], status: u8) -> Reply {
+    fn rows(rows: &[[&str; 2]], status: u8) -> Reply {
         let mut reply = done("SELECT", status);
         let row = |row: &[&str; 2]| row.map(|text| Some(text.to_owned().into())).to_vec();
         reply.results[0].rows = rows.iter().map(row).collect();
         reply
     }
 
-    pub fn failed(code: &str, status: u8) -> Reply {
+    fn failed(code: &str, status: u8) -> Reply {
         let fields = [(b'C', code.to_owned()), (b'M', "because".to_owned())].into();
         Reply { error: Some(ServerError { fields }), status, ..Reply::default() }
     }

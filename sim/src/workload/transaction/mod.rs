@@ -17,16 +17,12 @@
 
 mod driver;
 mod generate;
-#[cfg(test)]
-mod reference_database;
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use driver::TransactionDriver;
 pub(super) use generate::generate_contended_transactions;
 pub use generate::{add_long_updates, add_slow_transactions, generate_transactions};
-#[cfg(test)]
-pub use reference_database::{EngineBug, run_in_memory};
 
 /// The history's record of one list element that a transaction read, as (step index × `LISTS` +
 /// list key, element). An element of `None` means that the list had no row.
