@@ -146,7 +146,6 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
         return None;
     }
     let mut command = format!("basalt-sim run --seed {}", plan.seed);
-    command += if plan.recipe.draws_known_bugs { " --known-bugs" } else { "" };
     let recipe = &plan.recipe;
     for (option, list) in [
         ("with", names(&recipe.with)),

@@ -174,10 +174,6 @@ features! {
     }
 }
 
-/// The features that expose a known bug of the server. A run has them only if it asks for them by
-/// name. Remove a feature from this list together with its bug.
-pub const KNOWN_BUGS: &[Feature] = &[];
-
 impl Feature {
     pub fn by_name(name: &str) -> Option<Feature> {
         Feature::ALL.iter().copied().find(|feature| feature.name() == name)
@@ -185,7 +181,7 @@ impl Feature {
 
     /// Returns whether a run can have this feature without asking for it.
     pub fn is_drawn(self) -> bool {
-        self.percent() > 0 && !KNOWN_BUGS.contains(&self)
+        self.percent() > 0
     }
 
     pub fn is_workload(self) -> bool {

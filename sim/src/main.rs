@@ -15,7 +15,7 @@ use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::failure_report::{self, Bundle};
 use basalt_sim::faults;
 use basalt_sim::faults::FaultKind;
-use basalt_sim::feature::{Feature, KNOWN_BUGS, names};
+use basalt_sim::feature::{Feature, names};
 use basalt_sim::generator::{PRESETS, Preset, generate, plugin_plan};
 use basalt_sim::mutants::{MutantResult, Search, mutants, test_mutants};
 use basalt_sim::oracle::postgres::Postgres;
@@ -160,9 +160,6 @@ enum CliCommand {
 
 #[derive(Args)]
 struct PlanOptions {
-    /// Also draw the features that expose a known bug.
-    #[arg(long)]
-    known_bugs: bool,
     /// Kinds or groups of statements to leave out of generated SQL, separated by commas.
     #[arg(long, value_delimiter = ',')]
     omit_sql: Vec<String>,
@@ -328,7 +325,6 @@ fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
         with: options.with.iter().chain(options.preset.features).copied().collect(),
         without: options.without.iter().copied().collect(),
         omitted_sql: options.omit_sql.clone(),
-        draws_known_bugs: options.known_bugs,
     };
     Ok(Plan { canaries: options.canary.clone(), ..generate(&recipe, seed)? })
 }
@@ -801,9 +797,7 @@ fn list() {
     for features in Feature::ALL.chunk_by(|a, b| a.dimension() == b.dimension()) {
         print_line!("features: {}", format!("{:?}", features[0].dimension()).to_lowercase());
         for feature in features {
-            let note =
-                if KNOWN_BUGS.contains(feature) { " (off: exposes a known bug)" } else { "" };
-            print_line!("  {:<20} {}{note}", feature.name(), feature.description());
+            print_line!("  {:<20} {}", feature.name(), feature.description());
         }
     }
     print_line!("faults");

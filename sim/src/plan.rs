@@ -79,9 +79,6 @@ pub struct Recipe {
     pub without: Features,
     /// The kinds and groups of statements that generated programs leave out.
     pub omitted_sql: Vec<String>,
-    /// Whether the features that expose a known bug are drawn like all others.
-    #[serde(default)]
-    pub draws_known_bugs: bool,
 }
 
 impl Recipe {

@@ -4,7 +4,7 @@ use basalt_core::runtime::Rng;
 
 use crate::faults::budget::shuffle;
 use crate::feature::Feature::{self, *};
-use crate::feature::{Dimension, Features, KNOWN_BUGS};
+use crate::feature::{Dimension, Features};
 use crate::plan::Recipe;
 
 /// The numbers of workloads and of fault families at which no more are drawn. More workloads would
@@ -71,12 +71,9 @@ impl Selection {
 
 /// Draws features that satisfy `recipe`, or names a required feature that cannot be added.
 pub(super) fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
-    let is_drawn = |feature: &Feature| {
-        feature.is_drawn() || recipe.draws_known_bugs && KNOWN_BUGS.contains(feature)
-    };
     let required: Features = recipe.with.iter().flat_map(|feature| feature.with_needs()).collect();
     let is_forbidden = |feature: &Feature| {
-        recipe.without.contains(feature) || !is_drawn(feature) && !required.contains(feature)
+        recipe.without.contains(feature) || !feature.is_drawn() && !required.contains(feature)
     };
     let forbidden = Feature::ALL.iter().copied().filter(is_forbidden).collect();
     let mut selection = Selection { chosen: Features::new(), forbidden };
