@@ -16,9 +16,7 @@ use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::monitor::outcome_view::TwoPhaseStep;
 use basalt_core::plugin::message::PluginRequest;
-use basalt_core::rpc::message::{
-    Body, FollowerRequest, Request, RequestKind, ResponseKind, ShardRequest,
-};
+use basalt_core::rpc::message::{Body, FollowerRequest, Request, RequestKind, ShardRequest};
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::session::audit::{AuditLog, AuditRecord};
 
@@ -180,32 +178,6 @@ impl Basalt {
     ) -> Bytes {
         let request = ShardRequest::MigrateBuckets { buckets: buckets.to_vec(), to };
         self.request(id, RequestKind::Shard { group: from, request })
-    }
-
-    /// Returns whether the message is a step of a distributed commit or a bucket migration, and can
-    /// therefore trigger a crash point.
-    pub fn is_protocol_step(msg: &Msg) -> bool {
-        use ShardRequest::{
-            Apply, Decide, End, Freeze, IngestRows, PinSnapshot, Prepare, TakeOwnership, Validate,
-        };
-        match &msg.body {
-            Body::Request(Request { kind: RequestKind::Shard { request, .. }, .. }) => matches!(
-                request,
-                Prepare { .. }
-                    | Apply { .. }
-                    | Validate { .. }
-                    | Decide { .. }
-                    | End { .. }
-                    | Freeze { .. }
-                    | PinSnapshot { .. }
-                    | IngestRows { .. }
-                    | TakeOwnership { .. }
-            ),
-            Body::Response(response) => {
-                matches!(response.kind, ResponseKind::Prepared { .. } | ResponseKind::FinalVote(_))
-            }
-            _ => false,
-        }
     }
 
     /// Returns whether the message is a request, for whose response its sender waits.

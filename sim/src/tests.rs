@@ -87,7 +87,7 @@ fn faults_that_wait_for_a_step_take_effect() {
     let cases: [(&[Feature], &[FaultKind]); 3] = [
         (&[Bank, Steps, Moves], &[MoveBuckets, StepDelay, StepPowerLoss]),
         (&[Bank, Steps, Replicated], &[StepIsolate]),
-        (&[Mixed, Steps, Sharded], &[PauseAtStep, KillAtStep]),
+        (&[Mixed, Steps, Sharded], &[StepPause, StepPartition]),
     ];
     for (features, kinds) in cases {
         assert_reaches(features, &format!("{kinds:?}"), |verdict| {

@@ -3,10 +3,6 @@
 //! ```text
 //!   migrations   a replica set sends a third of its buckets away, and the governor rebalances
 //!   membership   all instances of one replica set join late or are expelled
-//!   crashes      prepare ─► validate ─► decide ─► end
-//!                     ╳ the sender of a commit or migration step pauses or crashes,
-//!                       possibly for longer than its peers' timeouts
-//!   partitions   the sender's whole replica set is isolated, so that no new leader takes over
 //! ```
 
 use basalt_core::runtime::Rng;
@@ -14,16 +10,6 @@ use basalt_core::runtime::Rng;
 use super::FaultKind;
 use crate::plan::{Fault, Topology};
 
-/// The exclusive upper bound on the number of protocol steps that a crash point skips before it
-/// triggers. The fault's `amount` encodes `skipped + SKIPPED_STEPS_BOUND * delay_ms`, where
-/// `delay_ms` is how long the instance keeps running after the triggering step.
-pub const SKIPPED_STEPS_BOUND: u64 = 4;
-/// The maximum delay between the triggering step and the crash. It exceeds the network latency, so
-/// that peers can receive the step.
-const CRASH_DELAY_MS: u64 = 50;
-/// The duration of the disk stall that accompanies a delayed crash, long enough for a busy instance
-/// to reach its crash point.
-const STALL_MS: u64 = 400;
 /// The value of `Fault::amount` that makes an expulsion fault expel the whole replica set by name,
 /// instead of one instance at a time.
 pub const WHOLE_SET: u64 = 2;
@@ -80,59 +66,6 @@ pub fn joins_or_leaves(
         for fault in faults.iter_mut().filter(is_expulsion) {
             (fault.at_ms, fault.amount) = (at_ms, WHOLE_SET);
         }
-    }
-    faults
-}
-
-/// Generates faults that pause or kill a random instance at a step of a distributed commit or
-/// bucket migration, at most `gap_ms` apart, over a fault phase of `chaos_ms`.
-pub fn crash_points(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    let mut at_ms = rng.below(1_000);
-    while at_ms < chaos_ms {
-        let kind = if rng.below(2) == 0 { FaultKind::KillAtStep } else { FaultKind::PauseAtStep };
-        let delay_ms = if rng.below(3) == 0 { 0 } else { rng.below(CRASH_DELAY_MS) };
-        let crash_point = Fault {
-            kind,
-            at_ms,
-            for_ms: Some(rng.range(200, 2_500)),
-            nodes: vec![rng.below(topology.nodes.len() as u64) as u16],
-            peers: Vec::new(),
-            amount: rng.below(SKIPPED_STEPS_BOUND) + SKIPPED_STEPS_BOUND * delay_ms,
-        };
-        if kind == FaultKind::KillAtStep && delay_ms > 0 {
-            // Stall the disk, so that peers receive the step while its writes are not yet durable.
-            faults.push(Fault {
-                kind: FaultKind::DiskStall,
-                for_ms: Some(STALL_MS),
-                amount: 1,
-                ..crash_point.clone()
-            });
-        }
-        faults.push(crash_point);
-        at_ms += rng.range(gap_ms / 8, gap_ms);
-    }
-    faults
-}
-
-/// Generates consecutive partitions over a fault phase of `chaos_ms`. Each isolates a replica set
-/// at a step of a distributed commit or bucket migration, for longer than a participant waits for
-/// the primary participant.
-pub fn partitions(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    let mut at_ms = rng.below(1_000);
-    while at_ms < chaos_ms {
-        let for_ms = rng.range(2_500, 4_000);
-        let delay_ms = if rng.below(2) == 0 { 0 } else { rng.below(CRASH_DELAY_MS) };
-        faults.push(Fault {
-            kind: FaultKind::CutAtStep,
-            at_ms,
-            for_ms: Some(for_ms),
-            nodes: vec![rng.below(topology.nodes.len() as u64) as u16],
-            peers: Vec::new(),
-            amount: rng.below(SKIPPED_STEPS_BOUND) + SKIPPED_STEPS_BOUND * delay_ms,
-        });
-        at_ms += for_ms + rng.below(1_000);
     }
     faults
 }

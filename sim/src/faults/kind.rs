@@ -129,9 +129,6 @@ kinds! {
     90 QuorumLoss "topology.quorum-loss" Members OneCopy "one of two replicas loses its disk, and an operator recovers the group";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";
-    72 PauseAtStep "process.pause-at-step" Process None "an instance pauses soon after a step of a distributed commit or a bucket move";
-    73 KillAtStep "process.kill-at-step" Process None "an instance loses power soon after a step of a distributed commit or a bucket move";
-    74 CutAtStep "set.cut-at-step" Process None "a replica set is partitioned soon after a step of a distributed commit or a bucket move";
     75 StepDelay "step.delay" Protocol None "one message of a chosen protocol step arrives after a timeout";
     76 StepIsolate "step.isolate" Protocol None "an instance cannot reach its replica set from a chosen protocol step on";
     77 StepPartition "step.partition" Protocol None "a replica set is partitioned at a chosen protocol step";
@@ -170,11 +167,10 @@ impl FaultKind {
     /// fault that waits for a protocol step cannot, because it has no effect until it triggers.
     pub fn may_cause_errors(self) -> bool {
         use FaultKind::*;
+        // No guarantee depends on wall clocks.
         let is_harmless = matches!(self, NetDuplicate | ClientSplit | DiskShortIo | MoveBuckets)
-// No guarantee depends on wall clocks.
-|| self.area() == FaultArea::Clock && self != MonoJump;
-        let waits = matches!(self, PauseAtStep | KillAtStep | CutAtStep);
-        !is_harmless && !waits && self.area() != FaultArea::Protocol
+            || self.area() == FaultArea::Clock && self != MonoJump;
+        !is_harmless && self.area() != FaultArea::Protocol
     }
 
     /// Returns whether the fault includes a power failure, which can lose unsynced writes.

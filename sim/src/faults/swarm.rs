@@ -26,9 +26,6 @@ const PLANNED_ELSEWHERE: &[FaultKind] = &[
     FaultKind::ProcessMoved,
     FaultKind::HandOver,
     FaultKind::MoveBuckets,
-    FaultKind::PauseAtStep,
-    FaultKind::KillAtStep,
-    FaultKind::CutAtStep,
     FaultKind::QuorumLoss,
 ];
 

@@ -160,17 +160,10 @@ fn steps_of(plan: &Plan) -> Vec<ProtocolStep> {
 }
 
 fn step_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    let (topology, chaos_ms, gap_ms) = (&plan.topology, plan.chaos_ms, gap_ms(plan, STEP_GAP_MS));
+    let (chaos_ms, gap_ms) = (plan.chaos_ms, STEP_GAP_MS * if plan.is_dense() { 1 } else { 2 });
     let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
     let schedule = StepSchedule { steps: &steps_of(plan), chaos_ms, gap_ms, timeout_ms };
-    let mut faults = steps::generate(schedule, topology, rng);
-    if plan.has(Paced) && plan.has(Sharded) {
-        faults.extend(match rng.below(4) {
-            0 => cross_shard::partitions(topology, chaos_ms, rng),
-            _ => cross_shard::crash_points(topology, gap_ms, chaos_ms, rng),
-        });
-    }
-    faults
+    steps::generate(schedule, &plan.topology, rng)
 }
 
 /// Generates one of several sequences that replace or delay leaders. One of them also moves the

@@ -50,11 +50,7 @@ impl World<'_> {
             !host.is_running() || host.paused > 0
         };
         let is_affected = |(_, fault, leader): &(u32, Fault, Option<u16>)| match fault.kind {
-            // A triggered crash point is already covered by the down or paused test.
-            FaultKind::DcLatency
-            | FaultKind::PauseAtStep
-            | FaultKind::KillAtStep
-            | FaultKind::CutAtStep => false,
+            FaultKind::DcLatency => false,
             kind if affects_links(kind) => self.network.affects(fault, *leader, nodes),
             _ => fault.nodes.iter().any(|node| nodes.contains(node)),
         };

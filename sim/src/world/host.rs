@@ -5,7 +5,6 @@ use basalt_core::base::{GroupId, InstanceId};
 use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
 use bytes::Bytes;
 
-use super::crash_points::CrashPoint;
 use super::power_loss::PowerTrigger;
 use crate::basalt::Basalt;
 use crate::clock::Clock;
@@ -38,9 +37,6 @@ pub struct Host {
     /// The power failures that have started but are still waiting for a suitable disk operation, as
     /// indexes into the plan's faults.
     pub pending_power_failures: Vec<u32>,
-    /// The faults that are waiting for this instance to send a commit or migration message, and
-    /// have not yet taken effect.
-    pub crash_points: Vec<CrashPoint>,
     /// The time until which the disk stalls before a power failure at a protocol step.
     pub stalled_until_ns: u64,
     /// The voter configurations as of the last recovery from a copy of the disk.
@@ -128,7 +124,6 @@ impl Host {
             base_cpu_factor: 1,
             power_trigger: None,
             pending_power_failures: Vec::new(),
-            crash_points: Vec::new(),
             started_ns: 0,
             stalled_until_ns: 0,
             shadowed_voters: Vec::new(),

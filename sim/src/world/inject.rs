@@ -19,11 +19,6 @@ use crate::node::GroupView;
 use crate::node::Inspectable;
 use crate::plan::{Fault, Limit};
 
-/// Returns whether the fault triggers at a step of a distributed commit or a bucket migration.
-pub(super) fn is_crash_point_fault(kind: FaultKind) -> bool {
-    matches!(kind, FaultKind::PauseAtStep | FaultKind::KillAtStep | FaultKind::CutAtStep)
-}
-
 /// The source address of operator commands.
 pub(super) const OPERATOR: &str = "operator:3301";
 /// A migration fault splits a replica set's buckets into this many equal parts and moves one.
@@ -47,8 +42,7 @@ impl World<'_> {
         }
         self.apply_active_faults();
         // The duration of a deferred fault starts only when it triggers.
-        let waits_for_step =
-            is_crash_point_fault(fault.kind) || fault.kind.area() == FaultArea::Protocol;
+        let waits_for_step = fault.kind.area() == FaultArea::Protocol;
         if !is_deferred_power_failure(fault.kind) && !waits_for_step {
             self.schedule_fault_end(index, &fault);
         }
@@ -241,7 +235,6 @@ impl World<'_> {
             FaultKind::Expel => self.expel(node),
             FaultKind::HandOver => self.transfer_leadership(fault, node),
             FaultKind::MoveBuckets => self.move_buckets(fault),
-            kind if is_crash_point_fault(kind) => self.arm_crash_point(node, index, fault),
             kind if kind.area() == FaultArea::Protocol => self.arm_step_fault(index, fault),
             FaultKind::LateJoin => {
                 self.coverage.record(fault.kind);
@@ -313,9 +306,6 @@ impl World<'_> {
             | FaultKind::ProcessStop => {
                 self.power_on(node);
             }
-            kind if is_crash_point_fault(kind) && self.disarm_crash_point(node, index) => {}
-            FaultKind::PauseAtStep => self.resume(node),
-            FaultKind::KillAtStep => self.power_on(node),
             kind if is_deferred_power_failure(kind) => {
                 let never_failed = self.disarm_power_failure(node, index);
                 if !never_failed {

@@ -15,7 +15,7 @@
 
 mod clients;
 mod connections;
-mod crash_points;
+mod controls;
 mod disturbances;
 mod healing;
 mod host;
@@ -24,8 +24,6 @@ mod phases;
 mod plugin_clients;
 mod power_loss;
 mod processes;
-
-mod controls;
 mod shadow;
 mod spans;
 mod step_faults;
@@ -136,8 +134,8 @@ pub enum SimEvent {
         host: u16,
         fault: u32,
     },
-    /// A fault that was triggered by a commit or migration message takes effect, after its delay.
-    CrashPoint {
+    /// A step fault that has triggered takes effect, after its delay.
+    StepFault {
         host: u16,
         fault: u32,
     },
@@ -407,7 +405,7 @@ impl<'a> World<'a> {
             SimEvent::PowerFailureTimeout { host, fault } => {
                 self.on_power_failure_timeout(host, fault)
             }
-            SimEvent::CrashPoint { host, fault } => self.fire_crash_point(host, fault),
+            SimEvent::StepFault { host, fault } => self.strike(host, fault),
             SimEvent::Restart { host, incarnation } => self.restart(host, incarnation),
             SimEvent::Sample => self.sample(),
             SimEvent::PhaseCheck => self.check_phase(),

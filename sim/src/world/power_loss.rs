@@ -267,7 +267,7 @@ pub(super) fn power_loss_for(fault: &Fault) -> PowerLoss {
         FaultKind::FileLostEntry => PowerLoss { names: NameSurvival::LoseEntries, ..prefix },
         FaultKind::FileTruncatedTail => PowerLoss { tail: TailLoss::Truncated, ..prefix },
         FaultKind::FileZeroTail => PowerLoss { tail: TailLoss::Zeroed, ..prefix },
-        FaultKind::DiskLoseUnsynced | FaultKind::KillAtStep | FaultKind::StepPowerLoss => prefix,
+        FaultKind::DiskLoseUnsynced | FaultKind::StepPowerLoss => prefix,
         // For other kinds, derive an arbitrary effect from the amount.
         _ => {
             let orders = [WriteSurvival::KeepAll, WriteSurvival::Prefix, WriteSurvival::Any];

@@ -5,7 +5,8 @@
 
 use basalt_core::Msg;
 
-use super::World;
+use super::power_loss::power_loss_for;
+use super::{SimEvent, World};
 use crate::basalt::Basalt;
 use crate::faults::FaultKind;
 use crate::faults::steps::{RpcMessage, StepTrigger};
@@ -57,28 +58,59 @@ impl World<'_> {
             FaultKind::StepIsolate => {
                 (FaultKind::NetOneWay, vec![target], self.replica_peers(target))
             }
-            FaultKind::StepPartition => (FaultKind::CutAtStep, vec![target], Vec::new()),
-            FaultKind::StepPause => (FaultKind::PauseAtStep, vec![target], Vec::new()),
-            _ => (FaultKind::KillAtStep, vec![target], Vec::new()),
+            kind => {
+                let at_ns = sent.at_ns + trigger.delay_ms * 1_000_000;
+                if kind == FaultKind::StepPowerLoss {
+                    // Stall the disk, so that nothing that the step causes becomes durable.
+                    self.hosts[usize::from(target)].stalled_until_ns = at_ns + 1;
+                    self.observe_disturbed(Some(target));
+                    self.apply_active_faults();
+                }
+                self.queue.push(at_ns, SimEvent::StepFault { host: target, fault: index });
+                return None;
+            }
         };
-        let active = self.active_faults.iter_mut().find(|(active, ..)| *active == index)?;
-        active.1 = Fault { kind, nodes, peers, amount: 0, ..planned };
-        let fires_ns = sent.at_ns + trigger.delay_ms * 1_000_000;
-        if kind == FaultKind::KillAtStep {
-            // Stall the disk, so that nothing that the step causes is durable when power fails.
-            self.hosts[usize::from(target)].stalled_until_ns = fires_ns + 1;
-            self.observe_disturbed(Some(target));
-        }
-        self.apply_active_faults();
-        if !matches!(planned.kind, FaultKind::StepDelay | FaultKind::StepIsolate) {
-            self.schedule_crash_point(target, index, fires_ns);
-            return None;
-        }
-        self.coverage.record(planned.kind);
-        self.schedule_fault_end(index, &self.plan.faults[index as usize]);
+        self.replace_step_fault(index, Fault { kind, nodes, peers, amount: 0, ..planned });
         let healing_ns = self.chaos_start_ns + self.plan.chaos_ms * 1_000_000;
         let arrives_ns = sent.at_ns + planned.for_ms? * 1_000_000;
         (planned.kind == FaultKind::StepDelay).then(|| arrives_ns.min(healing_ns).max(sent.at_ns))
+    }
+
+    /// Pauses, partitions or crashes `host` for the step fault `index`, whose delay has passed.
+    pub(super) fn strike(&mut self, host: u16, index: u32) {
+        if self.phase.is_after_chaos() {
+            return;
+        }
+        let planned = &self.plan.faults[index as usize];
+        let (mut nodes, mut peers) = (vec![host], Vec::new());
+        let kind = match planned.kind {
+            FaultKind::StepPause => {
+                self.hosts[usize::from(host)].paused += 1;
+                FaultKind::ProcessPause
+            }
+            FaultKind::StepPartition => {
+                nodes.extend(self.replica_peers(host));
+                peers.extend((0..self.hosts.len() as u16).filter(|node| !nodes.contains(node)));
+                FaultKind::NetHalves
+            }
+            _ => {
+                self.hosts[usize::from(host)].held_down += 1;
+                self.kill(host, Some(power_loss_for(planned)));
+                FaultKind::ProcessKill
+            }
+        };
+        self.observe_disturbed(Some(host));
+        self.log(format!("fault {index} strikes n{}", host + 1));
+        self.replace_step_fault(index, Fault { kind, nodes, peers, amount: 0, ..*planned });
+    }
+
+    /// Replaces the step fault `index` with `effect`, whose duration starts now.
+    fn replace_step_fault(&mut self, index: u32, effect: Fault) {
+        self.coverage.record(self.plan.faults[index as usize].kind);
+        self.schedule_fault_end(index, &effect);
+        let active = self.active_faults.iter_mut().find(|(active, ..)| *active == index);
+        active.expect("a step fault stays active until it has struck").1 = effect;
+        self.apply_active_faults();
     }
 
     /// Disarms and returns the fault that `message` triggers. If a fault waits for the response to

@@ -158,11 +158,6 @@ impl World<'_> {
             }
             if let Effect::Send { to, lane, msg } = &effect {
                 self.send(host, at_ns, to, *lane, msg);
-                if !self.hosts[usize::from(host)].crash_points.is_empty()
-                    && Basalt::is_protocol_step(msg)
-                {
-                    self.on_protocol_step(host, at_ns);
-                }
             } else {
                 self.trace.effect(&effect);
                 self.execute_effect(host, at_ns, effect);
