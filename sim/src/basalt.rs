@@ -22,7 +22,6 @@ use basalt_core::session::audit::{AuditLog, AuditRecord};
 
 use basalt_core::types::{Datum, SqlType, bucket};
 use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
-use bytes::Bytes;
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
@@ -42,25 +41,6 @@ pub struct Basalt {
     has_arbiter: bool,
     /// The size of a WAL segment, in bytes.
     wal_segment: u64,
-}
-
-/// Encodes `body` as a message from an administrator's command, which carries 0 in place of the tag
-/// that identifies the sender's cluster.
-fn operator_message(body: Body) -> Bytes {
-    let mut bytes = Vec::new();
-    Msg::new(0, body).encode(&mut bytes);
-    Bytes::from(bytes)
-}
-
-impl Basalt {
-    /// Encodes a request of the given `kind` and request `id`, addressed to this instance as if
-    /// another member of the cluster had sent it.
-    fn request(&self, id: u64, kind: RequestKind) -> Bytes {
-        let body = Body::Request(Request { id, boot: Some(self.instance.boot_id()), kind });
-        let mut bytes = Vec::new();
-        Msg::new(self.instance.cluster_tag(), body).encode(&mut bytes);
-        Bytes::from(bytes)
-    }
 }
 
 impl Basalt {
@@ -106,47 +86,34 @@ impl Basalt {
         self.instance.take_work()
     }
 
-    /// Returns the encoded operator message that expels this instance, or `None` if it cannot be
-    /// expelled.
-    pub fn expulsion(&self) -> Option<Bytes> {
-        Some(operator_message(Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true }))
+    /// Returns the command that expels this instance, or `None` if it cannot be expelled.
+    pub fn expulsion(&self) -> Option<Body> {
+        Some(Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true })
     }
 
-    /// Returns the encoded operator message that expels this instance's whole replica set, or
-    /// `None` if there is none.
-    pub fn replicaset_expulsion(&self) -> Option<Bytes> {
+    /// Returns the command that expels this instance's whole replica set, or `None` if there is
+    /// none.
+    pub fn replicaset_expulsion(&self) -> Option<Body> {
         let name = self.instance.replicaset_name()?;
-        Some(operator_message(Body::ExpelReplicaset { request: 1, name }))
+        Some(Body::ExpelReplicaset { request: 1, name })
     }
 
-    /// Returns the encoded operator message for the next step of a recovery from the loss of a
-    /// quorum.
-    pub fn recovery_step(&self) -> Bytes {
-        operator_message(Body::Recover { request: 1, plan: self.instance.recovery_plan() })
+    /// Returns the command for the next step of a recovery from the loss of a quorum.
+    pub fn recovery_step(&self) -> Body {
+        Body::Recover { request: 1, plan: self.instance.recovery_plan() }
     }
 
-    /// Returns the encoded operator message that finalizes an upgrade.
-    pub fn finalization(&self) -> Bytes {
-        operator_message(Body::FinalizeUpgrade { request: 1 })
-    }
-
-    /// Returns the encoded operator message that makes this instance a leader, or `None` before it
-    /// has joined.
-    pub fn promotion(&self) -> Option<Bytes> {
+    /// Returns the command that makes this instance a leader, or `None` before it has joined.
+    pub fn promotion(&self) -> Option<Body> {
         let command = Control::Promote { instance: self.instance.instance_name()? };
-        Some(operator_message(Body::Control { request: 1, command }))
+        Some(Body::Control { request: 1, command })
     }
 
-    /// Returns the encoded operator message that gives this instance's replica set `weight`, or
-    /// `None` if there is none.
-    pub fn reweighting(&self, weight: u32) -> Option<Bytes> {
+    /// Returns the command that gives this instance's replica set `weight`, or `None` if there is
+    /// none.
+    pub fn reweighting(&self, weight: u32) -> Option<Body> {
         let command = Control::SetWeight { replicaset: self.instance.replicaset_name()?, weight };
-        Some(operator_message(Body::Control { request: 1, command }))
-    }
-
-    /// Returns the encoded operator message that starts a verification.
-    pub fn verification(&self) -> Bytes {
-        operator_message(Body::Verify { request: 1 })
+        Some(Body::Control { request: 1, command })
     }
 
     /// Returns the report in `msg`, if it is the reply to a verification that has found damage.
@@ -161,23 +128,15 @@ impl Basalt {
         }
     }
 
-    /// Returns an encoded request for this instance to transfer leadership of `group` to member
-    /// `to`. `id` is the request ID.
-    pub fn leadership_transfer(&self, id: u64, group: GroupId, to: InstanceId) -> Bytes {
-        self.request(id, RequestKind::TransferLeadership { group, to })
+    /// Returns the request `id` to this instance, as another member of the cluster would send it.
+    pub fn request(&self, id: u64, kind: RequestKind) -> Body {
+        Body::Request(Request { id, boot: Some(self.instance.boot_id()), kind })
     }
 
-    /// Returns an encoded request for this instance, as the leader of `from`, to migrate `buckets`
-    /// to the replica set `to`.
-    pub fn bucket_migration(
-        &self,
-        id: u64,
-        from: GroupId,
-        to: GroupId,
-        buckets: &[BucketId],
-    ) -> Bytes {
-        let request = ShardRequest::MigrateBuckets { buckets: buckets.to_vec(), to };
-        self.request(id, RequestKind::Shard { group: from, request })
+    /// Returns the message that carries `body` to this instance. A command has no cluster tag.
+    pub fn message(&self, body: Body) -> Msg {
+        let is_from_member = matches!(body, Body::Request(_));
+        Msg::new(if is_from_member { self.instance.cluster_tag() } else { 0 }, body)
     }
 
     /// Returns whether the message is a request, for whose response its sender waits.

@@ -1,35 +1,55 @@
-//! An operator who transfers leadership and changes the weights of replica sets during the faults.
-//! A command may be refused or lost. The usual checks show that none of them harms a transaction.
+//! An operator who runs `basalt verify`, transfers leadership and changes the weights of replica
+//! sets during the faults. A command may be refused or lost, but must not harm a transaction. A
+//! verification may report no damage except to files that a fault has corrupted.
 
 use basalt_core::Msg;
+use basalt_core::rpc::message::Body;
 use basalt_core::runtime::{Event, PeerAddr};
 
 use super::World;
-use super::inject::OPERATOR;
 use super::phases::Phase;
+use crate::basalt::Basalt;
+use crate::check::Check;
 use crate::feature::Feature;
 
 /// The number of samples from one command to the next.
 const INTERVAL_SAMPLES: u64 = 12;
 
 impl World<'_> {
-    /// Sends one of the instances a command about itself or its replica set, if it is time for
-    /// that.
+    /// Sends `host` the command that `make` returns for its instance, if it is running.
+    pub(super) fn command(&mut self, host: u16, make: impl FnOnce(&Basalt) -> Option<Body>) {
+        let Some(process) = &self.hosts[usize::from(host)].process else { return };
+        let Some(msg) = make(&process.node).map(|body| process.node.message(body)) else { return };
+        self.deliver(host, Event::Peer { from: PeerAddr::new("operator:3301"), msg });
+    }
+
+    /// Sends a random instance the commands that are due.
     pub(super) fn control_when_due(&mut self) {
-        let is_due = self.phase == Phase::Chaos && self.samples.is_multiple_of(INTERVAL_SAMPLES);
-        if !is_due || !self.plan.has(Feature::Controls) {
+        if self.phase != Phase::Chaos || !self.samples.is_multiple_of(INTERVAL_SAMPLES) {
             return;
         }
         let mut rng = self.root.fork(&format!("control/{}", self.samples));
         let host = rng.below(self.hosts.len() as u64) as u16;
-        let Some(process) = &self.hosts[usize::from(host)].process else { return };
-        // The other plans expect their buckets to stay where they are.
-        let command = match self.plan.has(Feature::Moves) && rng.below(2) == 0 {
-            true => process.node.reweighting(1 + rng.below(3) as u32),
-            false => process.node.promotion(),
-        };
-        let Some(bytes) = command else { return };
-        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
-        self.deliver(host, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        if self.plan.has(Feature::Verify) {
+            self.command(host, |_| Some(Body::Verify { request: 1 }));
+        }
+        if self.plan.has(Feature::Controls) {
+            // The other plans expect their buckets to stay where they are.
+            if self.plan.has(Feature::Moves) && rng.below(2) == 0 {
+                self.command(host, |node| node.reweighting(1 + rng.below(3) as u32));
+            } else {
+                self.command(host, Basalt::promotion);
+            }
+        }
+    }
+
+    /// Checks the report in `msg`, a message to the operator, if it has one.
+    pub(super) fn check_verification(&mut self, msg: &Msg) {
+        let Some(report) = Basalt::damage_report(msg) else { return };
+        let has_failing_disk = (0..self.hosts.len() as u16).any(|host| self.has_failing_disk(host));
+        let is_about_rows = report.contains("The rows in") || report.contains("lacks entries");
+        if is_about_rows || !has_failing_disk {
+            self.fail(Check::Replicas, report.to_owned());
+        }
     }
 }

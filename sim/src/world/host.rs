@@ -2,6 +2,7 @@
 
 use basalt_core::Msg;
 use basalt_core::base::{GroupId, InstanceId};
+use basalt_core::rpc::message::Body;
 use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
 use bytes::Bytes;
 
@@ -43,8 +44,8 @@ pub struct Host {
     pub shadowed_voters: Vec<VoterConfig>,
     /// The reason why the last process stopped itself, if it did.
     pub stopped: Option<StopReason>,
-    /// The encoded operator message that expels this instance, saved for use while it is down.
-    pub expulsion: Option<Bytes>,
+    /// The command that expels this instance, saved for use while it is down.
+    pub expulsion: Option<Body>,
     /// The disk image saved at the start of a `process.old-image` fault.
     pub saved_image: Option<DiskImage>,
     /// Whether a fault has damaged the durable data, in which case the instance may refuse to

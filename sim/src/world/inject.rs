@@ -3,12 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use basalt_core::Msg;
 use basalt_core::base::{GroupId, Term};
-use basalt_core::runtime::{Event, PeerAddr, StopReason};
+use basalt_core::rpc::message::{Body, RequestKind, ShardRequest};
+use basalt_core::runtime::{Event, StopReason};
 use basalt_core::storage::lsm::COLD_DIR;
 use basalt_core::storage::wal::WAL_DIR;
-use bytes::Bytes;
 
 use super::power_loss::{is_deferred_power_failure, power_loss_for};
 use super::{SimEvent, World};
@@ -19,8 +18,6 @@ use crate::node::GroupView;
 use crate::node::Inspectable;
 use crate::plan::{Fault, Limit};
 
-/// The source address of operator commands.
-pub(super) const OPERATOR: &str = "operator:3301";
 /// A migration fault splits a replica set's buckets into this many equal parts and moves one.
 const BUCKET_PARTS: usize = 3;
 
@@ -354,18 +351,17 @@ impl World<'_> {
         // its peers to learn that it was expelled.
         machine.config.may_bootstrap = false;
         let of_instance = machine.expulsion.clone();
-        let Some(bytes) = self.replicaset_expulsion(victim).or(of_instance) else { return };
+        let expulsion = self.replicaset_expulsion(victim).or(of_instance);
         let others = (0..self.hosts.len() as u16)
             .filter(|host| *host != victim && self.hosts[usize::from(*host)].is_running());
         let others: Vec<u16> = others.collect();
         let Some(through) = others.get(self.samples as usize % others.len().max(1)) else { return };
-        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
-        self.deliver(*through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.command(*through, |_| expulsion);
     }
 
     /// Returns the message that expels the whole replica set of `victim`, if the plan asks for that
     /// and the replica set consists of exactly the instances to be expelled.
-    fn replicaset_expulsion(&self, victim: u16) -> Option<Bytes> {
+    fn replicaset_expulsion(&self, victim: u16) -> Option<Body> {
         let set_of = |host: u16| {
             let mut groups = self.hosts[usize::from(host)].views.iter().map(|view| view.group);
             groups.find(|group| *group != GroupId::RING)
@@ -388,13 +384,10 @@ impl World<'_> {
         let led = views(leader).find(|view| view.is_leader && view.group != GroupId::RING);
         let of_group = |view: &&GroupView| led.is_some_and(|led| led.group == view.group);
         let Some(successor) = views(to).find(of_group) else { return };
-        let Some(process) = &self.hosts[usize::from(leader)].process else { return };
-        let bytes =
-            process.node.leadership_transfer(self.now_ns, successor.group, successor.member);
-
+        let kind = RequestKind::TransferLeadership { group: successor.group, to: successor.member };
+        let id = self.now_ns;
         self.coverage.record(fault.kind);
-        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
-        self.deliver(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.command(leader, |node| Some(node.request(id, kind)));
     }
 
     /// Asks the leader of a replica set to migrate a third of its buckets to another replica set,
@@ -422,11 +415,11 @@ impl World<'_> {
         else {
             return;
         };
-        let bytes = process.node.bucket_migration(self.now_ns, group, *to, buckets);
+        let request = ShardRequest::MigrateBuckets { buckets: buckets.to_vec(), to: *to };
+        let body = process.node.request(self.now_ns, RequestKind::Shard { group, request });
         self.migration_destinations.insert(*to);
         self.coverage.record(fault.kind);
-        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
-        self.deliver(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.command(leader, |_| Some(body));
     }
 
     /// Repeats the expel command for every victim that has not yet stopped, as an operator would.
@@ -453,11 +446,7 @@ impl World<'_> {
         let Some(fault) = losses.find(|fault| fault.nodes.iter().any(is_outside)) else {
             return;
         };
-        let through = fault.peers[0];
-        let process = self.hosts[usize::from(through)].process.as_ref();
-        let Some(bytes) = process.map(|process| process.node.recovery_step()) else { return };
-        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
-        self.deliver(through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.command(fault.peers[0], |node| Some(node.recovery_step()));
     }
 
     /// Returns whether the instance has stopped because it was expelled.

@@ -30,7 +30,6 @@ mod step_faults;
 mod turns;
 mod upgrades;
 mod upstreams;
-mod verification;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -425,7 +424,6 @@ impl<'a> World<'a> {
         self.retry_expulsions();
         self.retry_recovery();
         self.try_finalization();
-        self.verify_when_due();
         self.control_when_due();
         self.sample_disturbances();
         self.check_response_times();

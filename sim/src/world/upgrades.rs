@@ -6,18 +6,16 @@
 
 use std::collections::BTreeSet;
 
-use basalt_core::Msg;
 use basalt_core::base::format::{FormatVersion, probe};
-use basalt_core::runtime::{Event, PeerAddr, Rng, StopReason};
+use basalt_core::rpc::message::Body;
+use basalt_core::runtime::{PeerAddr, Rng, StopReason};
 
-use super::inject::OPERATOR;
 use super::phases::Phase;
-use crate::node::Inspectable;
-
 use super::{SimEvent, World};
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
+use crate::node::Inspectable;
 use crate::plan::{Fault, Plan};
 
 /// The progress of the upgrade in a run.
@@ -90,10 +88,7 @@ impl World<'_> {
             return;
         }
         let host = (self.samples % self.hosts.len() as u64) as u16;
-        let process = self.hosts[usize::from(host)].process.as_ref();
-        let Some(bytes) = process.map(|process| process.node.finalization()) else { return };
-        let msg = Msg::decode(bytes).expect("a freshly encoded message decodes");
-        self.deliver(host, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+        self.command(host, |_| Some(Body::FinalizeUpgrade { request: 1 }));
     }
 
     /// Records whether `host` has finalized the upgrade in its last turn, and checks that it was safe.
