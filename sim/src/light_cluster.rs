@@ -1,5 +1,5 @@
 //! A light host for thousands of instances: fixed latencies, no faults other than crashes, one
-//! client.
+//! active client. It also runs the targets of copies and the reference instances.
 //!
 //! Time advances in steps of [`STEP_NS`], and an instance handles all events of a step in one turn.
 //! Turns take no simulated time, so the results say nothing about the CPU load of the ring leader.
@@ -48,9 +48,9 @@ pub struct Cluster {
     machines: Vec<Machine>,
     /// The events of each step and machine.
     queue: BTreeMap<(u64, u16), Vec<Event<Msg>>>,
-    /// The client and the machine that it is connected to.
-    client: Option<(u16, Client)>,
-    /// The ID of the client's latest connection.
+    /// The open connections with their machines, oldest first. Requests use the last one.
+    clients: Vec<(u16, ConnId, Client)>,
+    /// The ID of the latest connection.
     conn: ConnId,
     /// The requests for connections to other servers, each with its machine and its number.
     network_requests: Vec<(u16, u64, NetworkRequest)>,
@@ -70,7 +70,7 @@ impl Cluster {
             replication_factor,
             machines: Vec::new(),
             queue: BTreeMap::new(),
-            client: None,
+            clients: Vec::new(),
             conn: ConnId(0),
             network_requests: Vec::new(),
             is_measuring: false,
@@ -104,7 +104,7 @@ impl Cluster {
     pub fn restart(&mut self, node: u16) {
         self.queue.retain(|(_, to), _| *to != node);
         self.network_requests.retain(|(from, ..)| *from != node);
-        self.client.take_if(|(connected, _)| *connected == node);
+        self.clients.retain(|(connected, ..)| *connected != node);
         let machine = &mut self.machines[usize::from(node)];
         machine.disk.power_failed(PowerLoss::generate(&mut self.rng));
         let (peer, at_ns) = (machine.address.clone(), self.now_ns + DC_LATENCY_NS);
@@ -113,6 +113,11 @@ impl Cluster {
             self.push(other, at_ns, Event::LinkUp { peer: peer.clone() });
         }
         self.boot(node);
+    }
+
+    /// Returns whether `node` accepts clients.
+    pub fn is_ready(&self, node: u16) -> bool {
+        self.machines[usize::from(node)].instance.as_ref().is_some_and(Instance::is_ready)
     }
 
     /// Checks that the rows, indexes and memory accounting of every instance are consistent.
@@ -171,11 +176,22 @@ impl Cluster {
 
     /// Replaces the client's connection with one to the admin socket of `node`.
     pub fn connect(&mut self, node: u16) -> Result<(), String> {
-        let (client, startup) = start_connection(&[]);
-        if let Some((old, _)) = self.client.replace((node, client)) {
-            self.push(old, self.now_ns, Event::Closed { conn: self.conn });
+        self.disconnect();
+        self.add_connection(node)
+    }
+
+    /// Closes the newest connection, if there is one.
+    pub fn disconnect(&mut self) {
+        if let Some((node, conn, _)) = self.clients.pop() {
+            self.push(node, self.now_ns, Event::Closed { conn });
         }
+    }
+
+    /// Opens another connection to `node`, which serves the requests until it is closed.
+    pub fn add_connection(&mut self, node: u16) -> Result<(), String> {
+        let (client, startup) = start_connection();
         self.conn.0 += 1;
+        self.clients.push((node, self.conn, client));
         let (conn, kind, remote) = (self.conn, ConnKind::Admin, "client".into());
         self.push(node, self.now_ns, Event::Accepted { conn, kind, remote });
         self.send_bytes(startup);
@@ -208,16 +224,17 @@ impl Cluster {
     }
 
     fn take_event(&mut self) -> Option<ClientEvent> {
-        self.client.as_mut()?.1.event()
+        self.clients.last_mut()?.2.event()
     }
 
-    fn send_bytes(&mut self, bytes: BytesMut) {
-        let (node, _) = self.client.as_ref().expect("the client is connected");
-        self.push(*node, self.now_ns, Event::Bytes { conn: self.conn, bytes: bytes.freeze() });
+    /// Sends `bytes` on the newest connection. Panics if there is none.
+    pub fn send_bytes(&mut self, bytes: BytesMut) {
+        let (node, conn, _) = self.clients.last().expect("the client is connected");
+        self.push(*node, self.now_ns, Event::Bytes { conn: *conn, bytes: bytes.freeze() });
     }
 
     /// Advances the time until `poll` returns a value.
-    fn wait_for<T>(
+    pub fn wait_for<T>(
         &mut self,
         poll: impl Fn(&mut Cluster) -> Result<Option<T>, String>,
     ) -> Result<T, String> {
@@ -257,17 +274,14 @@ impl Cluster {
             Effect::Send { to, msg, .. } => self.send(node, to, msg),
             Effect::Write { conn, bytes } => {
                 self.push(node, self.now_ns, Event::Flushed { conn, bytes: bytes.len() });
-                if let Some((_, client)) = self.client.as_mut().filter(|_| conn == self.conn) {
+                if let Some((.., client)) = self.clients.iter_mut().find(|(_, id, _)| *id == conn) {
                     client
                         .receive(bytes, &mut BytesMut::new())
                         .map_err(|error| error.to_string())?;
                 }
             }
             Effect::Disk { op, operation } => {
-                let disk = &mut self.machines[usize::from(node)].disk;
-                let issued = disk.issue(0, operation);
-                let done = disk.complete(issued.done_ns, issued.token).ok().flatten();
-                let result = done.expect("a fault-free disk completes every operation");
+                let result = self.machines[usize::from(node)].disk.execute_now(operation);
                 self.push(node, self.now_ns, Event::DiskDone { op, result });
             }
             Effect::Wake { at } => self.push(node, at.0, Event::Tick),

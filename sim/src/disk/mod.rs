@@ -266,6 +266,13 @@ impl Disk {
         }
     }
 
+    /// Executes `operation` at once, and returns its result. The disk must have no faults.
+    pub fn execute_now(&mut self, operation: DiskOp) -> DiskResult {
+        let issued = self.issue(0, operation);
+        let done = self.complete(issued.done_ns, issued.token);
+        done.ok().flatten().expect("a fault-free disk completes every operation")
+    }
+
     /// Issues `op` at `at_ns` and applies it to the cached state. The caller obtains the result
     /// from [`Disk::complete`] at the returned completion time.
     pub fn issue(&mut self, at_ns: u64, op: DiskOp) -> IssuedOp {

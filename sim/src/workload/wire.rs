@@ -4,14 +4,12 @@ use basalt_core::pgwire::client::{self, Client, Login, ResultEnd};
 use basalt_sqlgen::program::{Purpose, Reply, Request, ResultSet, SqlError};
 use bytes::{Bytes, BytesMut};
 
-/// Returns the protocol state and the first bytes of a superuser's connection to the admin socket,
-/// with the startup `settings`.
-pub fn start_connection(settings: &[(&str, &str)]) -> (Client, BytesMut) {
+/// Returns the protocol state and the first bytes of a superuser's connection to the admin socket.
+pub fn start_connection() -> (Client, BytesMut) {
     let client =
         Client::new(Login { user: "admin", database: "basalt", password: None, nonce: "" });
     let mut bytes = BytesMut::new();
-    let login = [("user", "admin"), ("database", "basalt")];
-    client::startup_packet(&mut bytes, 0, &[&login, settings].concat());
+    client.startup(&mut bytes);
     (client, bytes)
 }
 

@@ -15,7 +15,7 @@ use super::host::Process;
 use super::phases::Phase;
 use crate::basalt::Basalt;
 use crate::check::Check;
-use crate::disk::{Disk, PowerLoss};
+use crate::disk::PowerLoss;
 use crate::node::Inspectable;
 use crate::node::NodeConfig;
 use crate::plan::Limit;
@@ -163,7 +163,7 @@ impl World<'_> {
             for effect in effects.drain(..) {
                 match effect {
                     Effect::Disk { op, operation } => {
-                        let result = execute_now(&mut disk, operation);
+                        let result = disk.execute_now(operation);
                         inbox.push(Event::DiskDone { op, result });
                     }
                     Effect::Wake { at } => wake = Some(at),
@@ -193,15 +193,4 @@ impl World<'_> {
         }
         if turns_since_ready > 0 { ShadowOutcome::Running(node) } else { ShadowOutcome::Waiting }
     }
-}
-
-/// Executes `operation` on `disk` and returns its result without waiting for simulated time to
-/// pass. The disk must be fault-free.
-fn execute_now(
-    disk: &mut Disk,
-    operation: basalt_core::runtime::DiskOp,
-) -> basalt_core::runtime::DiskResult {
-    let issued = disk.issue(0, operation);
-    let done = disk.complete(issued.done_ns, issued.token);
-    done.ok().flatten().expect("a fault-free disk completes every operation")
 }
