@@ -613,6 +613,7 @@ impl World<'_> {
             |host: &Host| Some((host.config.node, host.process.as_ref()?.node.global_digest()?));
         let digests: Vec<(u16, u64)> = self.core().filter_map(digest).collect();
         self.monitor.check_global_copies(&digests);
+        self.take_failure();
     }
 
     /// Reports a liveness failure with a description of the cluster's state. A beyond-budget run
