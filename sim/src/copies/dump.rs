@@ -1,5 +1,7 @@
 //! The rows and definitions of a database, in a form that does not depend on its topology.
 
+use std::collections::BTreeMap;
+
 use basalt_core::backup::environment::run_blocking;
 use basalt_sqlgen::program::Reply;
 
@@ -28,17 +30,25 @@ const DEFINITIONS: [&str; 10] = [
     "select pg_get_triggerdef(t.oid), t.tgenabled from {relations} \
      join pg_trigger t on t.tgrelid = c.oid",
     "select tablename, policyname, qual, with_check from pg_policies",
-    // A copy has the logged bound of a sequence, which can be ahead of the last value.
     "select schemaname, sequencename, increment_by from pg_sequences \
      where schemaname not like 'pg_temp%'",
     "select oid, proname, prosrc, proacl from pg_proc where oid >= 16384",
     "select oid, rolname from pg_roles where oid >= 16384",
     "select oid, datname from pg_database",
 ];
+/// The query for the progress of each used sequence, which only grows.
+const SEQUENCES: &str = "select format('%I.%I', schemaname, sequencename), \
+    last_value * sign(increment_by::numeric) from pg_sequences \
+    where schemaname not like 'pg_temp%' and not cycle";
 
-/// A line of text for each row of some queries, in sorted order.
+/// The results of some queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dump(Vec<String>);
+pub struct Dump {
+    /// A line of text for each row, in sorted order.
+    lines: Vec<String>,
+    /// The progress of each sequence. A copy has the logged bound, so it can be ahead.
+    sequences: BTreeMap<String, i128>,
+}
 
 impl Dump {
     pub fn of(replies: &[Reply]) -> Dump {
@@ -48,13 +58,23 @@ impl Dump {
         };
         let mut lines: Vec<String> = rows.map(line).collect();
         lines.sort_unstable();
-        Dump(lines)
+        Dump { lines, sequences: BTreeMap::new() }
     }
 
-    /// Fails with the first line that `copy` lacks or has in excess.
+    /// Fails with the first line that `copy` lacks or has in excess, or with a sequence that
+    /// would repeat a value.
     pub fn compare(&self, copy: &Dump) -> Result<(), String> {
-        let common = self.0.iter().zip(&copy.0).take_while(|(own, copied)| own == copied).count();
-        match (self.0.get(common), copy.0.get(common)) {
+        for (name, own) in &self.sequences {
+            let copied = copy.sequences.get(name);
+            if copied < Some(own) {
+                return Err(format!(
+                    "sequence {name} is at {copied:?}, but at {own} in the source"
+                ));
+            }
+        }
+        let common =
+            self.lines.iter().zip(&copy.lines).take_while(|(own, copied)| own == copied).count();
+        match (self.lines.get(common), copy.lines.get(common)) {
             (None, None) => Ok(()),
             (own, copied) => Err(format!("the source has {own:?}, but the copy has {copied:?}")),
         }
@@ -73,8 +93,11 @@ async fn read<E>(mut query: impl AsyncFnMut(&str) -> Result<Reply, E>) -> Result
     let definitions = format!("set local search_path = ''; {}", DEFINITIONS.join("; "));
     let definitions = query(&definitions.replace("{relations}", RELATIONS)).await?;
     let tables = Dump::of(&[query(&TABLES.replace("{relations}", RELATIONS)).await?]);
-    let rows = query(&select_rows(tables.0.iter().map(String::as_str))).await?;
-    Ok(Dump::of(&[definitions, rows]))
+    let rows = query(&select_rows(tables.lines.iter().map(String::as_str))).await?;
+    let progress =
+        |row: &Vec<Option<String>>| Some((row[0].clone()?, row[1].as_ref()?.parse().ok()?));
+    let sequences = query(SEQUENCES).await?.results[0].rows.iter().filter_map(progress).collect();
+    Ok(Dump { sequences, ..Dump::of(&[definitions, rows]) })
 }
 
 /// Waits until the workloads have ended, and dumps the simulated cluster.
@@ -85,4 +108,14 @@ pub async fn of_source(session: &mut Session) -> Result<Dump, Problem> {
 
 pub fn of_target(target: &mut Target) -> Result<Dump, String> {
     run_blocking(read(async |sql| target.require(sql)))
+}
+
+#[test]
+fn copy_may_skip_values_of_a_sequence_but_not_repeat_them() {
+    let mut target = Target::start(&mut basalt_core::runtime::Rng::from_u64(0)).unwrap();
+    let next = "select nextval('public.s')";
+    let [unused, first, second] = ["create sequence public.s increment -1", next, next]
+        .map(|sql| target.require(sql).and_then(|_| of_target(&mut target)).unwrap());
+    assert_eq!(first.compare(&second), Ok(()));
+    assert!(second.compare(&first).is_err() && first.compare(&unused).is_err());
 }
