@@ -120,6 +120,7 @@ features! {
         Replicated "replicated" 25 [] "several replicas in each replica set";
         EvenReplicas "even-replicas" 4 [Replicated] "two or four replicas";
         Arbiter "arbiter" 3 [Replicated] "two data centers and an arbiter";
+        RedundantWrites "redundant-writes" 4 [Arbiter] "degraded_writes is off";
         Tiers "tiers" 10 [Sharded] "two storage tiers, and sometimes a compute tier";
         PartialSet "partial-set" 8 [Paced Sharded Replicated] "an incomplete replica set";
         Distant "distant" 33 [Paced] "up to 40 ms between data centers";

@@ -361,6 +361,7 @@ impl Plan {
             ),
             (SetupOption::Vacancies, self.has(Feature::Membership) && self.is_one_plain_set()),
             (SetupOption::ImpatientMoves, self.has(Feature::ImpatientMoves)),
+            (SetupOption::RedundantWrites, self.has(Feature::RedundantWrites)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
         let cold = ENGINE_CHOICES.map(|table| (SetupOption::Vinyl(table), self.is_cold(table)));

@@ -12,7 +12,7 @@ use crate::mutants::{MutantResult, Search, mutants, test_mutants};
 use crate::plan::{Fault, Limit, Plan, Recipe};
 use crate::run::run;
 use crate::shrink::{ShrinkLimits, shrink};
-
+use crate::workload::wire::DEGRADED;
 use crate::workload::{Entry, Op, Outcome};
 use crate::world::SERVED_DURING_FAULT;
 
@@ -140,6 +140,15 @@ fn site_loss_is_measured_by_its_probes_and_audited_on_the_arbiter() {
         ids.collect::<std::collections::BTreeSet<_>>(),
         verdict.pinned_clients.iter().copied().collect()
     );
+}
+
+#[test]
+fn degraded_replica_set_refuses_writes() {
+    let is_refused =
+        |entry: &Entry| matches!(&entry.outcome, Outcome::Fail(error) if error.ends_with(DEGRADED));
+    assert_reaches(&[Registers, SiteLoss, RedundantWrites], "a refusal", |verdict| {
+        verdict.history.entries.iter().any(is_refused)
+    });
 }
 
 #[test]

@@ -39,7 +39,7 @@ use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::{Limit, Plan, ServerTimeouts};
 use crate::workload::RequestRecord;
-use crate::workload::wire::AT_COMMIT;
+use crate::workload::wire::{AT_COMMIT, DEGRADED};
 use crate::workload::{
     DatabaseAction, Ending, History, Op, Operation, Step, TIMED_OUT, TightLimit,
 };
@@ -82,6 +82,7 @@ pub struct ErrorCauses {
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     has_impatient_moves: bool,
     has_cold_tables: bool,
+    has_redundant_writes: bool,
     /// Whether a recovery from the loss of a quorum may invalidate reads without any write.
     has_recovery: bool,
     /// Whether a client sets a statement timeout in order to probe a replica set that is down.
@@ -125,6 +126,7 @@ impl ErrorCauses {
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
             has_cold_tables: plan.limits.contains_key(&Limit::FlushBytes)
                 || plan.has(Feature::Maintenance),
+            has_redundant_writes: plan.has(Feature::RedundantWrites),
             has_recovery: plan.has(Feature::QuorumLoss),
             has_catalog_outage: plan.has(Feature::CatalogOutage),
             latency_ns: plan.topology.latency_ns_max(),
@@ -292,6 +294,7 @@ impl ErrorCauses {
                 error.contains(COLD_READ_ERROR)
                     && self.disturbances.cold_damage_ns.is_some_and(|at| at <= during.until_ns)
             }
+            _ if error.ends_with(DEGRADED) => self.has_redundant_writes && is_disturbed,
             "53100" => has_struck(&[FaultKind::DiskFull]),
             "58030" => has_struck(&[
                 FaultKind::DiskReadError,

@@ -9,10 +9,10 @@ use crate::workload::{History, Outcome};
 const OUTAGE_NS_MAX: u64 = 1_000_000_000;
 
 /// Returns the longest time from a probe's request to its next success, in nanoseconds, or `None`
-/// if `plan` loses no site. `probes` are the IDs of the probes. Only the fault phase counts, which
-/// began at `chaos_start_ns`.
+/// if `plan` loses no site or then refuses writes. `probes` are the IDs of the probes. Only the
+/// fault phase counts, which began at `chaos_start_ns`.
 pub fn measure(plan: &Plan, history: &History, probes: &[u16], chaos_start_ns: u64) -> Option<u64> {
-    plan.features.get(&Feature::SiteLoss)?;
+    plan.features.get(&Feature::SiteLoss).filter(|_| !plan.has(Feature::RedundantWrites))?;
     let end_ns = chaos_start_ns + plan.chaos_ms * 1_000_000;
     let longest_wait = |client: u16| {
         let (mut waiting_since, mut longest) = (None, 0);

@@ -90,6 +90,12 @@ fn adapt_to_faults(plan: &mut Plan, rng: &mut Rng) {
     if plan.faults.iter().any(|fault| NEED_SMALL_FILES.contains(&fault.kind)) {
         plan.limits.extend(SMALL_FILES);
     }
+    // An operator must allow degraded writes before a lost replica can be replaced.
+    let loses_replica =
+        |fault: &Fault| fault.for_ms.is_none() || fault.kind.damage() != Damage::None;
+    if plan.faults.iter().any(loses_replica) {
+        plan.features.remove(&RedundantWrites);
+    }
     // `buggify!` spills tiny sorts, which would always fail on a disk that stays full.
     let stays_full = |fault: &Fault| {
         fault.kind == FaultKind::DiskFull && (fault.for_ms.is_none() || plan.has(PartialHealing))

@@ -428,7 +428,9 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     let cold: Vec<_> = cold.map(|step| (Some(SetupOption::ColdTables), step)).collect();
     let engines =
         super::ENGINE_CHOICES.map(|table| (Some(SetupOption::Vinyl(table)), make_cold(table)));
-    overrides.chain(global).chain(cold).chain(steps).chain(engines).collect()
+    let last =
+        (Some(SetupOption::RedundantWrites), "ALTER SYSTEM SET degraded_writes = off".into());
+    overrides.chain(global).chain(cold).chain(steps).chain(engines).chain([last]).collect()
 }
 
 /// Returns the setup statement `step` in the tier `cold`, if it creates one of the tables that

@@ -32,6 +32,8 @@ pub enum SetupOption {
     MovingBuckets,
     /// Makes bucket handovers abort the transactions that use their buckets.
     ImpatientMoves,
+    /// Makes a replica set refuse the writes that only one replica could store.
+    RedundantWrites,
     /// Disables leader balancing, so that leaders change only because of faults.
     FixedLeaders,
     /// Makes one of the [`ENGINE_CHOICES`] a cold table.

@@ -65,10 +65,16 @@ pub fn bytea(text: &str) -> Bytes {
 
 /// The words that [`annotate`] adds to the serialization failure of a `COMMIT`.
 pub const AT_COMMIT: &str = " at commit";
+/// The end of the message with which a degraded replica set refuses a write.
+pub const DEGRADED: &str = "while degraded_writes is off";
 
 /// Appends the evidence for a serialization failure to its message, which is all that histories
-/// keep of an error. `sql` is the statement that `reply` answers.
+/// keep of an error. `sql` is the statement that `reply` answers. A refusal by a degraded replica
+/// set becomes 57P03, because it is transient, unlike the other errors with its SQLSTATE.
 pub fn annotate(reply: &mut client::Reply, sql: &str) {
+    if let Some(error) = reply.error.as_mut().filter(|error| error.message().ends_with(DEGRADED)) {
+        error.fields.insert(b'C', "57P03".to_owned());
+    }
     let Some(error) = reply.error.as_mut().filter(|error| error.code() == "40001") else { return };
     let place = if sql.eq_ignore_ascii_case("commit") { AT_COMMIT } else { "" };
     let message = format!(

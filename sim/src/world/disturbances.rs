@@ -207,6 +207,16 @@ impl World<'_> {
         }
     }
 
+    /// Fails the run if `degraded_writes` is off, but a data center has logged nothing since the
+    /// acknowledged `write` was sent at `sent_ns`.
+    fn check_redundancy(&mut self, write: Op, sent_ns: u64) {
+        let has_logged =
+            |dc| self.hosts.iter().any(|host| host.config.dc == dc && host.appended_ns >= sent_ns);
+        if self.plan.has(Feature::RedundantWrites) && !(0..2).all(has_logged) {
+            self.fail(Check::Acks, format!("{write:?} was acknowledged with only one copy"));
+        }
+    }
+
     /// Fails the run if a history entry from the index `first` on reports that a replica set that
     /// the faults spare is unavailable. `client` has just added these entries.
     pub(super) fn check_spared_outcomes(&mut self, client: u16, first: usize) {
@@ -229,6 +239,9 @@ impl World<'_> {
                 _ => continue,
             };
             let invocation = earlier.iter().rfind(|other| other.process == entry.process);
+            if let (Op::Write { .. }, None, Some(sent)) = (entry.op, error, invocation) {
+                self.check_redundancy(entry.op, sent.time_ns);
+            }
             let sent = self.live_connection_of(client).zip(invocation);
             if !sent.is_some_and(|(host, sent)| self.must_serve(host, entry.op, sent.time_ns)) {
                 continue;

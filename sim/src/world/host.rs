@@ -53,6 +53,8 @@ pub struct Host {
     pub is_damaged: bool,
     /// The instance's Raft group views as of its last turn.
     pub views: Vec<GroupView>,
+    /// The time at which the length of the replica set's log last changed.
+    pub appended_ns: u64,
     /// The voter sets known to the last process. `last_members` holds its member IDs.
     pub last_voter_sets: Vec<VoterSet>,
     pub last_members: Vec<InstanceId>,
@@ -133,6 +135,7 @@ impl Host {
             saved_image: None,
             is_damaged: false,
             views: Vec::new(),
+            appended_ns: 0,
             last_voter_sets: Vec::new(),
             last_members: Vec::new(),
         }

@@ -12,7 +12,7 @@ use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::basalt::Basalt;
 use crate::network::{LinkEvent, LinkOutcome};
-use crate::node::Inspectable;
+use crate::node::{GroupView, Inspectable};
 
 /// The fixed cost of a turn on a healthy CPU, in nanoseconds. `EVENT_NS` per event and the work
 /// that the instance reports are added to it.
@@ -120,8 +120,13 @@ impl World<'_> {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(process) = &machine.process else { return };
         let now = machine.clock.read(self.now_ns);
+        let log_end = |views: &[GroupView]| views.last().map(|view| view.last);
+        let before = log_end(&machine.views);
         machine.views.clear();
         process.node.groups(now, &mut machine.views);
+        if log_end(&machine.views) != before {
+            machine.appended_ns = self.now_ns;
+        }
         if !machine.views.is_empty() {
             self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
             self.take_failure();
