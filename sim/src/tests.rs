@@ -106,6 +106,7 @@ const REGRESSIONS: &[(&str, &[Feature])] = &[
     ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup]),
     ("feed: a copy is compared with the history", &[Feed, Backup]),
     ("feed: a copy is compared with the history", &[Feed, LiveCopy]),
+    ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify]),
     ("relay: envelope forwarded", &[Mixed, Permanent]),
     ("forwarded write: lost response is found in the log", &[Notifications, Failovers]),
     ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays]),

@@ -20,10 +20,9 @@
 //! protocol. One of those three reuses named prepared statements and fetches each result in two
 //! parts, and another sometimes pipelines its requests.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use basalt_core::pgwire::client::{self, BindRequest, Reply, ServerError};
+use basalt_core::pgwire::client::{self, Reply, ServerError};
 use basalt_core::runtime::memory::MemoryDemand;
 use bytes::{Bytes, BytesMut};
 
@@ -46,7 +45,7 @@ use super::settings::SettingsOp;
 use super::snapshot_read::SnapshotScript;
 use super::statistics::{self, StatisticsScript};
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
-use super::wire::annotate;
+use super::wire::{StatementCache, annotate};
 
 /// The maximum number of clients that have private rows.
 const CLIENTS_MAX: u64 = 40;
@@ -77,53 +76,6 @@ pub struct Codec {
     /// The multi-statement operation in progress, which is never pipelined.
     multi_statement: Option<Box<dyn MultiStatementOp>>,
     options: SessionOptions,
-}
-
-/// The named prepared statements of one connection, keyed by SQL text.
-#[derive(Debug, Default)]
-struct StatementCache {
-    names: BTreeMap<&'static str, String>,
-    /// The statement that the latest request prepared, if it prepared one.
-    just_prepared: Option<&'static str>,
-    /// The number of statements prepared so far, used to generate unique names.
-    count: u32,
-}
-
-impl StatementCache {
-    /// Encodes the execution of a statement, preparing it first if necessary. A read fetches its
-    /// result in two parts, to exercise suspended portals.
-    fn execute(
-        &mut self,
-        sql: &'static str,
-        parameters: Vec<Value>,
-        is_read: bool,
-        out: &mut BytesMut,
-    ) {
-        self.just_prepared = None;
-        let name = self.names.entry(sql).or_insert_with(|| {
-            self.count += 1;
-            self.just_prepared = Some(sql);
-            let name = format!("s{}", self.count);
-            client::parse(out, &name, sql, &[]);
-            name
-        });
-        let parameters = parameters.iter().map(|value| value.text().map(Bytes::from)).collect();
-        let statement = name.as_str();
-        client::bind(out, BindRequest { statement, parameters, ..BindRequest::default() });
-        if is_read {
-            client::execute(out, "", FIRST_PART_ROWS);
-        }
-        client::execute(out, "", 0);
-        client::sync(out);
-    }
-
-    /// Forgets the most recently prepared statement after an error, because its `Parse` may have
-    /// failed.
-    fn on_error(&mut self) {
-        if let Some(sql) = self.just_prepared.take() {
-            self.names.remove(sql);
-        }
-    }
 }
 
 /// The row limit for the first part of a result that is fetched in two parts.
@@ -281,7 +233,16 @@ impl Codec {
                 let texts: Vec<_> = texts.iter().map(Option::as_deref).collect();
                 client::extended_query(out, sql, &texts);
             }
-            _ => self.prepared.execute(sql, parameters, is_read, out),
+            _ => {
+                let texts = parameters.iter().map(|value| value.text().map(Bytes::from));
+                self.prepared.bind(sql, &[], texts.collect(), out);
+                if is_read {
+                    // This exercises suspended portals.
+                    client::execute(out, "", FIRST_PART_ROWS);
+                }
+                client::execute(out, "", 0);
+                client::sync(out);
+            }
         }
     }
 

@@ -81,6 +81,8 @@ pub struct Session {
     /// How long the client waits for a reply until the cluster has healed.
     pub reply_timeout_ns: u64,
     uses_extended_protocol: bool,
+    /// The prepared statements, or `None` if the client sends constants in the text.
+    pub prepared: Option<wire::StatementCache>,
     /// The settings of the startup packet.
     pub settings: &'static [(&'static str, &'static str)],
 }
@@ -116,6 +118,7 @@ impl Session {
                 (false, false) => 5 * SECOND_NS,
             },
             uses_extended_protocol: rng.below(2) == 0,
+            prepared: None,
             rng,
             settings: if plan.has(Feature::FollowerReads) {
                 &[("read_preference", "replica")]
@@ -425,6 +428,7 @@ impl Session {
     pub async fn dial(&mut self, node: u16, has_password: bool) -> bool {
         self.close();
         (self.node, self.block_start_ns) = (node, None);
+        self.prepared = self.prepared.take().map(|_| Default::default());
         self.act(ClientAction::Connect { node, has_password });
         let is_open =
             matches!(self.input(self.set_timer(CONNECT_TIMEOUT_NS)).await, Some(Input::Opened));
@@ -508,7 +512,9 @@ impl Session {
         request: &Request,
         timeout_ns: u64,
     ) -> Result<Result<Reply, Interruption>, Problem> {
-        self.act(ClientAction::Send(wire::encode(request, self.uses_extended_protocol).freeze()));
+        let prepared = self.prepared.as_mut().and_then(|cache| cache.encode(&request.text));
+        let bytes = prepared.unwrap_or_else(|| wire::encode(request, self.uses_extended_protocol));
+        self.act(ClientAction::Send(bytes.freeze()));
         let reply = match self.event(timeout_ns).await? {
             Ok(ClientEvent::Reply(mut reply)) => {
                 wire::annotate(&mut reply, &request.text);
@@ -518,6 +524,7 @@ impl Session {
             Err(reason) => return Ok(Err(Interruption { reason, is_ambiguous: true })),
         };
         let Some(error) = &reply.error else { return Ok(Ok(reply)) };
+        self.prepared.iter_mut().for_each(wire::StatementCache::on_error);
         let state = error.sqlstate.as_str();
         let is_ambiguous = AMBIGUOUS_SQLSTATES.contains(&state);
         if is_ambiguous {

@@ -1,8 +1,12 @@
 //! Conversion of a program's requests and replies to and from the PostgreSQL wire protocol.
 
-use basalt_core::pgwire::client::{self, Client, Login, ResultEnd};
+use std::collections::BTreeMap;
+
+use basalt_core::pgwire::client::{self, BindRequest, Client, Login, ResultEnd};
 use basalt_sqlgen::program::{Purpose, Reply, Request, ResultSet, SqlError};
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+
+const INT4_OID: u32 = 23;
 
 /// Returns the protocol state and the first bytes of a superuser's connection to the admin socket.
 pub fn start_connection() -> (Client, BytesMut) {
@@ -24,10 +28,92 @@ pub fn encode(request: &Request, prefers_extended: bool) -> BytesMut {
     }
     client::query(&mut bytes, &request.text);
     if let Some(data) = &request.copy_data {
-        client::copy_data(&mut bytes, Bytes::copy_from_slice(data.as_bytes()));
+        let is_binary = request.text.contains("(format binary)");
+        let data = if is_binary { binary_rows(data) } else { data.clone().into_bytes() };
+        // The boundaries of messages need not be those of rows or values.
+        for chunk in data.chunks(11) {
+            client::copy_data(&mut bytes, Bytes::copy_from_slice(chunk));
+        }
         client::copy_done(&mut bytes);
     }
     bytes
+}
+
+/// Converts `csv`, whose values are all of type `int4`, to the binary format of `COPY`.
+fn binary_rows(csv: &str) -> Vec<u8> {
+    let mut data = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0".to_vec();
+    for line in csv.lines() {
+        data.put_u16(line.split(',').count() as u16);
+        for value in line.split(',').map(|text| text.parse::<i32>().ok()) {
+            data.put_i32(if value.is_some() { 4 } else { -1 });
+            data.extend(value.into_iter().flat_map(i32::to_be_bytes));
+        }
+    }
+    data.put_i16(-1);
+    data
+}
+
+/// The named prepared statements of one connection, keyed by SQL text.
+#[derive(Debug, Default)]
+pub struct StatementCache {
+    names: BTreeMap<String, String>,
+    /// The statement that the latest request prepared, if it prepared one.
+    just_prepared: Option<String>,
+    /// The number of statements prepared so far, used to generate unique names.
+    count: u32,
+}
+
+impl StatementCache {
+    /// Binds `sql` to the unnamed portal. Prepares it first if necessary, with the OIDs `types`.
+    pub fn bind(
+        &mut self,
+        sql: &str,
+        types: &[u32],
+        values: Vec<Option<Bytes>>,
+        out: &mut BytesMut,
+    ) {
+        self.just_prepared = None;
+        let statement = self.names.entry(sql.to_owned()).or_insert_with(|| {
+            (self.count, self.just_prepared) = (self.count + 1, Some(sql.to_owned()));
+            let name = format!("s{}", self.count);
+            client::parse(out, &name, sql, types);
+            name
+        });
+        client::bind(out, BindRequest { statement, parameters: values, ..BindRequest::default() });
+    }
+
+    /// Encodes `text` as a prepared statement whose parameters are its integer constants. Returns
+    /// `None` unless it is a single statement that can have parameters.
+    pub fn encode(&mut self, text: &str) -> Option<BytesMut> {
+        let verbs = ["select", "insert", "update", "delete", "merge", "with", "call"];
+        verbs.iter().find(|verb| text.starts_with(**verb) && !text.contains(';'))?;
+        let (mut sql, mut values, mut is_quoted) = (String::new(), Vec::new(), false);
+        let is_separator =
+            |character: char| !character.is_alphanumeric() && !"_.".contains(character);
+        for token in text.split_inclusive(is_separator) {
+            let word = token.trim_end_matches(is_separator);
+            if !is_quoted && word.parse::<i32>().is_ok() {
+                values.push(Some(word.to_owned().into()));
+                sql += &format!("${}{}", values.len(), &token[word.len()..]);
+            } else {
+                sql += token;
+            }
+            is_quoted ^= token.ends_with('\'');
+        }
+        let mut out = BytesMut::new();
+        self.bind(&sql, &vec![INT4_OID; values.len()], values, &mut out);
+        client::describe_portal(&mut out, "");
+        client::execute(&mut out, "", 0);
+        client::sync(&mut out);
+        Some(out)
+    }
+
+    /// Forgets the latest statement after an error, because its `Parse` may have failed.
+    pub fn on_error(&mut self) {
+        if let Some(sql) = self.just_prepared.take() {
+            self.names.remove(&sql);
+        }
+    }
 }
 
 /// Converts a reply from the wire into the form in which replies are compared.

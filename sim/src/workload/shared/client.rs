@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_core::runtime::Rng;
-use basalt_sqlgen::program::Reply;
+use basalt_sqlgen::program::{Reply, Request};
 
 use super::generate::audit;
 use super::{Effect, Execution, SharedClient, Statement};
@@ -38,6 +38,7 @@ pub fn clients(plan: &Plan, history: &Rc<RefCell<Vec<Execution>>>, rng: &Rng) ->
     let start = |(number, client): (usize, &SharedClient)| {
         Client::new(plan, Feature::Shared, rng.fork(&number.to_string()), |mut session| {
             session.think_ns = plan.chaos_ms * 1_000_000 / if plan.is_dense() { 400 } else { 160 };
+            session.prepared = (session.rng.below(3) != 0).then(Default::default);
             let level = if client.is_read_committed { "read committed" } else { "serializable" };
             let role = if client.is_tenant { "sim_tenant" } else { "none" };
             session.setup = session.request(&format!(
@@ -154,14 +155,20 @@ impl Runner {
     ) -> Result<Result<Reply, Interruption>, Problem> {
         let insertion = marker.map(|id| format!("insert into marker values ({id}, true); "));
         let text = insertion.unwrap_or_default() + &statement.text;
-        let mut sent = self.session.send(&self.session.request(&text)).await?;
+        let copy_data = text.split_once(" -- ").map(|(_, rows)| rows.replace(' ', "\n") + "\n");
+        let request = Request { copy_data, ..self.session.request(&text) };
+        let mut sent = self.session.send(&request).await?;
         let Ok(reply) = &mut sent else { return Ok(sent) };
         reply.results.drain(..reply.results.len().saturating_sub(1));
+        for result in reply.results.iter_mut().filter(|_| request.copy_data.is_some()) {
+            // The reference inserts the rows.
+            result.tag = result.tag.replace("COPY", "INSERT 0");
+        }
         let is_plausible = match reply.sqlstate() {
             None => !text.contains(" as holds") || reply.value() == Some("t"),
             Some(state) if statement.plain.is_empty() => NOT_DUE.contains(&state),
             // The reference would agree with an error such as 0A000, and leave a feature untested.
-            Some(state) => state.starts_with("23") || ["42501", "3B001"].contains(&state),
+            Some(state) => state.starts_with("23") || ["22012", "42501", "3B001"].contains(&state),
         };
         if is_plausible {
             Ok(sent)

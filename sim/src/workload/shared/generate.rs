@@ -14,6 +14,7 @@
 //! | `[[x;;y]]` | a random choice |
 //! | `<<x~~y>>` | `x` for the cluster, and `y` for the reference |
 //! | `$a`, `$b`; `$i`, `$j`; `$f`; `$n` | two accounts; two items; 1 to 3; 1 to 20 |
+//! | ` -- 1,2 3,4` | the rows for a `COPY FROM` |
 //! | a column named `holds` | an invariant, which must be true |
 
 use basalt_core::runtime::Rng;
@@ -173,7 +174,11 @@ fn transaction(
                 .then(|| Statement::of(["release s", "rollback to s"][rng.below(2) as usize])),
         );
     }
-    statements.insert(0, Statement::of("begin"));
+    let only_reads = statements.iter().all(|statement| statement.writes.is_empty());
+    // A snapshot that exists on only one follower cannot serve functions.
+    let is_read_only =
+        only_reads && !features.contains(&Feature::FollowerReads) && rng.below(2) == 0;
+    statements.insert(0, Statement::of(if is_read_only { "begin read only" } else { "begin" }));
     statements.push(Statement::of(if rng.below(10) == 0 { "rollback" } else { "commit" }));
     statements
 }

@@ -21,7 +21,7 @@ pub const CONTENTS: [(&str, &str); 6] = [
     ("item", "select * from item order by id"),
     ("seat", "select * from seat order by id"),
     ("setting", "select * from setting"),
-    ("log", "select source, id, sum(delta), sum(n) from log group by 1, 2 order by 1, 2"),
+    ("log", "select source s, id, sum(delta), sum(n) from log group by s, id order by s, id"),
 ];
 
 /// The number under which reports show the read of a copy, which no client has.

@@ -9,7 +9,53 @@ select * from [[account where id = $a;;account where zone = $f;;item where id in
 
 --: any-level
 select f.id, f.n, count(i.id), sum(i.v), (select v from account where id = $a)
-    from folder f [[left;;full;;]] join item i on i.folder = f.id group by 1, 2
+    from folder f [[left;;full;;]] join item i on i.folder = f.id group by f.id, f.n
+
+--: any-level
+select a.id, a.v from account a [[join item i on i.v % 7 = a.id;;left join item i on i.folder = a.zone
+    and i.v > $a;;where id [[;;not]] in (select folder from item where v < $n);;where zone = $f
+    [[and;;or]] [[;;not]] exists (select from item where v = a.id + $b);;, lateral (select from item
+    where folder = a.zone limit $f) s]] [[;;;;order by a.v, a.id limit $a offset $f]]
+
+--: any-level
+select [[folder, count(*), max(v) from item group by rollup (folder);;id, sum(v) over (partition by
+    folder order by id) from item;;distinct on (folder) folder, v from item order by folder, v;;v
+    from item [[union;;intersect all;;except]] select id from account;;min(v), max(id) from item;;v,
+    folder from item where v > $a;;v from item order by v offset $f;;id from item where v + id = $n]]
+
+--:
+with recursive chain as (select id, v from item where id = $i
+    union select i.id, i.v from item i join chain c on i.id = c.v % 10) select * from chain
+
+--: any-level
+select * from [[item where id = $i;;folder where id = $f;;seat where id = $a]]
+
+--: any-level account=$a account=$b
+update account set v = v - $n where id = $a;
+update account set v = v + $n where id = $b
+
+--: folder=$f
+update folder set n = [[n + $n;;$n;;n + 6 / (n % 3)]] where id = $f [[;;;;returning n]]
+
+--: item=$i
+[[delete from item where id = $i;;update item set v = $n where id = $i;;select v from item
+    where id = $i for [[update;;key share]]]]
+
+--: owner item=$i item=$j
+<<copy item (id, folder, v) from stdin (format [[binary;;csv]]) -- $i,$f,$n $j,,$a~~insert
+    into item (id, folder, v) values ($i, $f, $n), ($j, null, $a)>>
+
+--:
+copy (select * from item order by id) to stdout (format [[binary;;text]])
+
+--: folder=$f
+set [[local;;]] sim.amount = $n;
+update folder set n = n + current_setting('sim.amount')::int where id = $f returning n
+
+--: folder=$f item=* seat=*
+set constraints all [[immediate;;deferred]];
+delete from folder where id = $f;
+insert into folder values ($f, $n)
 
 --: any-level alone
 select count(*) = 0 as holds from item where folder not in (select id from folder)
@@ -38,7 +84,8 @@ delete from folder where id = $f returning *
 update folder set id = $f where id = 1 + $a % 3 returning *
 
 --: account=$a item=$i
-declare c cursor for select id, v from [[item order by id;;item order by v desc, id;;account
+declare c cursor for select id, v from [[item order by id;;item where folder in (select id
+    from folder) order by id;;item order by v desc, id;;account
     where id = $a for update]];
 fetch $f from c;
 update item set v = v % 20 + 1 where id = $i;
@@ -88,7 +135,7 @@ select count(*) = 0 as holds from (select from (select source, id, delta from lo
     group by source, id having sum(delta) <> 0) s
 
 --: triggers any-level
-select source, sum(delta), sum(n) from log where id = $a group by 1
+select source, sum(delta), sum(n) from log where id = $a group by source
 
 --: routines account=$a account=$b
 [[select transfer($a, $b, $n);;do 'begin perform transfer($a, $b, $n); end']]
@@ -175,6 +222,10 @@ select n from setting
 --: maintenance alone owner
 <<alter table item [[add constraint known check (id is not null) not valid;;validate constraint
     known;;validate constraint known;;drop constraint known]]~~>>
+
+--: maintenance alone owner
+<<[[analyze item, account, folder;;alter table folder alter n type int using n + 0;;create unique index
+    extra on folder (id, n);;alter table account alter rev [[set;;drop]] not null]]~~>>
 
 --: maintenance partitions alone owner
 <<set local session_replication_role = replica; [[create table account_3 (like account);
