@@ -7,6 +7,9 @@ use super::distributed::replica_sets;
 use super::*;
 
 const CONN: ConnId = ConnId(7);
+const PUBLISH: &str = "create publication live for all tables with (publish_schema = true)";
+const SUBSCRIBE: &str = "create subscription standby \
+                         connection 'host=source user=admin dbname=basalt' publication live";
 
 /// A cluster and its copy, which has one instance.
 struct Pair {
@@ -85,9 +88,8 @@ fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_th
     let (mut source, mut copy) = (replica_sets(2), World::new());
     let create = "create table m (id int primary key, v int, pad text)";
     let insert = "insert into m select g, 0, repeat('x', 8000) from generate_series(1, 700) g";
-    let publish = "create publication live for all tables with (publish_schema = true)";
     source.connect(0, CONN);
-    source.expect(0, CONN, &[(create, "CREATE"), (insert, "INSERT"), (publish, "CREATE")]);
+    source.expect(0, CONN, &[(create, "CREATE"), (insert, "INSERT"), (PUBLISH, "CREATE")]);
     copy.add_with(|config| {
         config.limits.statement_memory = 4 << 20;
         config.limits.cold = ColdLimits::for_memory(16 << 20);
@@ -96,9 +98,7 @@ fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_th
     copy.connect(0, CONN);
     let mut pair =
         Pair { source, copy, connection: ConnId(100), waiting_read: None, is_source_lost: false };
-    let subscribe = "create subscription standby \
-                     connection 'host=source user=admin dbname=basalt' publication live";
-    assert!(pair.ask_copy(subscribe).contains("CREATE SUBSCRIPTION"));
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
     let total = "select 'total=' || sum(v) || '.' from m having count(*) = 700";
     pair.wait_for(total, "ERROR", "total=0.");
 
@@ -125,4 +125,30 @@ fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_th
     pair.source.expect(0, CONN, &[("update m set v = 2, note = 'x' where id = 2", "UPDATE 1")]);
     pair.wait_for(total, "total=701.", "total=702.");
     pair.copy.check_stores();
+}
+
+#[test]
+fn subscription_finds_a_publication_that_its_publisher_has_yet_to_receive() {
+    let (mut source, mut copy) = (replica_sets(3), World::new());
+    copy.add_with(|_| {});
+    copy.run(Duration::from_secs(2));
+    copy.connect(0, CONN);
+    source.connect(1, CONN);
+    source.expect(1, CONN, &[("create table m as select 'copied' as v", "SELECT 1")]);
+    source.nodes[0].drops_raft = |group, _| group == GroupId::RING;
+    source.run(Duration::from_secs(8));
+    source.query(1, CONN, PUBLISH);
+    source.run(Duration::from_secs(8));
+    assert!(source.received(1, CONN, "CREATE PUBLICATION"));
+
+    let mut pair =
+        Pair { source, copy, connection: ConnId(100), waiting_read: None, is_source_lost: false };
+    pair.copy.query(0, CONN, SUBSCRIBE);
+    (0..4_000).for_each(|_| pair.step());
+    pair.source.nodes[0].drops_raft = |_, _| false;
+    while !pair.copy.is_ready(0, CONN) {
+        pair.step();
+    }
+    assert!(pair.copy.received(0, CONN, "CREATE SUBSCRIPTION"));
+    pair.wait_for("select v from m", "ERROR", "copied");
 }
