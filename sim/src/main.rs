@@ -6,7 +6,7 @@ mod interpose;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use basalt_core::plugin::abi::simulation::SimulationSpec;
@@ -42,7 +42,7 @@ enum CliCommand {
     /// Runs one seed and prints its verdict and trace hash.
     Run {
         #[command(flatten)]
-        which: PlanSource,
+        source: PlanSource,
         /// Write every event and effect to this file, as one JSON object per line.
         #[arg(long)]
         trace: Option<PathBuf>,
@@ -50,39 +50,19 @@ enum CliCommand {
         #[arg(long)]
         report: Option<PathBuf>,
         #[command(flatten)]
-        leaves: BundleOptions,
+        bundles: BundleOptions,
     },
     /// Runs a range of seeds in parallel.
-    Sweep {
-        /// Range of seeds, as A..B with B excluded.
-        #[arg(long, value_parser = seed_range)]
-        seeds: (u64, u64),
-        #[arg(long)]
-        jobs: Option<usize>,
-        /// Write the results to this file as JSON.
-        #[arg(long)]
-        json: Option<PathBuf>,
-        /// Also fail if a mark, a kind of fault or a pair of features was not covered, a waiver was
-        /// overused, or a workload completed too few transactions.
-        #[arg(long)]
-        thorough: bool,
-        /// Number of times that each coverage mark must be reached.
-        #[arg(long, default_value_t = 1)]
-        min_hits: u64,
-        #[command(flatten)]
-        options: PlanOptions,
-        #[command(flatten)]
-        leaves: BundleOptions,
-    },
+    Sweep(SweepOptions),
     /// Finds a smaller plan that fails the same check.
     Shrink {
         #[command(flatten)]
-        which: PlanSource,
+        source: PlanSource,
         /// Maximum number of runs.
         #[arg(long, default_value_t = 600)]
         runs: u32,
         #[command(flatten)]
-        leaves: BundleOptions,
+        bundles: BundleOptions,
     },
     /// Plants each known bug and reports how many seeds it takes to detect it.
     Mutants {
@@ -134,12 +114,12 @@ enum CliCommand {
         /// HOST:PORT of a server that trusts the user postgres in a scratch database basalt_sim.
         address: String,
         #[command(flatten)]
-        which: PlanSource,
+        source: PlanSource,
     },
     /// Prints the plan of a seed as JSON.
     Plan {
         #[command(flatten)]
-        which: PlanSource,
+        source: PlanSource,
     },
     /// Replays a failure bundle, or recordings made by `basalt run --record`.
     Replay {
@@ -156,6 +136,29 @@ enum CliCommand {
         #[arg(long)]
         to: Option<u64>,
     },
+}
+
+#[derive(Args)]
+struct SweepOptions {
+    /// Range of seeds, as A..B with B excluded.
+    #[arg(long, value_parser = seed_range)]
+    seeds: (u64, u64),
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Write the results to this file as JSON.
+    #[arg(long)]
+    json: Option<PathBuf>,
+    /// Also fail if a mark, a kind of fault or a pair of features was not covered, a waiver was
+    /// overused, or a workload completed too few transactions.
+    #[arg(long)]
+    thorough: bool,
+    /// Number of times that each coverage mark must be reached.
+    #[arg(long, default_value_t = 1)]
+    min_hits: u64,
+    #[command(flatten)]
+    plans: PlanOptions,
+    #[command(flatten)]
+    bundles: BundleOptions,
 }
 
 #[derive(Args)]
@@ -181,8 +184,8 @@ struct PlanOptions {
 #[derive(Args)]
 struct BundleOptions {
     /// Directory for failure bundles.
-    #[arg(long, default_value = "target/sim-failures")]
-    bundles: PathBuf,
+    #[arg(long = "bundles", default_value = "target/sim-failures")]
+    dir: PathBuf,
     /// Time limit for shrinking a failing plan. The `shrink` command has no limit by default.
     #[arg(long)]
     shrink_seconds: Option<u64>,
@@ -235,33 +238,15 @@ fn main() -> ExitCode {
         }
     };
     let result = match cli.command {
-        CliCommand::Run { which: source, trace, report, leaves: bundle_options } => {
-            run_one(&source, trace.as_deref(), report.as_deref(), &bundle_options)
+        CliCommand::Run { source, trace, report, bundles } => {
+            run_one(&source, trace.as_deref(), report.as_deref(), &bundles)
         }
-        CliCommand::Sweep {
-            seeds: (from, to),
-            jobs,
-            json,
-            thorough,
-            min_hits,
-            options,
-            leaves: bundle_options,
-        } => {
-            let out = SweepOutput {
-                json: json.as_deref(),
-                thorough,
-                min_hits,
-                bundle_options: &bundle_options,
-            };
-            run_sweep(from, to, jobs, out, &options)
-        }
-        CliCommand::Shrink { which: source, runs, leaves: bundle_options } => {
-            run_shrink(&source, runs, &bundle_options)
-        }
+        CliCommand::Sweep(options) => run_sweep(&options),
+        CliCommand::Shrink { source, runs, bundles } => run_shrink(&source, runs, &bundles),
         CliCommand::Mutants { seeds, detections, only, jobs } => {
             run_mutants(Search { runs_max: seeds, detections }, &only, jobs)
         }
-        CliCommand::Plan { which: source } => chosen_plan(&source).map(|plan| {
+        CliCommand::Plan { source } => chosen_plan(&source).map(|plan| {
             print_line!("{}", plan.to_json());
             0
         }),
@@ -280,7 +265,7 @@ fn main() -> ExitCode {
                 0
             })
         }
-        CliCommand::Postgres { address, which } => compare_with_postgres(&which, &address),
+        CliCommand::Postgres { address, source } => compare_with_postgres(&source, &address),
         CliCommand::Replay { dir } => replay(&dir),
         CliCommand::List => {
             list();
@@ -391,7 +376,7 @@ fn run_one(
     source: &PlanSource,
     trace: Option<&Path>,
     diagram: Option<&Path>,
-    bundle_options: &BundleOptions,
+    bundles: &BundleOptions,
 ) -> Result<u8, String> {
     let plan = chosen_plan(source)?;
     let verdict = match trace {
@@ -401,7 +386,15 @@ fn run_one(
     if let Some(path) = diagram {
         write(path, &failure_report::space_time(&plan))?;
     }
-    Ok(finish_one(&plan, &verdict, bundle_options))
+    print_line!("{}", bundles.describe(&plan, &verdict));
+    let Verdict { events, acknowledged, .. } = verdict;
+    let seconds = verdict.simulated_ns as f64 / 1e9;
+    print_line!(
+        "simulated {seconds:.1} s, events {events}, operations acknowledged {acknowledged}"
+    );
+    let Some(failure) = &verdict.failure else { return Ok(0) };
+    print_line!("{}", bundles.write(&plan, &verdict, SHRINK_RUNS));
+    Ok(failure.check.exit_status())
 }
 
 /// Runs the plugin test in the file `path` until a seed fails, and returns the exit status.
@@ -446,45 +439,22 @@ fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {
     }
 }
 
-fn finish_one(plan: &Plan, verdict: &Verdict, bundle_options: &BundleOptions) -> u8 {
-    let dir = failure_report::bundle_dir(&bundle_options.bundles, plan);
-    print_line!(
-        "{}",
-        failure_report::describe(plan, verdict, &failure_report::plan_file(&dir)).trim_end()
-    );
-    print_line!(
-        "simulated {:.1} s, events {}, operations acknowledged {}",
-        verdict.simulated_ns as f64 / 1e9,
-        verdict.events,
-        verdict.acknowledged
-    );
-    let Some(failure) = &verdict.failure else { return 0 };
-    let bounds = shrink_limits(bundle_options);
-    match failure_report::write_bundle(
-        &bundle_options.bundles,
-        plan,
-        verdict,
-        bounds,
-        &mut |_, _| {},
-    ) {
-        Ok(bundle) => print_line!("{}", describe_bundle(plan, &bundle)),
-        Err(error) => report_bundle_error(bundle_options, &error),
+impl BundleOptions {
+    /// Describes `verdict`, and the way to reproduce it if it is a failure.
+    fn describe(&self, plan: &Plan, verdict: &Verdict) -> String {
+        let file = failure_report::plan_file(&failure_report::bundle_dir(&self.dir, plan));
+        failure_report::describe(plan, verdict, &file).trim_end().to_owned()
     }
-    failure.check.exit_status()
-}
 
-/// Reports that a failure bundle could not be written. This does not affect the exit status.
-fn report_bundle_error(bundle_options: &BundleOptions, error: &std::io::Error) {
-    eprintln!(
-        "basalt-sim: could not write a bundle to {}: {error}",
-        bundle_options.bundles.display()
-    );
-}
-
-/// Returns the limits for shrinking a failing plan in `run` and `sweep`.
-fn shrink_limits(bundle_options: &BundleOptions) -> ShrinkLimits {
-    let seconds = bundle_options.shrink_seconds.unwrap_or(SHRINK_SECONDS);
-    ShrinkLimits { runs: SHRINK_RUNS, until: Some(Instant::now() + Duration::from_secs(seconds)) }
+    /// Shrinks a failing plan in at most `runs` runs, writes its bundle and describes the result.
+    fn write(&self, plan: &Plan, verdict: &Verdict, runs: u32) -> String {
+        let time = Duration::from_secs(self.shrink_seconds.unwrap_or(SHRINK_SECONDS));
+        let limits = ShrinkLimits { runs, until: Some(Instant::now() + time) };
+        match failure_report::write_bundle(&self.dir, plan, verdict, limits, &mut |_, _| {}) {
+            Ok(bundle) => describe_bundle(plan, &bundle),
+            Err(error) => format!("could not write a bundle to {}: {error}", self.dir.display()),
+        }
+    }
 }
 
 fn describe_bundle(plan: &Plan, bundle: &Bundle) -> String {
@@ -570,70 +540,32 @@ fn jobs_or_all(jobs: Option<usize>) -> usize {
     jobs.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1)
 }
 
-/// The output options of a sweep.
-#[derive(Clone, Copy)]
-struct SweepOutput<'a> {
-    json: Option<&'a Path>,
-    thorough: bool,
-    min_hits: u64,
-    bundle_options: &'a BundleOptions,
-}
-
-fn run_sweep(
-    from: u64,
-    to: u64,
-    jobs: Option<usize>,
-    out: SweepOutput<'_>,
-    source: &PlanOptions,
-) -> Result<u8, String> {
+fn run_sweep(options: &SweepOptions) -> Result<u8, String> {
+    let SweepOptions { seeds: (from, to), jobs, ref plans, ref bundles, .. } = *options;
     // Validate the options now, so that a worker thread does not panic on them.
-    make_plan(source, from)?;
-    let progress = progress_bar(to - from);
-    let failed = Mutex::new(0u64);
-    let make = |seed| make_plan(source, seed).expect("the options were validated");
-    let bundle_options = out.bundle_options;
+    make_plan(plans, from)?;
+    let (progress, failed) = (progress_bar(to - from), AtomicU64::new(0));
+    let make = |seed| make_plan(plans, seed).expect("the options were validated");
     let on_result = |plan: &Plan, verdict: &Verdict| {
         if verdict.failure.is_some() {
-            let earlier = {
-                let mut failed = failed.lock().expect("no worker panics");
-                *failed += 1;
-                *failed - 1
-            };
-            let file = failure_report::plan_file(&failure_report::bundle_dir(
-                &bundle_options.bundles,
-                plan,
-            ));
-            let text = failure_report::describe(plan, verdict, &file);
-            progress.suspend(|| print_line!("{}", text.trim_end()));
-            let mut bounds = shrink_limits(bundle_options);
-            bounds.runs *= u32::from(earlier < SHRUNK_PER_SWEEP);
-            let bundle = failure_report::write_bundle(
-                &bundle_options.bundles,
-                plan,
-                verdict,
-                bounds,
-                &mut |_, _| {},
-            );
-            let seed = plan.seed;
-            progress.suspend(|| match bundle {
-                Ok(b) => {
-                    print_line!("seed {seed}: {}\n", describe_bundle(plan, &b))
-                }
-                Err(error) => report_bundle_error(bundle_options, &error),
-            });
+            let earlier = failed.fetch_add(1, Ordering::Relaxed);
+            progress.set_message(format!("{} failed", earlier + 1));
+            progress.suspend(|| print_line!("{}", bundles.describe(plan, verdict)));
+            let runs = if earlier < SHRUNK_PER_SWEEP { SHRINK_RUNS } else { 0 };
+            let bundle = bundles.write(plan, verdict, runs);
+            progress.suspend(|| print_line!("seed {}: {bundle}\n", plan.seed));
         }
-        progress.set_message(format!("{} failed", failed.lock().expect("no worker panics")));
         progress.inc(1);
     };
     let summary = sweep(from..to, &make, jobs_or_all(jobs), Some(&echo_command), &on_result);
     progress.finish_and_clear();
-    let gaps = [summary.coverage_gaps(out.min_hits), summary.pair_gaps()].concat();
+    let gaps = [summary.coverage_gaps(options.min_hits), summary.pair_gaps()].concat();
     print_summary(&summary, &gaps);
-    if let Some(path) = out.json {
+    if let Some(path) = &options.json {
         write(path, &summary_json(&summary))?;
     }
     let status = summary.exit_status();
-    Ok(if status == 0 { u8::from(out.thorough && !gaps.is_empty()) } else { status })
+    Ok(if status == 0 { u8::from(options.thorough && !gaps.is_empty()) } else { status })
 }
 
 fn print_summary(summary: &SweepSummary, gaps: &[String]) {
@@ -701,11 +633,7 @@ fn summary_json(summary: &SweepSummary) -> String {
     serde_json::to_string_pretty(&all).expect("the summary is serializable")
 }
 
-fn run_shrink(
-    source: &PlanSource,
-    runs: u32,
-    bundle_options: &BundleOptions,
-) -> Result<u8, String> {
+fn run_shrink(source: &PlanSource, runs: u32, bundles: &BundleOptions) -> Result<u8, String> {
     let plan = chosen_plan(source)?;
     let verdict = run(&plan);
     let Some(failure) = &verdict.failure else {
@@ -717,19 +645,11 @@ fn run_shrink(
         progress.set_position(u64::from(done));
         progress.set_message(describe_size(best));
     };
-    let until =
-        bundle_options.shrink_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let until = bundles.shrink_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let bounds = ShrinkLimits { runs, until };
-    let bundle =
-        failure_report::write_bundle(&bundle_options.bundles, &plan, &verdict, bounds, &mut show);
+    let bundle = failure_report::write_bundle(&bundles.dir, &plan, &verdict, bounds, &mut show);
     progress.finish_and_clear();
-    let bundle = match bundle {
-        Ok(bundle) => bundle,
-        Err(error) => {
-            report_bundle_error(bundle_options, &error);
-            return Ok(failure.check.exit_status());
-        }
-    };
+    let bundle = bundle.map_err(|error| format!("{}: {error}", bundles.dir.display()))?;
     match &bundle.shrunk {
         Some(shrunk) => {
             let minimal = bundle.dir.join("minimal.json");
@@ -738,11 +658,7 @@ fn run_shrink(
                 failure_report::describe(&shrunk.plan, &shrunk.verdict, &minimal).trim_end()
             );
         }
-        None => {
-            let file = failure_report::plan_file(&bundle.dir);
-            print_line!("{}", failure_report::describe(&plan, &verdict, &file).trim_end());
-            print_line!("no smaller plan found");
-        }
+        None => print_line!("{}\nno smaller plan found", bundles.describe(&plan, &verdict)),
     }
     print_line!("{}", describe_bundle(&plan, &bundle));
     Ok(failure.check.exit_status())
