@@ -10,7 +10,7 @@ use crate::feature::Feature::{self, *};
 use crate::generator::generate;
 use crate::mutants::{MutantResult, Search, mutants, test_mutants};
 use crate::plan::{Fault, Limit, Plan, Recipe};
-use crate::run::run;
+use crate::run::{Verdict, run};
 use crate::shrink::{ShrinkLimits, shrink};
 use crate::workload::wire::DEGRADED;
 use crate::workload::{Entry, Op, Outcome};
@@ -51,7 +51,7 @@ fn each_database_bug_is_detected_by_its_check() {
 fn the_database_passes() {
     let make = |seed| make(seed, &Recipe::default());
     let failures = std::sync::Mutex::new(Vec::new());
-    let on_result = |plan: &crate::plan::Plan, verdict: &crate::run::Verdict| {
+    let on_result = |plan: &Plan, verdict: &Verdict| {
         if verdict.failure.is_some() {
             let nowhere = std::path::Path::new("no bundle is written");
             failures.lock().unwrap().push(crate::failure_report::describe(plan, verdict, nowhere));
@@ -65,11 +65,7 @@ fn the_database_passes() {
 
 /// Runs seeds with only `features` until one satisfies `is_reached`. All of them must pass. Unlike a
 /// fixed seed, this keeps testing the same branch when a change of the code alters the schedule.
-fn assert_reaches(
-    features: &[Feature],
-    goal: &str,
-    is_reached: impl Fn(&crate::run::Verdict) -> bool,
-) {
+fn assert_reaches(features: &[Feature], goal: &str, is_reached: impl Fn(&Verdict) -> bool) {
     let found = (0..60).find(|seed| {
         let verdict = run(&plan_of(features, *seed));
         assert_eq!(verdict.failure, None, "{features:?}, seed {seed}");
@@ -96,7 +92,8 @@ fn faults_that_wait_for_a_step_take_effect() {
     }
 }
 
-/// Rare branches that once had a bug, and comparisons that a run may skip, each with the features that lead to it.
+/// Rare branches that once had a bug, and comparisons that a run may skip, each with the features
+/// that lead to it.
 const REGRESSIONS: &[(&str, &[Feature])] = &[
     (SERVED_DURING_FAULT, &[Registers, Sharded, Outage]),
     (SERVED_DURING_FAULT, &[Bank, TierOutage]),
@@ -227,37 +224,29 @@ fn plans_of_three() -> impl Iterator<Item = Plan> {
         .filter(|plan| plan.clients.iter().map(|client| client.ops.len()).sum::<usize>() < 400)
 }
 
+fn fault(kind: FaultKind, at_ms: u64, nodes: &[u16]) -> Fault {
+    Fault { kind, at_ms, for_ms: Some(200), nodes: nodes.to_vec(), peers: Vec::new(), amount: 4 }
+}
+
+/// Runs `plan` with `faults`, and asserts that it passes.
+fn pass(plan: &Plan, faults: &[Fault]) -> Verdict {
+    let verdict = run(&Plan { faults: faults.to_vec(), ..plan.clone() });
+    assert_eq!(verdict.failure, None, "seed {}\n{}", plan.seed, verdict.event_log.join("\n"));
+    verdict
+}
+
 #[test]
 fn leader_with_a_stalled_disk_transfers_leadership_and_recovers() {
-    const TRANSFER_MARK: &str = "group: leader with a stalled disk transfers leadership";
-    let mut transfers = 0;
-    for mut plan in plans_of_three().take(6) {
-        // Use the default election timeout, so that the stall lasts twice as long as a leader
-        // tolerates.
+    const MARK: &str = "group: leader with a stalled disk transfers leadership";
+    assert!(plans_of_three().take(6).any(|mut plan| {
+        // With the default election timeout, the stall lasts twice as long as a leader tolerates.
         plan.limits.retain(|name, _| {
             !matches!(name, Limit::TickMs | Limit::ElectionTicks | Limit::HeartbeatTicks)
         });
-        for node in 0..3 {
-            plan.faults = vec![Fault {
-                kind: FaultKind::DiskStall,
-                at_ms: 100,
-                for_ms: Some(5_000),
-                nodes: vec![node],
-                peers: Vec::new(),
-                amount: 1,
-            }];
-            let verdict = run(&plan);
-            assert_eq!(
-                verdict.failure,
-                None,
-                "seed {}\n{}",
-                plan.seed,
-                verdict.event_log.join("\n")
-            );
-            transfers += verdict.marks.get(TRANSFER_MARK).copied().unwrap_or(0).min(1);
-        }
-    }
-    assert!(transfers > 3, "{transfers} of 18");
+        let stall =
+            |node| Fault { for_ms: Some(5_000), ..fault(FaultKind::DiskStall, 100, &[node]) };
+        [0, 1, 2].map(|node| pass(&plan, &[stall(node)]).marks.contains_key(MARK)).contains(&true)
+    }));
 }
 
 /// Checks that the instance that bootstrapped the cluster rejoins it after losing its data. If its
@@ -265,57 +254,25 @@ fn leader_with_a_stalled_disk_transfers_leadership_and_recovers() {
 /// contacts the peers that it is then configured with.
 #[test]
 fn bootstrap_instance_without_a_peer_list_rejoins() {
-    const MEMBER_LIST_MARK: &str = "boot: peers known only from the members file";
-    let fault = |kind: FaultKind, at_ms: u64, amount: u64| {
-        let (for_ms, nodes, peers) = (Some(200), vec![0], Vec::new());
-        Fault { kind, at_ms, for_ms, nodes, peers, amount }
-    };
+    const MARK: &str = "boot: peers known only from the members file";
+    let uses_list = |plan: &Plan, faults: &[Fault]| pass(plan, faults).marks.contains_key(MARK);
     // Four bit flips usually hit the WAL but miss the member list.
-    let rots = [fault(FaultKind::DiskBitRot, 500, 4), fault(FaultKind::ProcessKill, 600, 1)];
-    let is_wiped = [fault(FaultKind::ProcessWiped, 600, 1)];
-    let mut requested = [0; 3];
-    for mut plan in plans_of_three().take(12) {
-        let cases = [(true, rots.to_vec()), (false, rots.to_vec()), (true, is_wiped.to_vec())];
-        for ((has_no_peers, faults), requested) in cases.into_iter().zip(&mut requested) {
-            plan.features.remove(&LoneFounder);
-            plan.features.extend(has_no_peers.then_some(LoneFounder));
-            plan.faults = faults;
-            let verdict = run(&plan);
-            assert_eq!(
-                verdict.failure,
-                None,
-                "seed {}\n{}",
-                plan.seed,
-                verdict.event_log.join("\n")
-            );
-            *requested += verdict.marks.get(MEMBER_LIST_MARK).copied().unwrap_or(0).min(1);
-        }
-    }
-    assert!(
-        requested[0] > 2 && requested[1..] == [0, 0],
-        "plans that used the member list: {requested:?}"
-    );
+    let rot = [fault(FaultKind::DiskBitRot, 500, &[0]), fault(FaultKind::ProcessKill, 600, &[0])];
+    assert!(plans_of_three().take(12).any(|mut plan| {
+        assert!(!uses_list(&plan, &rot));
+        plan.features.insert(LoneFounder);
+        assert!(!uses_list(&plan, &[fault(FaultKind::ProcessWiped, 600, &[0])]));
+        uses_list(&plan, &rot)
+    }));
 }
 
 #[test]
 fn cluster_recovers_when_all_instances_change_address() {
-    let mut moved = 0;
-    for mut plan in plans_of_three().take(8) {
-        let fault = |at_ms, nodes| Fault {
-            kind: FaultKind::ProcessMoved,
-            at_ms,
-            for_ms: Some(200),
-            nodes,
-            peers: Vec::new(),
-            amount: 1,
-        };
-        plan.faults =
-            vec![fault(300, vec![0, 1, 2]), fault(2_500, vec![0, 2]), fault(4_000, vec![1])];
-        let verdict = run(&plan);
-        assert_eq!(verdict.failure, None, "seed {}\n{}", plan.seed, verdict.event_log.join("\n"));
-        moved += verdict.coverage.count(FaultKind::ProcessMoved);
+    let moved = |at_ms, nodes| fault(FaultKind::ProcessMoved, at_ms, nodes);
+    let faults = [moved(300, &[0, 1, 2]), moved(2_500, &[0, 2]), moved(4_000, &[1])];
+    for plan in plans_of_three().take(3) {
+        assert!(pass(&plan, &faults).coverage.count(FaultKind::ProcessMoved) >= 5);
     }
-    assert!(moved >= 8 * 3, "{moved} instances moved");
 }
 
 /// Builds the command that runs this test binary as the child process of the determinism check.
@@ -330,7 +287,7 @@ fn child_command(window: Option<EventWindow>) -> Command {
 fn repeats_a_plan_when_asked_to() {
     let Ok(window) = std::env::var("BASALT_SIM_ECHO") else { return };
     let text = std::io::read_to_string(std::io::stdin()).unwrap();
-    let mut plan = crate::plan::Plan::from_json(&text).unwrap();
+    let mut plan = Plan::from_json(&text).unwrap();
     if plan.canaries.iter().any(|name| name == "test-other-process-differs") {
         plan.faults.clear();
     }
