@@ -166,10 +166,16 @@ fn steps_of(plan: &Plan) -> Vec<ProtocolStep> {
 }
 
 fn step_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    let (chaos_ms, gap_ms) = (plan.chaos_ms, STEP_GAP_MS * if plan.is_dense() { 1 } else { 2 });
+    let (chaos_ms, gap_ms) = (plan.chaos_ms, gap_ms(plan, STEP_GAP_MS));
     let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
     let schedule = StepSchedule { steps: &steps_of(plan), chaos_ms, gap_ms, timeout_ms };
-    steps::generate(schedule, &plan.topology, rng)
+    let mut faults = steps::generate(schedule, &plan.topology, rng);
+    if plan.has(Paced) && plan.has(Sharded) {
+        // More faults that outlast the long timeouts of a paced run would stop all its clients.
+        let short = StepSchedule { gap_ms: gap_ms / 2, timeout_ms: timeout_ms / 4, ..schedule };
+        faults.extend(steps::generate(short, &plan.topology, rng));
+    }
+    faults
 }
 
 /// Generates one of several sequences that replace or delay leaders. One of them also moves the
