@@ -124,7 +124,6 @@ pub struct Network {
     replay_ns_max: u64,
     /// The instances whose links to each other are exempt from faults.
     healed: Vec<u16>,
-    pub messages: u64,
     /// The arrival time of the last message duplicated by a `net.late-replay` fault.
     pub last_replay_ns: u64,
     /// The number of times that each kind of network fault took effect.
@@ -154,7 +153,6 @@ impl Network {
             replay_ns_max: (REPLAY_TIMEOUTS_MAX * timeouts.leader_wait_ms).min(REPLAY_MS_MAX)
                 * 1_000_000,
             healed: Vec::new(),
-            messages: 0,
             last_replay_ns: 0,
             coverage: FaultCounts::default(),
         }
@@ -188,7 +186,6 @@ impl Network {
         bytes: Bytes,
         queue: &mut Queue<SimEvent>,
     ) {
-        self.messages += 1;
         let k = self.index(from, to);
         match self.links[k].state {
             LinkState::Up => self.transmit(k, now_ns, lane, bytes, queue),

@@ -250,7 +250,7 @@ pub struct ClientPlan {
     pub ops: Vec<Op>,
     /// The number of follower clients, which read each of this client's writes just after it is
     /// sent, on the same instance.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default)]
     pub followers: u8,
     /// The only instance that the client connects to, or `None` for any instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -265,10 +265,6 @@ impl ClientPlan {
             matches!(op, Op::Transaction(_) | Op::StaleRead { .. }) || op.uses_sequence_or_fk()
         })
     }
-}
-
-fn is_zero(count: &u8) -> bool {
-    *count == 0
 }
 
 /// One occurrence of a fault. The meaning of `nodes`, `peers` and `amount` depends on the kind.

@@ -81,14 +81,6 @@ impl<T> Queue<T> {
         let item = self.slots[slot].take().expect("every key has an occupied slot");
         Some((at_ns, item))
     }
-
-    pub fn len(&self) -> usize {
-        self.heap.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.heap.is_empty()
-    }
 }
 
 #[cfg(test)]

@@ -98,10 +98,7 @@ fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check
         REPLAY_COMMAND
             .set(by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
     }
-    let mut world = World::new(plan, recorder);
-    if !sought.is_empty() {
-        world.seek(sought);
-    }
+    let world = World::new(plan, recorder, sought);
     let waivers = world.waivers().clone();
     let mut finished = world.run(&last_panic);
     IN_RUN.set(false);

@@ -164,7 +164,7 @@ pub struct Monitor {
 impl Monitor {
     pub fn new(hosts: usize, waivers: Waivers) -> Monitor {
         Monitor {
-            raft: raft::RaftCheck::new(hosts),
+            raft: raft::RaftCheck::default(),
             leases: leases::LeaseCheck::default(),
             ownership: bucket_ownership::OwnershipCheck::new(hosts),
             handovers: handovers::HandoverCheck::default(),
@@ -318,7 +318,6 @@ impl Monitor {
     }
 
     pub fn process_started(&mut self, host: u16) {
-        self.raft.process_started(host);
         self.leases.process_changed(host);
         self.ownership.process_started(host);
         self.handovers.process_started(host);

@@ -48,23 +48,12 @@ struct Member {
 const COMPLETENESS_DEPTH: usize = 64;
 
 /// The state of the Raft safety check for all groups.
+#[derive(Default)]
 pub struct RaftCheck {
     groups: BTreeMap<GroupId, GroupHistory>,
-    hosts: usize,
 }
 
 impl RaftCheck {
-    pub fn new(hosts: usize) -> RaftCheck {
-        RaftCheck { groups: BTreeMap::new(), hosts }
-    }
-
-    pub fn process_started(&mut self, host: u16) {
-        assert!(usize::from(host) < self.hosts, "host {host} of {}", self.hosts);
-        for group in self.groups.values_mut() {
-            group.members.remove(&host);
-        }
-    }
-
     pub fn process_ended(&mut self, host: u16) {
         for group in self.groups.values_mut() {
             group.members.remove(&host);
@@ -84,9 +73,7 @@ impl RaftCheck {
         }
         Ok(())
     }
-}
 
-impl RaftCheck {
     /// Returns the highest index that any member of `group` has reported as committed, or 0.
     pub fn last_committed(&self, group: GroupId) -> LogIndex {
         let known = self.groups.get(&group).and_then(|group| group.committed.last_key_value());
@@ -279,7 +266,7 @@ mod tests {
     fn correct_group_passes_and_each_violation_is_reported() {
         let log = [(1, 10), (1, 11)];
         let healthy = || {
-            let mut check = RaftCheck::new(3);
+            let mut check = RaftCheck::default();
             observe(&mut check, 0, view(1, true, 2, 2), &log).unwrap();
             observe(&mut check, 1, view(1, false, 2, 1), &log).unwrap();
             check
@@ -297,7 +284,7 @@ mod tests {
     fn member_must_keep_acknowledged_committed_entries() {
         let log = [(1, 10), (1, 11)];
         let of = |member, view| GroupView { member: InstanceId(member), ..view };
-        let mut check = RaftCheck::new(3);
+        let mut check = RaftCheck::default();
         observe(&mut check, 0, view(1, true, 2, 1), &log).unwrap();
         observe(&mut check, 1, of(8, view(1, false, 1, 1)), &log).unwrap();
         observe(&mut check, 0, view(1, true, 2, 2), &log).unwrap();
@@ -317,7 +304,7 @@ mod tests {
 
     #[test]
     fn late_leader_of_an_earlier_term_may_lack_later_commits() {
-        let mut check = RaftCheck::new(3);
+        let mut check = RaftCheck::default();
         observe(&mut check, 0, view(4, true, 2, 2), &[(1, 10), (4, 11)]).unwrap();
         observe(&mut check, 1, view(3, true, 2, 1), &[(1, 10), (3, 12)]).unwrap();
         let late = observe(&mut check, 2, view(5, true, 2, 1), &[(1, 10), (3, 12)]);

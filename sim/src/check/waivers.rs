@@ -160,7 +160,7 @@ impl Waivers {
         let is_needed = |check: &Check| {
             sought.contains(check) || (*check == Check::Raft && sought.contains(&Check::Replicas))
         };
-        waivers.checks.extend(passive.filter(|check| !is_needed(check)));
+        waivers.checks.extend(passive.filter(|check| !sought.is_empty() && !is_needed(check)));
         waivers
     }
 

@@ -142,10 +142,6 @@ impl FaultKind {
         self.area() == FaultArea::Disk && self.damage() != Damage::None
     }
 
-    pub fn by_name(name: &str) -> Option<FaultKind> {
-        FaultKind::ALL.iter().copied().find(|kind| kind.name() == name)
-    }
-
     /// Returns whether the fault takes effect as soon as it starts, provided that the process is
     /// running.
     pub fn is_immediate(self) -> bool {
@@ -213,7 +209,6 @@ mod tests {
         for kind in FaultKind::ALL {
             let text = serde_json::to_string(kind).unwrap();
             assert_eq!(text, format!("\"{}\"", kind.name()));
-            assert_eq!(FaultKind::by_name(kind.name()), Some(*kind));
         }
     }
 }

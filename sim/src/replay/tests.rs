@@ -23,7 +23,7 @@ use crate::world::{Recordings, World};
 /// failures.
 fn record_processes(family: Feature, seed: u64) -> Vec<(String, Vec<u8>)> {
     let plan = plan_of(&[Feature::Mixed, Feature::Replicated, family], seed);
-    let (mut world, recordings) = (World::new(&plan, None), Recordings::default());
+    let (mut world, recordings) = (World::new(&plan, None, &[]), Recordings::default());
     world.recordings = Some(recordings.clone());
     assert_eq!(world.run(&|| "a panic".to_owned()).failure, None);
     let recorded = recordings.take().into_iter();

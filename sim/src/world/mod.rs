@@ -266,7 +266,9 @@ pub struct SimOutput {
 }
 
 impl<'a> World<'a> {
-    pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> World<'a> {
+    /// Creates the simulation. Unless `sought` is empty, it looks only for failures of those checks.
+    pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> World<'a> {
+        let waivers = Waivers::seeking(plan, sought);
         let root = Rng::from_u64(plan.seed);
         let hosts: Vec<Host> = node_configs(plan)
             .into_iter()
@@ -314,13 +316,13 @@ impl<'a> World<'a> {
             disturbances: Disturbances::default(),
             sampled_commits: BTreeMap::new(),
             is_dense: plan.is_dense(),
-            sought: Vec::new(),
+            sought: sought.to_vec(),
             phase: Phase::Setup,
             recovery: Recovery::default(),
             upgrade: upgrades::Upgrade::of(plan, &root),
             chaos_start_ns: 0,
-            monitor: Monitor::new(hosts.len(), Waivers::for_plan(plan)),
-            waivers: Waivers::for_plan(plan),
+            monitor: Monitor::new(hosts.len(), waivers.clone()),
+            waivers,
             failure: None,
             event_log: Vec::new(),
             sim_events: 0,
@@ -331,14 +333,6 @@ impl<'a> World<'a> {
             hosts,
             root,
         }
-    }
-
-    /// Makes the run look only for a failure of one of the checks `sought`, and end as soon as it
-    /// has one.
-    pub fn seek(&mut self, sought: &[Check]) {
-        self.waivers = Waivers::seeking(self.plan, sought);
-        self.monitor = Monitor::new(self.hosts.len(), self.waivers.clone());
-        self.sought = sought.to_vec();
     }
 
     /// Returns the checks that this run skips.

@@ -185,7 +185,7 @@ mod tests {
             let (for_ms, nodes, peers) = (Some(1), nodes.to_vec(), Vec::new());
             let faults = vec![Fault { kind, at_ms: 0, for_ms, nodes, peers, amount: 1 }];
             let plan = crate::plan::Plan { faults, ..plan.clone() };
-            World::new(&plan, None).explains_stop(0, reason)
+            World::new(&plan, None, &[]).explains_stop(0, reason)
         };
         let error = DiskError { kind: DiskErrorKind::Io, message: "I/O error".to_owned() };
         let failed = StopReason::DiskFailed(error);
