@@ -38,7 +38,7 @@ impl FileContent {
             done += count;
             // Skip zeros written to an unallocated block, so that zero-filling a file uses no
             // memory.
-            if !self.blocks.contains_key(&block) && part.iter().all(|byte| *byte == 0) {
+            if !self.blocks.contains_key(&block) && *part == [0; BLOCK_BYTES as usize][..count] {
                 continue;
             }
             let held =

@@ -49,6 +49,7 @@ pub fn check(
         mirror: Reference::start(&history.namespace, history.has_homes)?,
         gapless_from_ns,
         sequences_settle_ns: 0,
+        audits: BTreeMap::new(),
         counts,
     };
     for (index, event) in history.events.iter().enumerate() {
@@ -79,6 +80,8 @@ struct Oracle<'a> {
     gapless_from_ns: u64,
     /// The time before which sequence values are not checked, because a probe was interrupted.
     sequences_settle_ns: u64,
+    /// The verified replies to audit queries since the last attempt, by their text.
+    audits: BTreeMap<String, Reply>,
     counts: &'a mut Counts,
 }
 
@@ -97,10 +100,14 @@ impl Oracle<'_> {
     /// Checks one query of an audit.
     fn check_read(&mut self, read: &Exchange) -> Result<(), String> {
         self.count("oracle: audit query compared");
-        self.compare(Judge::Committed, read)
+        // The final audit is repeated through every instance, normally with identical replies.
+        let Ok(reply) = &read.reply else { return self.compare(Judge::Committed, read) };
+        let previous = self.audits.insert(read.request.text.clone(), reply.clone());
+        if previous.as_ref() == Some(reply) { Ok(()) } else { self.compare(Judge::Committed, read) }
     }
 
     fn replay(&mut self, attempt: &Attempt) -> Result<(), String> {
+        self.audits.clear();
         if attempt.was_interrupted() {
             self.count("oracle: attempt interrupted");
         }

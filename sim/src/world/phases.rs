@@ -448,7 +448,7 @@ impl World<'_> {
         self.check_phase();
     }
 
-    /// Starts the final reads, in which clients read all data twice through arbitrary instances.
+    /// Starts the final reads, through arbitrary instances. Tables with a workload are read twice.
     fn begin_audit(&mut self) {
         self.phase = Phase::Audit;
         self.log("starting the final reads".to_owned());
@@ -458,7 +458,7 @@ impl World<'_> {
             reads.retain(|op| !matches!(op, Op::ItemRead { by } if *by != ItemKey::All));
         }
         let each = if self.chosen_core.is_some() { READS_PER_AUDITOR } else { reads.len().max(1) };
-        for dc in 0..2 {
+        for dc in 0..if self.plan.clients.is_empty() { 1 } else { 2 } {
             let dc = dc % self.plan.topology.dcs().max(1);
             for reads in reads.chunks(each) {
                 self.add_operations(
