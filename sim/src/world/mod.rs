@@ -266,7 +266,7 @@ pub struct SimOutput {
 }
 
 impl<'a> World<'a> {
-    /// Creates the simulation. Unless `sought` is empty, it looks only for failures of those checks.
+    /// Creates the simulation. If any checks are `sought`, it looks only for their failures.
     pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> World<'a> {
         let waivers = Waivers::seeking(plan, sought);
         let root = Rng::from_u64(plan.seed);

@@ -12,8 +12,9 @@ select f.id, f.n, count(i.id), sum(i.v), (select v from account where id = $a)
     from folder f [[left;;full;;]] join item i on i.folder = f.id group by f.id, f.n
 
 --: any-level
-select a.id, a.v from account a [[join item i on i.v % 7 = a.id;;left join item i on i.folder = a.zone
-    and i.v > $a;;where id [[;;not]] in (select folder from item where v < $n);;where zone = $f
+select a.id, a.v from account a [[join item i on i.v % 7 = a.id;;left join item i
+    on i.folder = a.zone and i.v > $a;;where id [[;;not]] in (select folder from item
+    where v < $n);;where zone = $f
     [[and;;or]] [[;;not]] exists (select from item where v = a.id + $b);;, lateral (select from item
     where folder = a.zone limit $f) s]] [[;;;;order by a.v, a.id limit $a offset $f]]
 
@@ -21,7 +22,8 @@ select a.id, a.v from account a [[join item i on i.v % 7 = a.id;;left join item 
 select [[folder, count(*), max(v) from item group by rollup (folder);;id, sum(v) over (partition by
     folder order by id) from item;;distinct on (folder) folder, v from item order by folder, v;;v
     from item [[union;;intersect all;;except]] select id from account;;min(v), max(id) from item;;v,
-    folder from item where v > $a;;v from item order by v offset $f;;id from item where v + id = $n]]
+    folder from item where v > $a;;v from item order by v offset $f;;id from item
+    where v + id = $n]]
 
 --:
 with recursive chain as (select id, v from item where id = $i
@@ -224,8 +226,8 @@ select n from setting
     known;;validate constraint known;;drop constraint known]]~~>>
 
 --: maintenance alone owner
-<<[[analyze item, account, folder;;alter table folder alter n type int using n + 0;;create unique index
-    extra on folder (id, n);;alter table account alter rev [[set;;drop]] not null]]~~>>
+<<[[analyze item, account, folder;;alter table folder alter n type int using n + 0;;create unique
+    index extra on folder (id, n);;alter table account alter rev [[set;;drop]] not null]]~~>>
 
 --: maintenance partitions alone owner
 <<set local session_replication_role = replica; [[create table account_3 (like account);
