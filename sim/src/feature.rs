@@ -120,6 +120,7 @@ features! {
         Replicated "replicated" 25 [] "several replicas in each replica set";
         EvenReplicas "even-replicas" 4 [Replicated] "two or four replicas";
         Arbiter "arbiter" 3 [Replicated] "two data centers and an arbiter";
+        RedundantWrites "redundant-writes" 4 [Arbiter] "degraded_writes is off";
         Tiers "tiers" 10 [Sharded] "two storage tiers, and sometimes a compute tier";
         PartialSet "partial-set" 8 [Paced Sharded Replicated] "an incomplete replica set";
         Distant "distant" 33 [Paced] "up to 40 ms between data centers";
@@ -174,10 +175,6 @@ features! {
     }
 }
 
-/// The features that expose a known bug of the server. A run has them only if it asks for them by
-/// name. Remove a feature from this list together with its bug.
-pub const KNOWN_BUGS: &[Feature] = &[];
-
 impl Feature {
     pub fn by_name(name: &str) -> Option<Feature> {
         Feature::ALL.iter().copied().find(|feature| feature.name() == name)
@@ -185,7 +182,7 @@ impl Feature {
 
     /// Returns whether a run can have this feature without asking for it.
     pub fn is_drawn(self) -> bool {
-        self.percent() > 0 && !KNOWN_BUGS.contains(&self)
+        self.percent() > 0
     }
 
     pub fn is_workload(self) -> bool {

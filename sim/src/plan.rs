@@ -79,9 +79,6 @@ pub struct Recipe {
     pub without: Features,
     /// The kinds and groups of statements that generated programs leave out.
     pub omitted_sql: Vec<String>,
-    /// Whether the features that expose a known bug are drawn like all others.
-    #[serde(default)]
-    pub draws_known_bugs: bool,
 }
 
 impl Recipe {
@@ -253,7 +250,7 @@ pub struct ClientPlan {
     pub ops: Vec<Op>,
     /// The number of follower clients, which read each of this client's writes just after it is
     /// sent, on the same instance.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default)]
     pub followers: u8,
     /// The only instance that the client connects to, or `None` for any instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -268,10 +265,6 @@ impl ClientPlan {
             matches!(op, Op::Transaction(_) | Op::StaleRead { .. }) || op.uses_sequence_or_fk()
         })
     }
-}
-
-fn is_zero(count: &u8) -> bool {
-    *count == 0
 }
 
 /// One occurrence of a fault. The meaning of `nodes`, `peers` and `amount` depends on the kind.
@@ -364,6 +357,7 @@ impl Plan {
             ),
             (SetupOption::Vacancies, self.has(Feature::Membership) && self.is_one_plain_set()),
             (SetupOption::ImpatientMoves, self.has(Feature::ImpatientMoves)),
+            (SetupOption::RedundantWrites, self.has(Feature::RedundantWrites)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
         let cold = ENGINE_CHOICES.map(|table| (SetupOption::Vinyl(table), self.is_cold(table)));

@@ -90,6 +90,12 @@ fn adapt_to_faults(plan: &mut Plan, rng: &mut Rng) {
     if plan.faults.iter().any(|fault| NEED_SMALL_FILES.contains(&fault.kind)) {
         plan.limits.extend(SMALL_FILES);
     }
+    // An operator must allow degraded writes before a lost replica can be replaced.
+    let loses_replica =
+        |fault: &Fault| fault.for_ms.is_none() || fault.kind.damage() != Damage::None;
+    if plan.faults.iter().any(loses_replica) {
+        plan.features.remove(&RedundantWrites);
+    }
     // `buggify!` spills tiny sorts, which would always fail on a disk that stays full.
     let stays_full = |fault: &Fault| {
         fault.kind == FaultKind::DiskFull && (fault.for_ms.is_none() || plan.has(PartialHealing))
@@ -160,15 +166,14 @@ fn steps_of(plan: &Plan) -> Vec<ProtocolStep> {
 }
 
 fn step_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    let (topology, chaos_ms, gap_ms) = (&plan.topology, plan.chaos_ms, gap_ms(plan, STEP_GAP_MS));
+    let (chaos_ms, gap_ms) = (plan.chaos_ms, gap_ms(plan, STEP_GAP_MS));
     let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
     let schedule = StepSchedule { steps: &steps_of(plan), chaos_ms, gap_ms, timeout_ms };
-    let mut faults = steps::generate(schedule, topology, rng);
+    let mut faults = steps::generate(schedule, &plan.topology, rng);
     if plan.has(Paced) && plan.has(Sharded) {
-        faults.extend(match rng.below(4) {
-            0 => cross_shard::partitions(topology, chaos_ms, rng),
-            _ => cross_shard::crash_points(topology, gap_ms, chaos_ms, rng),
-        });
+        // More faults that outlast the long timeouts of a paced run would stop all its clients.
+        let short = StepSchedule { gap_ms: gap_ms / 2, timeout_ms: timeout_ms / 4, ..schedule };
+        faults.extend(steps::generate(short, &plan.topology, rng));
     }
     faults
 }

@@ -2,10 +2,10 @@
 
 use basalt_core::Msg;
 use basalt_core::base::{GroupId, InstanceId};
+use basalt_core::rpc::message::Body;
 use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
 use bytes::Bytes;
 
-use super::crash_points::CrashPoint;
 use super::power_loss::PowerTrigger;
 use crate::basalt::Basalt;
 use crate::clock::Clock;
@@ -38,17 +38,14 @@ pub struct Host {
     /// The power failures that have started but are still waiting for a suitable disk operation, as
     /// indexes into the plan's faults.
     pub pending_power_failures: Vec<u32>,
-    /// The faults that are waiting for this instance to send a commit or migration message, and
-    /// have not yet taken effect.
-    pub crash_points: Vec<CrashPoint>,
     /// The time until which the disk stalls before a power failure at a protocol step.
     pub stalled_until_ns: u64,
     /// The voter configurations as of the last recovery from a copy of the disk.
     pub shadowed_voters: Vec<VoterConfig>,
     /// The reason why the last process stopped itself, if it did.
     pub stopped: Option<StopReason>,
-    /// The encoded operator message that expels this instance, saved for use while it is down.
-    pub expulsion: Option<Bytes>,
+    /// The command that expels this instance, saved for use while it is down.
+    pub expulsion: Option<Body>,
     /// The disk image saved at the start of a `process.old-image` fault.
     pub saved_image: Option<DiskImage>,
     /// Whether a fault has damaged the durable data, in which case the instance may refuse to
@@ -56,6 +53,8 @@ pub struct Host {
     pub is_damaged: bool,
     /// The instance's Raft group views as of its last turn.
     pub views: Vec<GroupView>,
+    /// The time at which the length of the replica set's log last changed.
+    pub appended_ns: u64,
     /// The voter sets known to the last process. `last_members` holds its member IDs.
     pub last_voter_sets: Vec<VoterSet>,
     pub last_members: Vec<InstanceId>,
@@ -128,7 +127,6 @@ impl Host {
             base_cpu_factor: 1,
             power_trigger: None,
             pending_power_failures: Vec::new(),
-            crash_points: Vec::new(),
             started_ns: 0,
             stalled_until_ns: 0,
             shadowed_voters: Vec::new(),
@@ -137,6 +135,7 @@ impl Host {
             saved_image: None,
             is_damaged: false,
             views: Vec::new(),
+            appended_ns: 0,
             last_voter_sets: Vec::new(),
             last_members: Vec::new(),
         }

@@ -15,7 +15,7 @@
 
 mod clients;
 mod connections;
-mod crash_points;
+mod controls;
 mod disturbances;
 mod healing;
 mod host;
@@ -24,15 +24,12 @@ mod phases;
 mod plugin_clients;
 mod power_loss;
 mod processes;
-
-mod controls;
 mod shadow;
 mod spans;
 mod step_faults;
 mod turns;
 mod upgrades;
 mod upstreams;
-mod verification;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,8 +133,8 @@ pub enum SimEvent {
         host: u16,
         fault: u32,
     },
-    /// A fault that was triggered by a commit or migration message takes effect, after its delay.
-    CrashPoint {
+    /// A step fault that has triggered takes effect, after its delay.
+    StepFault {
         host: u16,
         fault: u32,
     },
@@ -269,7 +266,9 @@ pub struct SimOutput {
 }
 
 impl<'a> World<'a> {
-    pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> World<'a> {
+    /// Creates the simulation. If any checks are `sought`, it looks only for their failures.
+    pub fn new(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> World<'a> {
+        let waivers = Waivers::seeking(plan, sought);
         let root = Rng::from_u64(plan.seed);
         let hosts: Vec<Host> = node_configs(plan)
             .into_iter()
@@ -317,13 +316,13 @@ impl<'a> World<'a> {
             disturbances: Disturbances::default(),
             sampled_commits: BTreeMap::new(),
             is_dense: plan.is_dense(),
-            sought: Vec::new(),
+            sought: sought.to_vec(),
             phase: Phase::Setup,
             recovery: Recovery::default(),
             upgrade: upgrades::Upgrade::of(plan, &root),
             chaos_start_ns: 0,
-            monitor: Monitor::new(hosts.len(), Waivers::for_plan(plan)),
-            waivers: Waivers::for_plan(plan),
+            monitor: Monitor::new(hosts.len(), waivers.clone()),
+            waivers,
             failure: None,
             event_log: Vec::new(),
             sim_events: 0,
@@ -334,14 +333,6 @@ impl<'a> World<'a> {
             hosts,
             root,
         }
-    }
-
-    /// Makes the run look only for a failure of one of the checks `sought`, and end as soon as it
-    /// has one.
-    pub fn seek(&mut self, sought: &[Check]) {
-        self.waivers = Waivers::seeking(self.plan, sought);
-        self.monitor = Monitor::new(self.hosts.len(), self.waivers.clone());
-        self.sought = sought.to_vec();
     }
 
     /// Returns the checks that this run skips.
@@ -407,7 +398,7 @@ impl<'a> World<'a> {
             SimEvent::PowerFailureTimeout { host, fault } => {
                 self.on_power_failure_timeout(host, fault)
             }
-            SimEvent::CrashPoint { host, fault } => self.fire_crash_point(host, fault),
+            SimEvent::StepFault { host, fault } => self.strike(host, fault),
             SimEvent::Restart { host, incarnation } => self.restart(host, incarnation),
             SimEvent::Sample => self.sample(),
             SimEvent::PhaseCheck => self.check_phase(),
@@ -427,7 +418,6 @@ impl<'a> World<'a> {
         self.retry_expulsions();
         self.retry_recovery();
         self.try_finalization();
-        self.verify_when_due();
         self.control_when_due();
         self.sample_disturbances();
         self.check_response_times();

@@ -12,7 +12,7 @@ use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::basalt::Basalt;
 use crate::network::{LinkEvent, LinkOutcome};
-use crate::node::Inspectable;
+use crate::node::{GroupView, Inspectable};
 
 /// The fixed cost of a turn on a healthy CPU, in nanoseconds. `EVENT_NS` per event and the work
 /// that the instance reports are added to it.
@@ -120,8 +120,13 @@ impl World<'_> {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(process) = &machine.process else { return };
         let now = machine.clock.read(self.now_ns);
+        let log_end = |views: &[GroupView]| views.last().map(|view| view.last);
+        let before = log_end(&machine.views);
         machine.views.clear();
         process.node.groups(now, &mut machine.views);
+        if log_end(&machine.views) != before {
+            machine.appended_ns = self.now_ns;
+        }
         if !machine.views.is_empty() {
             self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
             self.take_failure();
@@ -158,11 +163,6 @@ impl World<'_> {
             }
             if let Effect::Send { to, lane, msg } = &effect {
                 self.send(host, at_ns, to, *lane, msg);
-                if !self.hosts[usize::from(host)].crash_points.is_empty()
-                    && Basalt::is_protocol_step(msg)
-                {
-                    self.on_protocol_step(host, at_ns);
-                }
             } else {
                 self.trace.effect(&effect);
                 self.execute_effect(host, at_ns, effect);
