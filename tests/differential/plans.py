@@ -130,14 +130,24 @@ class Generator:
         limit = f"LIMIT {self.random.choice([1, 10, 50])}"
         limit += self.random.choice(["", "", "", " OFFSET 40"])
         first = f"ORDER BY 1{direction} {limit}"
+        others = f"FROM {table} WHERE {self.condition(table)}"
+        windows = [
+            f"count(*) OVER (PARTITION BY {column})",
+            f"sum({keys[-1]}) OVER (ORDER BY {column}{direction})",
+            f"lead({keys[-1]}, 2) OVER (ORDER BY {order})",
+        ]
         forms = [
             f"SELECT count(*), sum({keys[-1]}) {rows}",
             f"SELECT {self.random.choice(['min', 'max'])}({column}) {rows}",
             f"SELECT {column}, {', '.join(keys)} {rows} ORDER BY {order} {limit}",
             f"SELECT {column}, count(*), sum({keys[-1]}) {rows} GROUP BY 1 {first}",
             f"SELECT DISTINCT {column} {rows} {first}",
+            f"SELECT {column}, count(*) {rows} GROUP BY 1 HAVING sum({keys[-1]}) % 2 = 0 {first}",
+            f"SELECT DISTINCT ON (1) {column}, {keys[-1]} {rows} ORDER BY {order} {limit}",
+            f"SELECT {column}, {self.random.choice(windows)} {rows} ORDER BY {order} {limit}",
+            f"SELECT {column} {rows} UNION ALL SELECT {column} {others} {first}",
         ]
-        return self.random.choices(forms, weights=[4, 1, 4, 1, 1])[0]
+        return self.random.choices(forms, weights=[12, 3, 12, 3, 3, 1, 1, 1, 1])[0]
 
 
 def main():

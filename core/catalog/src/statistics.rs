@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::TableId;
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{TableId, Wire};
 use basalt_types::compare::compare;
 use basalt_types::schema::ColumnDef;
 use basalt_types::{Datum, SqlType, memcomparable};
@@ -17,6 +18,8 @@ const COMMON_VALUES_MAX: usize = 32;
 const HISTOGRAM_BOUNDS_MAX: usize = 64;
 /// The size in bytes above which a sampled value is counted as unique instead of being kept.
 const VALUE_BYTES_MAX: usize = 128;
+/// The largest number of rows that is accepted from another instance.
+const ROWS_MAX: f64 = 1e20;
 
 /// The statistics of all sampled tables.
 pub type StatisticsByTable = BTreeMap<TableId, Arc<TableStatistics>>;
@@ -28,6 +31,39 @@ pub struct TableStatistics {
     pub rows: f64,
     /// The columns as they were defined at that time. Empty if the sample had no rows.
     pub columns: Vec<Arc<ColumnStatistics>>,
+    pub prefixes: Vec<PrefixStatistics>,
+}
+
+// No estimate is NaN.
+impl Eq for TableStatistics {}
+
+/// The statistics of two or more leading columns of a key, which often depend on each other.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PrefixStatistics {
+    /// The names of the columns.
+    pub columns: Vec<String>,
+    /// The number of distinct combinations of their values.
+    pub distinct: f64,
+}
+
+impl PrefixStatistics {
+    /// Computes the statistics of `columns` from the `hashes` of their values in a sample.
+    pub fn new(
+        columns: Vec<String>,
+        mut hashes: Vec<u64>,
+        population: Population,
+    ) -> PrefixStatistics {
+        hashes.sort_unstable();
+        let groups = hashes.chunk_by(u64::eq);
+        let seen_once = groups.clone().filter(|group| group.len() == 1).count();
+        let distinct = distinct_values(
+            hashes.len(),
+            groups.count(),
+            seen_once,
+            population.rows * population.coverage,
+        );
+        PrefixStatistics { columns, distinct: (distinct / population.coverage).max(1.0) }
+    }
 }
 
 impl TableStatistics {
@@ -184,6 +220,61 @@ fn histogram(sorted: &[&Datum], distinct: usize) -> Vec<Datum> {
         return Vec::new();
     }
     (0..count).map(|at| sorted[at * (sorted.len() - 1) / (count - 1)].clone()).collect()
+}
+
+/// Reads an estimate, which must be in `range`.
+fn read_estimate(r: &mut Reader, range: std::ops::RangeInclusive<f64>) -> CodecResult<f64> {
+    let estimate = f64::from_bits(r.u64()?);
+    if range.contains(&estimate) { Ok(estimate) } else { r.invalid("estimate is out of range") }
+}
+
+impl Wire for TableStatistics {
+    fn write(&self, w: &mut Writer) {
+        w.u64(self.rows.to_bits());
+        self.columns.write(w);
+        w.list(&self.prefixes, |w, prefix| {
+            prefix.columns.write(w);
+            w.u64(prefix.distinct.to_bits());
+        });
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<TableStatistics> {
+        let prefix = |r: &mut Reader| {
+            Ok(PrefixStatistics {
+                columns: Wire::read(r)?,
+                distinct: read_estimate(r, 1.0..=ROWS_MAX)?,
+            })
+        };
+        let rows = read_estimate(r, 0.0..=ROWS_MAX)?;
+        Ok(TableStatistics { rows, columns: Wire::read(r)?, prefixes: r.list(prefix)? })
+    }
+}
+
+impl Wire for ColumnStatistics {
+    fn write(&self, w: &mut Writer) {
+        self.name.write(w);
+        Wire::write(&self.ty, w);
+        w.u64(self.null_fraction.to_bits());
+        w.u32(self.width as u32);
+        w.u64(self.distinct.to_bits());
+        w.list(&self.common, |w, (value, fraction)| {
+            value.write(w);
+            w.u64(fraction.to_bits());
+        });
+        self.histogram.write(w);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<ColumnStatistics> {
+        Ok(ColumnStatistics {
+            name: Wire::read(r)?,
+            ty: Wire::read(r)?,
+            null_fraction: read_estimate(r, 0.0..=1.0)?,
+            width: r.u32()? as usize,
+            distinct: read_estimate(r, -1.0..=ROWS_MAX)?,
+            common: r.list(|r| Ok((Wire::read(r)?, read_estimate(r, 0.0..=1.0)?)))?,
+            histogram: Wire::read(r)?,
+        })
+    }
 }
 
 #[cfg(test)]

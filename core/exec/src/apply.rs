@@ -5,12 +5,13 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::Physical;
-use basalt_plan::logical::{CorrelatedParam, JoinKind};
+use basalt_plan::logical::{CorrelatedParam, JoinKind, SortKey};
 use basalt_plan::physical::DependentJoin;
-use basalt_types::{Datum, KeyOrder};
+use basalt_types::Datum;
 
 use super::ExecContext;
 use super::operator::{BATCH_ROWS, DeferredError, ExecNode, Operator, Row, open};
+use crate::join::{HashJoinExec, KeptTables};
 use crate::prefetch::announce_subplan;
 
 /// The operator for a dependent join. It runs the right side once per left row, with that row's
@@ -24,6 +25,12 @@ pub struct ApplyExec<'p> {
     /// The joined rows that have not been returned yet.
     ready: Vec<Row>,
     deferred_error: DeferredError,
+    kept_tables: KeptTables,
+    /// The order of the left rows that the consumer relies on.
+    order: Vec<SortKey>,
+    lookups: u64,
+    /// The [fallback](DependentJoin::fallback), once it has taken over the left input.
+    hash_join: Option<Box<HashJoinExec<'p>>>,
 }
 
 /// The left row that a dependent join is currently processing, with the running right-side plan for
@@ -36,16 +43,6 @@ struct OuterRow<'p> {
     has_match: bool,
     /// The bytes reserved by this execution of the right side.
     reserved_bytes: usize,
-}
-
-/// Returns the leading sort `columns` that belong to the left input of a join, which supplies the
-/// first `left_width` columns of a joined row.
-pub fn leading_left_columns(
-    columns: &[(usize, KeyOrder)],
-    left_width: usize,
-) -> &[(usize, KeyOrder)] {
-    let end = columns.iter().position(|(at, _)| *at >= left_width);
-    &columns[..end.unwrap_or(columns.len())]
 }
 
 /// Returns the number of rows of `left` that are expected to yield `count` rows of a join with
@@ -79,19 +76,57 @@ impl<'p> ApplyExec<'p> {
     pub fn new(plan: &'p DependentJoin) -> ApplyExec<'p> {
         let (left, pending) = (open(&plan.left), Vec::new().into_iter());
         let (ready, deferred_error) = (Vec::new(), DeferredError::default());
-        ApplyExec { plan, left, pending, current: None, ready, deferred_error }
+        ApplyExec {
+            plan,
+            left,
+            pending,
+            current: None,
+            ready,
+            deferred_error,
+            kept_tables: KeptTables::default(),
+            order: Vec::new(),
+            lookups: 0,
+            hash_join: None,
+        }
     }
 
-    /// Starts the right side for the next left row. Returns false if the left side is exhausted.
+    /// Hands the remaining left rows to a hash join if the lookups have cost as much as one.
+    fn switch(&mut self, context: &ExecContext<'_>) -> Option<Box<HashJoinExec<'p>>> {
+        let fallback = self.plan.fallback.as_ref()?;
+        let is_due = self.lookups >= u64::from(fallback.lookups)
+            || self.lookups == 1 && basalt_runtime::buggify!("exec: a lookup join switches early");
+        let (true, Physical::HashJoin(join)) = (is_due, &*fallback.join) else { return None };
+        let Physical::Scan(scan) = &*join.right else { return None };
+        // A statement that was routed to one replica set by its keys cannot read the others.
+        let is_readable = !scan.spans_replica_sets()
+            || scan.table.is_at_home()
+            || context.reader.is_remote()
+            || !context.reader.spans_replica_sets();
+        is_readable.then(|| {
+            let left = std::mem::replace(&mut self.left, open(&join.left));
+            let pending = std::mem::take(&mut self.pending).collect();
+            Box::new(HashJoinExec::resume(join, left, pending, std::mem::take(&mut self.order)))
+        })
+    }
+
+    /// Starts the right side for the next left row. Returns false if the left side is exhausted, or
+    /// if a hash join has taken it over.
     fn start_left_row(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
-        if self.pending.len() == 0 {
+        let is_new_batch = self.pending.len() == 0;
+        if is_new_batch {
             match ready!(self.left.next(context))? {
                 Some(batch) => self.pending = batch.into_iter(),
                 None => return Poll::Ready(Ok(false)),
             }
-            let rows = self.pending.as_slice().iter();
-            announce_subplan(&self.plan.right, &self.plan.arguments, rows, context);
         }
+        self.hash_join = self.switch(context);
+        if is_new_batch {
+            let needs_one = self.plan.kind.is_left_only() && self.plan.condition.is_none();
+            let (rows, wanted) =
+                (self.pending.as_slice().iter(), if needs_one { 1 } else { usize::MAX });
+            announce_subplan(&self.plan.right, wanted, &self.plan.arguments, rows, context);
+        }
+        self.lookups += 1;
         let Some(row) = self.pending.next() else { return Poll::Ready(Ok(false)) };
         let mut right = open(&self.plan.right);
         if self.plan.kind.is_left_only() {
@@ -126,7 +161,8 @@ impl<'p> ApplyExec<'p> {
                 return Poll::Pending;
             }
             let eval = EvalContext { params: &current.params, ..context.eval };
-            let inner_context = ExecContext { eval, ..*context };
+            let inner_context =
+                ExecContext { eval, kept_tables: Some(&self.kept_tables), ..*context };
             let OuterRow { right, reserved_bytes, .. } = current;
             let batch =
                 ready!(context.memory.track(reserved_bytes, || right.next(&inner_context)))?;
@@ -168,8 +204,13 @@ impl<'p> ApplyExec<'p> {
 impl Operator for ApplyExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         self.deferred_error.raise()?;
-        if let Err(error) = ready!(self.join(context)) {
+        if self.hash_join.is_none()
+            && let Err(error) = ready!(self.join(context))
+        {
             self.deferred_error.defer(error, self.ready.len())?;
+        }
+        if let Some(join) = self.hash_join.as_mut().filter(|_| self.ready.is_empty()) {
+            return join.next(context);
         }
         let batch = std::mem::take(&mut self.ready);
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
@@ -179,12 +220,8 @@ impl Operator for ApplyExec<'_> {
         self.left.start_small(left_rows_for(count, &self.plan.left, self.plan.rows));
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        let wanted = left_rows_for(wanted, &self.plan.left, self.plan.rows);
-        self.left.push_top_n(leading_left_columns(columns, self.plan.left_width), wanted)
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.left.narrow_range(values, excludes_equal);
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.left.require_order(order);
+        self.order = order.to_vec();
     }
 }

@@ -7,7 +7,7 @@ use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_plan::Physical;
-use basalt_types::{Datum, KeyOrder};
+use basalt_plan::logical::SortKey;
 
 use crate::ExecContext;
 use crate::operator::{ExecNode, Operator, Row, open_with_limit};
@@ -18,18 +18,34 @@ pub struct GateExec<'p> {
     condition: Option<&'p Expr>,
     is_limited: bool,
     expected: Option<usize>,
-    /// The input, once the condition has held or a top-N sort has needed its order.
+    /// The number of rows after which the consumer will probably stop, if it has said so.
+    probable: Option<usize>,
+    order: Vec<SortKey>,
+    /// The input, once the condition has held.
     input: Option<ExecNode<'p>>,
 }
 
 impl<'p> GateExec<'p> {
     /// Creates the filter. `is_limited` tells whether the consumer may stop early.
     pub fn new(plan: &'p Physical, condition: &'p Expr, is_limited: bool) -> GateExec<'p> {
-        GateExec { plan, condition: Some(condition), is_limited, expected: None, input: None }
+        GateExec {
+            plan,
+            condition: Some(condition),
+            is_limited,
+            expected: None,
+            probable: None,
+            order: Vec::new(),
+            input: None,
+        }
     }
 
-    fn open_input(&mut self) -> &mut ExecNode<'p> {
-        self.input.get_or_insert_with(|| open_with_limit(self.plan, self.is_limited))
+    fn open_input(&mut self) {
+        let input = self.input.insert(open_with_limit(self.plan, self.is_limited));
+        if !self.order.is_empty() {
+            input.require_order(&self.order);
+        }
+        self.expected.into_iter().for_each(|count| input.expect_rows(count));
+        self.probable.into_iter().for_each(|count| input.start_small(count));
     }
 }
 
@@ -38,21 +54,18 @@ impl Operator for GateExec<'_> {
         self.expected = Some(count);
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        self.open_input().push_top_n(columns, wanted)
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.order = order.to_vec();
     }
 
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.input.iter_mut().for_each(|input| input.narrow_range(values, excludes_equal));
+    fn start_small(&mut self, count: usize) {
+        self.probable = Some(count);
     }
 
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         if let Some(condition) = self.condition.take() {
             if condition.eval_condition(&NoRow, &context.eval)? {
-                let (expected, input) = (self.expected, self.open_input());
-                expected.into_iter().for_each(|count| input.expect_rows(count));
-            } else {
-                self.input = None;
+                self.open_input();
             }
             if context.slice.check_steps() {
                 return Poll::Pending;

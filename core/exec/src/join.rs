@@ -8,19 +8,22 @@ mod matcher;
 mod sort_merge;
 pub mod vectorized;
 
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::Physical;
-use basalt_plan::logical::JoinKind;
+use basalt_plan::logical::SortKey;
 use basalt_plan::physical::{HashJoin, NestedLoop};
-use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
-use super::apply::{leading_left_columns, left_rows_for};
-use super::operator::{BATCH_ROWS, ExecNode, Operator, Row, RowInput, open};
+use super::apply::left_rows_for;
+use super::operator::{BATCH_ROWS, ExecNode, Operator, Row, RowInput, eval_exprs, open};
+use crate::Memory;
+use crate::external_sort::{KeyComparator, SortSpec, SortedRows, Sorter};
 use crate::hash_table::{KeyBatch, KeyTable};
 use crate::vectorized_plan::{BatchOutput, VECTORIZED_ROWS_MIN};
 use matcher::{JoinMatcher, join_key};
@@ -78,23 +81,9 @@ impl<'p> ProbeInput<'p> {
         Poll::Ready(Ok(true))
     }
 
-    /// Tells the left input that only the first `wanted` joined rows in the order of `columns` are
-    /// needed, passing on the leading sort columns that it supplies. Returns how many of them the
-    /// input can use to skip rows. None are passed on for a full join, whose result would change.
-    fn push_top_n(
-        &mut self,
-        matcher: &JoinMatcher<'_>,
-        columns: &[(usize, KeyOrder)],
-        wanted: usize,
-    ) -> usize {
-        // A full join emits unmatched right rows last, so skipping left rows would change its
-        // result.
-        let columns = if matcher.kind == JoinKind::Full { &[] } else { columns };
-        let columns = leading_left_columns(columns, matcher.left_width);
-        let wanted = left_rows_for(wanted, self.plan, self.joined_rows);
-        let usable = self.operator.push_top_n(columns, wanted);
-        self.may_stop |= usable > 0;
-        usable
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.may_stop = true;
+        self.operator.require_order(order);
     }
 
     fn row(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Row>>> {
@@ -140,6 +129,47 @@ pub struct HashJoinExec<'p> {
     is_started: bool,
     /// The join that runs in place of this one.
     vectorized: Option<Box<VectorizedHashJoin<'p>>>,
+    /// The order of the left rows that the consumer relies on.
+    order: Vec<SortKey>,
+    /// The sort that restores that order after the sort-merge fallback.
+    resort: Option<Box<Resort>>,
+    /// The place where the finished table goes when the operator is dropped, and its memory.
+    kept: Option<(TableSlot, Memory)>,
+}
+
+enum Resort {
+    Collect { sorter: Sorter, is_complete: bool },
+    Emit(SortedRows),
+}
+
+/// The [hash tables](HashJoin::keeps_table) that the executions of one subplan pass on to each other.
+#[derive(Default)]
+pub struct KeptTables {
+    /// The tables by the address of their plan node. Nothing depends on the order of the addresses.
+    slots: RefCell<BTreeMap<usize, TableSlot>>,
+}
+
+type TableSlot = Rc<Cell<Option<KeptTable>>>;
+
+struct KeptTable {
+    table: KeyTable,
+    rows: Vec<BuildRows>,
+    right: Vec<Row>,
+    memory: Memory,
+}
+
+impl Drop for HashJoinExec<'_> {
+    fn drop(&mut self) {
+        if let Some((slot, memory)) = self.kept.take() {
+            let (table, rows) = (std::mem::take(&mut self.table), std::mem::take(&mut self.rows));
+            slot.set(Some(KeptTable {
+                table,
+                rows,
+                right: std::mem::take(&mut self.matcher.right),
+                memory,
+            }));
+        }
+    }
 }
 
 /// The indexes of the build rows that share a key.
@@ -183,7 +213,90 @@ impl<'p> HashJoinExec<'p> {
             left_done: false,
             is_started: false,
             vectorized: None,
+            order: Vec::new(),
+            resort: None,
+            kept: None,
             plan,
+        }
+    }
+
+    /// Creates the operator for the `pending` rows of a running `left` input and all that follow them. It
+    /// keeps their `order`.
+    pub fn resume(
+        plan: &'p HashJoin,
+        left: ExecNode<'p>,
+        pending: VecDeque<Row>,
+        order: Vec<SortKey>,
+    ) -> HashJoinExec<'p> {
+        let mut join = HashJoinExec::new(plan);
+        (join.left.operator, join.left.pending, join.left.may_stop) = (left, pending, true);
+        join.order = order;
+        join
+    }
+
+    /// Takes the table of an earlier execution of the subplan, or else builds it.
+    fn take_or_build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        // The subplans of a hosted statement can see its writes.
+        let is_kept = self.plan.keeps_table && self.right.is_some() && context.hosted.is_none();
+        let Some(tables) = context.kept_tables.filter(|_| is_kept) else {
+            return self.build(context);
+        };
+        let slot = tables
+            .slots
+            .borrow_mut()
+            .entry(std::ptr::from_ref(self.plan).addr())
+            .or_default()
+            .clone();
+        if let Some(KeptTable { table, rows, right, memory }) = slot.take() {
+            (self.table, self.rows, self.matcher.right) = (table, rows, right);
+            (self.right, self.kept) = (None, Some((slot, memory)));
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.build(context))?;
+        if self.sort_merge.is_none() {
+            // The statement's account is reset after each execution of the subplan.
+            let memory = Memory::new(context.memory.limit(), context.memory.budget());
+            memory.transfer_from(context.memory, std::mem::take(&mut self.bytes));
+            self.kept = Some((slot, memory));
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the next batch of a join that has fallen back to sort-merge, in the required order.
+    fn next_spilled(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        let HashJoinExec { sort_merge: Some(join), left, left_done, order, resort, .. } = self
+        else {
+            unreachable!("the join has spilled");
+        };
+        if order.is_empty() {
+            return Self::next_sort_merge(join, left, left_done, context);
+        }
+        let resort = &mut **resort.get_or_insert_with(|| {
+            let columns = order.iter().map(|key| key.expr.column_position()).collect();
+            let sorter = Sorter::new(SortSpec::new(KeyComparator::new(order), columns), None);
+            Box::new(Resort::Collect { sorter, is_complete: false })
+        });
+        loop {
+            match resort {
+                Resort::Collect { sorter, is_complete: true } => {
+                    *resort = Resort::Emit(ready!(sorter.poll_finish(context))?);
+                }
+                Resort::Collect { sorter, is_complete } => {
+                    ready!(sorter.poll_ready(context))?;
+                    let rows = ready!(Self::next_sort_merge(join, left, left_done, context))?;
+                    *is_complete = rows.is_none();
+                    for row in rows.into_iter().flatten() {
+                        let keys = eval_exprs(order.iter().map(|key| &key.expr), &row, context)?;
+                        sorter.add(keys, row, context.memory)?;
+                    }
+                }
+                Resort::Emit(_) if context.slice.is_exhausted() => return Poll::Pending,
+                Resort::Emit(rows) => {
+                    let batch = ready!(rows.poll_batch(context))?;
+                    context.slice.charge_rows(batch.len());
+                    return Poll::Ready(Ok((!batch.is_empty()).then_some(batch)));
+                }
+            }
         }
     }
 
@@ -316,9 +429,9 @@ impl Operator for HashJoinExec<'_> {
                 Some(_) => {}
             }
         }
-        ready!(self.build(context))?;
-        if let Some(sort_merge) = &mut self.sort_merge {
-            return Self::next_sort_merge(sort_merge, &mut self.left, &mut self.left_done, context);
+        ready!(self.take_or_build(context))?;
+        if self.sort_merge.is_some() {
+            return self.next_spilled(context);
         }
         if self.matcher.may_skip_left(context) {
             return Poll::Ready(Ok(None));
@@ -338,12 +451,9 @@ impl Operator for HashJoinExec<'_> {
         self.left.start_small(count);
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        self.left.push_top_n(&self.matcher, columns, wanted)
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.left.operator.narrow_range(values, excludes_equal);
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.left.require_order(order);
+        self.order = order.to_vec();
     }
 }
 
@@ -401,11 +511,7 @@ impl Operator for NestedLoopJoinExec<'_> {
         self.left.start_small(count);
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        self.left.push_top_n(&self.matcher, columns, wanted)
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.left.operator.narrow_range(values, excludes_equal);
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.left.require_order(order);
     }
 }

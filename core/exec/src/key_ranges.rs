@@ -13,9 +13,10 @@ use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
 use crate::storage_reader::{KeyRange, ScanSource};
 
 /// A key range to scan.
+#[derive(Clone)]
 pub struct PrefixedRange {
     pub source: ScanSource,
-    /// The encoded key columns that precede the sort columns of a top-N scan. Every key in the
+    /// The encoded key columns that precede the sort columns of an ordered scan. Every key in the
     /// range starts with them.
     pub prefix: Vec<u8>,
     pub range: KeyRange,

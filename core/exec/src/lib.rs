@@ -77,6 +77,7 @@ mod mark_join;
 pub mod memory;
 pub mod motion;
 pub mod operator;
+mod ordered;
 pub mod packed_rows;
 pub mod point_query;
 mod prefetch;
@@ -102,6 +103,7 @@ pub mod write_sorter;
 pub use budget::Budget;
 pub use constraint_locks::ConstraintLocks;
 pub use host::Host;
+pub use join::KeptTables;
 pub use memory::Memory;
 pub use prefetch::announce_inserted_nextval;
 pub use sink::{Flow, NullSink, RowSink};
@@ -154,6 +156,8 @@ pub struct ExecContext<'a> {
     pub virtual_cache: &'a VirtualRows,
     /// The row counters for `EXPLAIN ANALYZE`, or `None` for a normal execution.
     pub instrumentation: Option<&'a Instrumentation>,
+    /// The hash tables of the repeated subplan that is running, or `None` outside of one.
+    pub kept_tables: Option<&'a KeptTables>,
     /// The rest of a statement that runs user code, or `None` for any other statement.
     pub hosted: Option<&'a dyn hosted::HostedContext>,
 }
@@ -493,6 +497,7 @@ impl<'p> Execution<'p> {
             cte_rows: &self.cte_rows,
             virtual_cache: &self.virtual_cache,
             instrumentation: self.instrumentation.as_ref(),
+            kept_tables: None,
             hosted: None,
         }
     }
@@ -538,6 +543,7 @@ impl<'p> Execution<'p> {
             cte_rows,
             virtual_cache,
             instrumentation,
+            kept_tables: None,
             hosted: None,
         };
         ready!(self.final_stages.advance(writes, &context))?;
@@ -614,6 +620,7 @@ impl<'p> Execution<'p> {
             cte_rows,
             virtual_cache,
             instrumentation,
+            kept_tables: None,
             hosted: None,
         };
         let tag = match work {
@@ -716,6 +723,7 @@ impl<'p> Execution<'p> {
             cte_rows,
             virtual_cache,
             instrumentation,
+            kept_tables: None,
             hosted: None,
         };
         let rows = match running {

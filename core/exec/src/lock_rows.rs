@@ -69,7 +69,7 @@ impl<'p> LockRowsExec<'p> {
         let limit = limit.filter(|limit| *limit <= TOP_ROWS_MAX);
         input.expect_rows(self.expected);
         if let Some(limit) = limit {
-            input.keep_first(&[], limit as usize);
+            input.keep_first(limit as usize);
         }
         self.run = Some(InputRun { input, limit, received: 0 });
     }

@@ -5,14 +5,15 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::is_hashable;
-use basalt_plan::logical::MarkKind;
+use basalt_plan::logical::{MarkKind, SortKey};
 use basalt_plan::physical::MarkJoin;
-use basalt_types::{Datum, KeyOrder, SqlType, compare};
+use basalt_types::{Datum, SqlType, compare};
 
 use super::ExecContext;
-use super::apply::{bind_arguments, leading_left_columns};
+use super::apply::bind_arguments;
 use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, open};
 use crate::hash_table::KeyTable;
+use crate::join::KeptTables;
 use crate::key_encoding::hash_key;
 use crate::prefetch::announce_subplan;
 use crate::subquery::SubqueryExec;
@@ -34,6 +35,7 @@ pub struct MarkJoinExec<'p> {
     /// Whether to return one row per call, so that a LIMIT above does not run a correlated subquery
     /// for extra rows.
     row_at_a_time: bool,
+    kept_tables: KeptTables,
 }
 
 /// The result of one execution of the subquery.
@@ -93,6 +95,7 @@ impl<'p> MarkJoinExec<'p> {
             marked: Vec::new(),
             marked_bytes: 0,
             running: None,
+            kept_tables: KeptTables::default(),
             deferred_error: DeferredError::default(),
             row_at_a_time: is_limited && !plan.arguments.is_empty(),
         }
@@ -140,7 +143,8 @@ impl<'p> MarkJoinExec<'p> {
         };
         let params = running.params.as_deref().unwrap_or(context.eval.params);
         let eval = EvalContext { params, ..context.eval };
-        let result = ready!(running.subquery.poll_result(&ExecContext { eval, ..*context }));
+        let inner_context = ExecContext { eval, kept_tables: Some(&self.kept_tables), ..*context };
+        let result = ready!(running.subquery.poll_result(&inner_context));
         if running.params.is_some() {
             context.memory.shrink_to(running.memory_before);
         }
@@ -179,7 +183,8 @@ impl Operator for MarkJoinExec<'_> {
             if !self.row_at_a_time && !self.plan.arguments.is_empty() {
                 let rows = self.pending.as_slice().iter();
                 let rows = rows.filter(|row| self.passes_guard(row, context));
-                announce_subplan(&self.plan.subquery, &self.plan.arguments, rows, context);
+                let wanted = if self.plan.kind == MarkKind::Exists { 1 } else { usize::MAX };
+                announce_subplan(&self.plan.subquery, wanted, &self.plan.arguments, rows, context);
             }
         } else if context.slice.is_exhausted() {
             return Poll::Pending;
@@ -210,15 +215,8 @@ impl Operator for MarkJoinExec<'_> {
         self.input.start_small(count);
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        if self.plan.is_volatile {
-            return 0;
-        }
-        self.input.push_top_n(leading_left_columns(columns, self.plan.column), wanted)
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.input.narrow_range(values, excludes_equal);
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.input.require_order(order);
     }
 }
 

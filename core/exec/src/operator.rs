@@ -11,9 +11,10 @@ use basalt_expr::Expr;
 use basalt_expr::context::{ColumnSource, NoRow};
 use basalt_plan::Physical;
 use basalt_plan::fragment::FragmentRef;
+use basalt_plan::logical::SortKey;
 use basalt_plan::physical::{TableScan, TopN};
 use basalt_types::schema::ColumnIndex;
-use basalt_types::{Datum, KeyOrder, RowRef};
+use basalt_types::{Datum, RowRef};
 
 use super::ExecContext;
 use super::aggregate::HashAggregateExec;
@@ -27,6 +28,7 @@ use super::window::WindowExec;
 use crate::count_star::CountExec;
 use crate::exchange::{GatherExec, ReceiveExec};
 use crate::mark_join::MarkJoinExec;
+use crate::ordered::{Merge, Runs};
 use crate::prefetch::{Lookahead, announce_nextval};
 use crate::project_set::ProjectSetExec;
 use crate::recursive_cte::RecursiveUnionExec;
@@ -39,6 +41,59 @@ pub const BATCH_ROWS: usize = 1_024;
 
 /// The size in bytes at which a batch ends early. A single value can be as large as 16 MiB.
 pub const BATCH_BYTES: usize = 4 << 20;
+
+/// The minimum size of a batch that costs a further round trip, or whose rows others may have locked.
+pub const COSTLY_BATCH_ROWS_MIN: usize = 16;
+
+/// The sizes of the successive batches for a consumer that may stop early.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchSize {
+    rows: usize,
+    rows_max: usize,
+    /// Whether the next batch is expected to satisfy the consumer.
+    is_first: bool,
+}
+
+impl BatchSize {
+    /// The sizes for a consumer that reads all rows.
+    pub const FULL: BatchSize =
+        BatchSize { rows: BATCH_ROWS, rows_max: BATCH_ROWS, is_first: false };
+
+    /// Returns the sizes for a consumer that will probably stop after `count` rows.
+    pub fn starting_at(count: usize) -> BatchSize {
+        BatchSize {
+            rows: count.clamp(1, BATCH_ROWS),
+            is_first: count < BATCH_ROWS,
+            ..BatchSize::FULL
+        }
+    }
+
+    /// Returns the sizes for each of `count` inputs that are merged.
+    #[must_use]
+    pub fn divided(self, count: usize) -> BatchSize {
+        BatchSize {
+            rows: self.rows.div_ceil(count),
+            rows_max: self.rows_max.div_ceil(count),
+            ..self
+        }
+    }
+
+    /// Returns the size of the next batch.
+    pub fn rows(self) -> usize {
+        self.rows
+    }
+
+    /// Moves on to the next batch. After the first, usually only a few rows are missing, so the doubling
+    /// starts from a smaller size, unless each batch costs a round trip.
+    pub fn advance(&mut self, context: &ExecContext<'_>) {
+        let rows = match std::mem::take(&mut self.is_first) {
+            _ if context.reader.is_remote() => (self.rows * 2).max(COSTLY_BATCH_ROWS_MIN),
+            true => self.rows.div_ceil(4),
+            false => self.rows * 2,
+        };
+        self.rows = rows.min(self.rows_max);
+    }
+}
 
 /// A row of decoded values.
 pub type Row = Vec<Datum>;
@@ -66,26 +121,17 @@ pub trait Operator {
     /// probably stop after `count` rows, so that scans start with batches of that size.
     fn start_small(&mut self, _count: usize) {}
 
-    /// Tells the operator, before the first call of [`Operator::next`], that its consumer needs
-    /// only the first `wanted` rows in the order of `columns`. Returns the number of leading
-    /// columns that [`Operator::narrow_range`] can use, or 0 if narrowing has no effect.
-    fn push_top_n(&mut self, _columns: &[(usize, KeyOrder)], _wanted: usize) -> usize {
-        0
-    }
+    /// Requires the operator, before any other call, to return its rows in an order that its plan [can
+    /// provide](Physical::ordered_prefix). `order` is the corresponding [order of its
+    /// input](Physical::input_order).
+    fn require_order(&mut self, _order: &[SortKey]) {}
 
-    /// Allows the operator to skip rows that sort after `values` in the columns accepted by
-    /// [`Operator::push_top_n`], and also rows equal to them if `excludes_equal`. It may still
-    /// return such rows.
-    fn narrow_range(&mut self, _values: &[Datum], _excludes_equal: bool) {}
-
-    /// Tells the operator, before the first call of [`Operator::next`], that it may omit all but
-    /// the first `wanted` rows in the order of `columns`, or in its own order if that is empty.
-    /// Unlike [`Operator::push_top_n`], this does not pass through operators that remove rows.
-    fn keep_first(&mut self, _columns: &[(usize, KeyOrder)], _wanted: usize) {}
+    /// Tells the operator, before the first call of [`Operator::next`], that it may omit all but its
+    /// first `wanted` rows. This does not pass through operators that remove rows.
+    fn keep_first(&mut self, _wanted: usize) {}
 
     /// Asks the operator, before the first call of [`Operator::next`], to omit its first `count` rows
-    /// without building them, and returns whether it will. Below a sort, they are the first in the
-    /// order that [`Operator::push_top_n`] has accepted.
+    /// without building them, and returns whether it will.
     fn skip_first(&mut self, _count: usize, _context: &ExecContext<'_>) -> SqlResult<bool> {
         Ok(false)
     }
@@ -162,23 +208,18 @@ impl<'p> ExecNode<'p> {
         self.operator.start_small(count);
     }
 
-    /// Tells the operator that its consumer needs only the first `wanted` rows in the sort order
-    /// given by `columns`. Returns the number of leading sort columns by which the operator can
-    /// skip rows, or 0 if it cannot skip any.
-    pub fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        self.operator.push_top_n(columns, wanted)
+    /// Requires the rows in `order`, which the plan must be [able to provide](Physical::ordered_prefix).
+    pub fn require_order(&mut self, order: &[SortKey]) {
+        self.operator.require_order(&self.plan.input_order(order));
     }
 
-    /// Allows the operator to skip rows that sort after the top-N cutoff `values`, and also rows
-    /// equal to the cutoff if `excludes_equal` is set.
-    pub fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.operator.narrow_range(values, excludes_equal);
+    pub fn plan(&self) -> &'p Physical {
+        self.plan
     }
 
-    /// Allows the operator to omit all but the first `wanted` rows in the order of `columns`, or in
-    /// its own order if that is empty.
-    pub fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
-        self.operator.keep_first(columns, wanted);
+    /// See [`Operator::keep_first`].
+    pub fn keep_first(&mut self, wanted: usize) {
+        self.operator.keep_first(wanted);
     }
 
     /// Returns the operator's next batch of rows, `None` at the end, or `Pending` if the statement
@@ -221,13 +262,9 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         {
             Box::new(crate::gate::GateExec::new(input, condition, is_limited))
         }
-        Physical::Filter { input, condition } => Box::new(FilterExec {
-            input: open_with_limit(input, is_limited),
-            condition,
-            pending: Vec::new().into_iter(),
-            deferred_error: DeferredError::default(),
-            row_at_a_time: is_limited && condition.is_volatile(),
-        }),
+        Physical::Filter { input, condition } => {
+            Box::new(FilterExec::new(input, condition, is_limited))
+        }
         Physical::Project { input, exprs } => Box::new(ProjectExec {
             input: open_with_limit(input, is_limited),
             exprs,
@@ -251,7 +288,9 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Receive(receive) => Box::new(ReceiveExec::new(receive)),
         Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
         Physical::Distinct { input, columns } => Box::new(DistinctExec::new(open(input), columns)),
-        Physical::Sort { input, keys, top } => Box::new(SortExec::new(input, keys, top.as_ref())),
+        Physical::Sort { input, keys, top } => {
+            Box::new(SortExec::new(open(input), keys.into(), top.as_ref()))
+        }
         Physical::LockRows { input, tables, top, phase } => {
             Box::new(LockRowsExec::new(input, tables, top.as_ref(), *phase))
         }
@@ -263,7 +302,10 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         }
         Physical::Append { left, right } => Box::new(AppendExec {
             inputs: [Some(open(left)), Some(open(right))],
-            bound_columns: [0; 2],
+            order: Vec::new(),
+            size: BatchSize::FULL,
+            kept: None,
+            merge: None,
         }),
         Physical::SetOperation { kind, all, left, right, types } => {
             Box::new(SetOpExec::new(*kind, *all, open(left), open(right), types))
@@ -277,11 +319,25 @@ pub struct RowInput<'p> {
     pub operator: ExecNode<'p>,
     /// The rows of the current batch that have not been consumed yet.
     pending: std::vec::IntoIter<Row>,
+    /// The runs of a sorted input. The input then appears to end after each of them.
+    pub runs: Option<Box<Runs>>,
 }
 
 impl<'p> RowInput<'p> {
     pub fn new(operator: ExecNode<'p>) -> RowInput<'p> {
-        RowInput { operator, pending: Vec::new().into_iter() }
+        RowInput { operator, pending: Vec::new().into_iter(), runs: None }
+    }
+
+    /// Requires the input in `order`, and divides it into runs.
+    pub fn divide(&mut self, order: &[SortKey]) {
+        self.operator.require_order(order);
+        self.runs = Some(Box::new(Runs::new(order)));
+    }
+
+    /// Starts a run of at least this many `rows`. Returns false if the input has no further run.
+    pub fn start_run(&mut self, rows: usize) -> bool {
+        self.runs.iter_mut().for_each(|runs| runs.start(rows));
+        self.runs.as_ref().is_some_and(|runs| !runs.is_last)
     }
 
     /// Passes every remaining row to `consume`. Returns `Pending` if the slice runs out first.
@@ -303,13 +359,21 @@ impl<'p> RowInput<'p> {
         if self.pending.len() == 0 {
             match ready!(self.operator.next(context))? {
                 Some(batch) => self.pending = batch.into_iter(),
-                None => return Poll::Ready(Ok(false)),
+                None => {
+                    self.runs.iter_mut().for_each(|runs| runs.is_last = true);
+                    return Poll::Ready(Ok(false));
+                }
             }
         } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        for row in self.pending.by_ref() {
-            consume(row)?;
+        while let Some(row) = self.pending.as_slice().first() {
+            if let Some(runs) = &mut self.runs
+                && !runs.admit(row)?
+            {
+                return Poll::Ready(Ok(false));
+            }
+            self.pending.next().map_or(Ok(()), &mut consume)?;
             if context.slice.check_steps() {
                 break;
             }
@@ -406,16 +470,43 @@ struct FilterExec<'p> {
     pending: std::vec::IntoIter<Row>,
     deferred_error: DeferredError,
     row_at_a_time: bool,
+    /// The part of `condition` whose first failure [ends the input](Physical::stop_condition).
+    stop_condition: Option<&'p Expr>,
+    has_stopped: bool,
+}
+
+impl<'p> FilterExec<'p> {
+    fn new(plan: &'p Physical, condition: &'p Expr, is_limited: bool) -> FilterExec<'p> {
+        let (mut input, stop_condition) =
+            (open_with_limit(plan, is_limited), plan.stop_condition(condition));
+        if stop_condition.is_some() {
+            input.start_small(COSTLY_BATCH_ROWS_MIN);
+        }
+        FilterExec {
+            input,
+            condition,
+            pending: Vec::new().into_iter(),
+            deferred_error: DeferredError::default(),
+            row_at_a_time: is_limited && condition.is_volatile(),
+            stop_condition,
+            has_stopped: false,
+        }
+    }
 }
 
 impl Operator for FilterExec<'_> {
     fn start_small(&mut self, count: usize) {
-        self.input.start_small(count);
+        if self.stop_condition.is_none() {
+            self.input.start_small(count);
+        }
     }
 
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         self.deferred_error.raise()?;
         loop {
+            if self.has_stopped {
+                return Poll::Ready(Ok(None));
+            }
             if self.pending.len() == 0 {
                 match ready!(self.input.next(context))? {
                     Some(batch) => self.pending = batch.into_iter(),
@@ -428,7 +519,12 @@ impl Operator for FilterExec<'_> {
             for row in self.pending.by_ref() {
                 match self.condition.eval_condition(&row, &context.eval) {
                     Ok(true) => retained.push(row),
-                    Ok(false) => {}
+                    Ok(false) => {
+                        let holds = self
+                            .stop_condition
+                            .map(|part| part.eval_condition(&row, &context.eval));
+                        self.has_stopped |= matches!(holds, Some(Ok(false)));
+                    }
                     Err(error) => {
                         self.deferred_error.defer(error, retained.len())?;
                         break;
@@ -444,12 +540,8 @@ impl Operator for FilterExec<'_> {
         }
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        if self.condition.is_volatile() { 0 } else { self.input.push_top_n(columns, wanted) }
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.input.narrow_range(values, excludes_equal);
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.input.require_order(order);
     }
 }
 
@@ -509,15 +601,8 @@ impl Operator for ProjectExec<'_> {
         Poll::Ready(batch.map(Some))
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        if self.exprs.iter().any(Expr::is_volatile) {
-            return 0;
-        }
-        let below = columns.iter().map_while(|(at, order)| match &self.exprs[*at] {
-            Expr::Column { index, .. } => Some((*index, *order)),
-            _ => None,
-        });
-        self.input.push_top_n(&below.collect::<Vec<_>>(), wanted)
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.input.require_order(order);
     }
 
     fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
@@ -526,18 +611,8 @@ impl Operator for ProjectExec<'_> {
         Ok(is_plain && self.input.skip_first(count, context)?)
     }
 
-    fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
-        let below = columns.iter().map(|(at, order)| match &self.exprs[*at] {
-            Expr::Column { index, .. } => Some((*index, *order)),
-            _ => None,
-        });
-        if let Some(below) = below.collect::<Option<Vec<_>>>() {
-            self.input.keep_first(&below, wanted);
-        }
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.input.narrow_range(values, excludes_equal);
+    fn keep_first(&mut self, wanted: usize) {
+        self.input.keep_first(wanted);
     }
 }
 
@@ -656,33 +731,50 @@ impl Operator for LimitExec<'_> {
 
 struct AppendExec<'p> {
     inputs: [Option<ExecNode<'p>>; 2],
-    /// The number of sort columns by which each input can skip rows.
-    bound_columns: [usize; 2],
+    /// The order in which the inputs must be merged. If it is empty, one follows the other.
+    order: Vec<SortKey>,
+    size: BatchSize,
+    /// The argument of [`Operator::keep_first`], if it was called.
+    kept: Option<usize>,
+    merge: Option<Merge<'p>>,
+}
+
+impl<'p> AppendExec<'p> {
+    fn start_merge(&mut self) -> Merge<'p> {
+        let sorted = |input| -> Box<dyn Operator + 'p> {
+            let mut sort = SortExec::new(input, self.order.clone().into(), None);
+            sort.start_small(self.size.rows());
+            self.kept.into_iter().for_each(|wanted| sort.keep_first(wanted));
+            Box::new(sort)
+        };
+        let inputs = self.inputs.iter_mut().filter_map(Option::take).map(sorted).collect();
+        Merge::new(inputs, &self.order, self.size)
+    }
 }
 
 impl Operator for AppendExec<'_> {
     fn start_small(&mut self, count: usize) {
-        self.inputs.iter_mut().flatten().for_each(|input| input.start_small(count));
-    }
-
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        let push = |input: &mut Option<ExecNode<'_>>| {
-            input.as_mut().map_or(0, |input| input.push_top_n(columns, wanted))
-        };
-        self.bound_columns = self.inputs.each_mut().map(push);
-        self.bound_columns[0].max(self.bound_columns[1])
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        for (input, count) in self.inputs.iter_mut().zip(self.bound_columns) {
-            let usable = &values[..count.min(values.len())];
-            if let Some(input) = input.as_mut().filter(|_| count > 0) {
-                input.narrow_range(usable, excludes_equal && usable.len() == values.len());
-            }
+        self.size = BatchSize::starting_at(count);
+        if self.order.is_empty() {
+            self.inputs.iter_mut().flatten().for_each(|input| input.start_small(count));
         }
     }
 
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.order = order.to_vec();
+    }
+
+    fn keep_first(&mut self, wanted: usize) {
+        self.kept = Some(wanted);
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if self.merge.is_none() && !self.order.is_empty() {
+            self.merge = Some(self.start_merge());
+        }
+        if let Some(merge) = &mut self.merge {
+            return merge.next(context);
+        }
         for input in &mut self.inputs {
             let Some(open) = input else { continue };
             if let Some(batch) = ready!(open.next(context))? {

@@ -18,7 +18,7 @@ use basalt_base::{BucketId, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::logical::CorrelatedParam;
+use basalt_plan::logical::{CorrelatedParam, SortKey};
 use basalt_plan::physical::TableScan;
 use basalt_plan::{Physical, Plan, RowLocking};
 use basalt_types::Datum;
@@ -28,7 +28,9 @@ use bytes::Bytes;
 use super::{ExecContext, Slice, next_batch};
 use crate::apply::bind_arguments;
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, ExecNode, Row};
+use crate::operator::{
+    BATCH_BYTES, BATCH_ROWS, ExecNode, Operator, Row, limit_value, offset_value,
+};
 use crate::scan::TableScanExec;
 use crate::storage_reader::{Prefetch, Reader, ScanPosition, ScanRequest, ScanSink};
 
@@ -50,7 +52,7 @@ pub fn announce<T>(
 ) {
     if context.reader.is_remote() {
         let announcer = Announcer { reader: context.reader, reads_entries: Cell::new(false) };
-        drop(probe(&ExecContext { reader: &announcer, ..*context }));
+        drop(probe(&ExecContext { reader: &announcer, instrumentation: None, ..*context }));
     }
 }
 
@@ -59,14 +61,15 @@ pub fn announce<T>(
 pub fn announce_indexed_rows(context: &ExecContext<'_>, probe: impl FnOnce(&ExecContext<'_>)) {
     if context.reader.is_remote() {
         let announcer = Announcer { reader: context.reader, reads_entries: Cell::new(true) };
-        probe(&ExecContext { reader: &announcer, ..*context });
+        probe(&ExecContext { reader: &announcer, instrumentation: None, ..*context });
     }
 }
 
 /// Announces the key lookups that the correlated `subplan` will make for each of the outer `rows`,
-/// from which `arguments` are bound.
+/// from which `arguments` are bound. At most `wanted` rows of each execution are read.
 pub fn announce_subplan<'r>(
     subplan: &Physical,
+    wanted: usize,
     arguments: &[CorrelatedParam],
     rows: impl Iterator<Item = &'r Row>,
     context: &ExecContext<'_>,
@@ -76,18 +79,20 @@ pub fn announce_subplan<'r>(
         return;
     }
     let mut scans = Vec::new();
-    collect_lookups(subplan, &mut scans);
+    collect_lookups(subplan, &[], wanted, &mut scans, context);
     if scans.is_empty() {
         return;
     }
-    let uses_global_index = scans.iter().any(|scan| scan.access.uses_global_index());
+    let uses_global_index = scans.iter().any(|scan| scan.plan.access.uses_global_index());
     let mut bound = Vec::new();
     for row in rows {
         let Ok(params) = bind_arguments(arguments, row, context) else { return };
-        scans.iter().for_each(|scan| announce_scan(scan, &params, context));
+        scans
+            .iter()
+            .for_each(|scan| announce(context, |context| read_scan(scan, &params, context)));
         bound.extend(uses_global_index.then_some(params));
     }
-    scans.retain(|scan| scan.access.uses_global_index());
+    scans.retain(|scan| scan.plan.access.uses_global_index());
     announce_indexed_rows(context, |context| {
         for params in &bound {
             scans.iter().for_each(|scan| drop(read_scan(scan, params, context)));
@@ -97,22 +102,62 @@ pub fn announce_subplan<'r>(
 
 /// Announces the keys or ranges that `scan` reads with the parameters `params`.
 pub fn announce_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'_>) {
-    announce(context, |context| read_scan(scan, params, context));
+    let lookup = Lookup { plan: scan, order: Vec::new(), wanted: usize::MAX };
+    announce(context, |context| read_scan(&lookup, params, context));
 }
 
-fn read_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
+/// A scan that looks up keys by equality, with the order and number of the rows that are read from it.
+struct Lookup<'p> {
+    plan: &'p TableScan,
+    order: Vec<SortKey>,
+    wanted: usize,
+}
+
+fn read_scan(lookup: &Lookup<'_>, params: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
     let eval = EvalContext { params, ..context.eval };
     // The scan is charged to the statement's slice when it runs.
     let slice = &Slice::unlimited();
-    TableScanExec::new(scan, false).skip_rows(&ExecContext { eval, slice, ..*context })
+    let mut scan = TableScanExec::new(lookup.plan, false);
+    scan.require_order(&lookup.order);
+    scan.start_small(lookup.wanted);
+    scan.skip_rows(&ExecContext { eval, slice, ..*context })
 }
 
-/// Appends the scans of `plan` that look up keys by equality to `scans`.
-fn collect_lookups<'p>(plan: &'p Physical, scans: &mut Vec<&'p TableScan>) {
-    match plan {
-        Physical::Scan(scan) => scans.extend(scan.access.is_lookup().then_some(scan)),
-        Physical::Motion(_) => {}
-        plan => plan.inputs().into_iter().for_each(|input| collect_lookups(input, scans)),
+/// Appends the lookups of `plan`, of which at most `wanted` rows are read in `order`, to `scans`.
+fn collect_lookups<'p>(
+    plan: &'p Physical,
+    order: &[SortKey],
+    wanted: usize,
+    scans: &mut Vec<Lookup<'p>>,
+    context: &ExecContext<'_>,
+) {
+    // Too small a page would cost a round trip per outer row, so only certain limits count.
+    let (mut order, wanted) = match plan {
+        Physical::Scan(plan) if plan.access.is_lookup() => {
+            return scans.push(Lookup { plan, order: order.to_vec(), wanted });
+        }
+        Physical::Motion(_) => return,
+        Physical::Limit { limit, offset, .. }
+            if !limit.iter().chain(offset).any(Expr::is_volatile) =>
+        {
+            let counts =
+                [limit_value(limit.as_ref(), context), offset_value(offset.as_ref(), context)];
+            let [limit, offset] =
+                counts.map(|count| count.map_or(usize::MAX, |count| count as usize));
+            (Vec::new(), limit.saturating_add(offset))
+        }
+        Physical::Sort { keys, .. } => {
+            let presorted = plan.presorted_keys();
+            (presorted.to_vec(), if presorted.len() == keys.len() { wanted } else { usize::MAX })
+        }
+        Physical::Project { .. } => (plan.input_order(order), wanted),
+        _ => (plan.input_order(order), usize::MAX),
+    };
+    for input in plan.inputs() {
+        collect_lookups(input, &order, wanted, scans, context);
+        if !matches!(plan, Physical::Append { .. }) {
+            order.clear();
+        }
     }
 }
 

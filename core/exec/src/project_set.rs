@@ -3,6 +3,7 @@
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
+use basalt_plan::logical::SortKey;
 use basalt_plan::physical::PhysicalProjectSet;
 use basalt_types::Datum;
 
@@ -67,6 +68,14 @@ impl RowExpansion {
 }
 
 impl Operator for ProjectSetExec<'_> {
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.input.require_order(order);
+    }
+
+    fn start_small(&mut self, count: usize) {
+        self.input.start_small(count);
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         if context.slice.is_exhausted() {
             return Poll::Pending;

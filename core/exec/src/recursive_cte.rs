@@ -10,6 +10,7 @@ use basalt_plan::physical::RecursiveUnion;
 use super::ExecContext;
 use super::memory::row_bytes;
 use super::operator::{ExecNode, Operator, Row, open};
+use crate::join::KeptTables;
 use crate::set_op::row_key;
 
 /// The operator for a recursive CTE. It returns the rows of the non-recursive term, then repeatedly
@@ -23,6 +24,7 @@ pub struct RecursiveUnionExec<'p> {
     intermediate: Vec<Row>,
     /// The keys of all rows so far, for UNION without ALL.
     seen: BTreeSet<Vec<u8>>,
+    kept_tables: KeptTables,
 }
 
 impl<'p> RecursiveUnionExec<'p> {
@@ -34,6 +36,7 @@ impl<'p> RecursiveUnionExec<'p> {
             working,
             intermediate,
             seen: BTreeSet::new(),
+            kept_tables: KeptTables::default(),
         }
     }
 
@@ -63,7 +66,8 @@ impl Operator for RecursiveUnionExec<'_> {
         loop {
             let mut shared = context.cte_rows.clone();
             shared.by_param.insert(self.node.param, self.working.clone());
-            let inner_context = ExecContext { cte_rows: &shared, ..*context };
+            let inner_context =
+                ExecContext { cte_rows: &shared, kept_tables: Some(&self.kept_tables), ..*context };
             match ready!(self.operator.next(&inner_context))? {
                 Some(batch) => {
                     let new_rows = self.add_new_rows(batch, context)?;

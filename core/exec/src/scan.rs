@@ -9,11 +9,11 @@ use basalt_base::{BucketId, SqlError, SqlResult, SqlState, Wire};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::ColumnSet;
-use basalt_plan::access_path::{self, ProvidedOrder};
+use basalt_plan::access_path::ProvidedOrder;
 use basalt_plan::cost::VIRTUAL_LOOKUP;
 use basalt_plan::explain::Carrier;
 use basalt_plan::inverted_search::Searchable;
-use basalt_plan::logical::Series;
+use basalt_plan::logical::{Series, SortKey};
 use basalt_plan::physical::{Access, Buckets, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
 use basalt_types::inverted::{InvertedColumn, OperatorClass};
@@ -21,13 +21,15 @@ use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
 use super::ExecContext;
-use super::operator::{BATCH_ROWS, DeferredError, Operator, Row, project};
+use super::operator::{
+    BATCH_ROWS, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, Operator, Row, project,
+};
 use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, candidate_values};
+use crate::ordered::Merge;
 use crate::storage_reader::{
-    BATCH_BYTES, FirstRows, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink,
-    ScanSource,
+    BATCH_BYTES, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 use crate::vectorized::{self, BATCH_ROWS_MIN, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
@@ -49,16 +51,11 @@ pub struct TableScanExec<'p> {
     /// Whether to return one row per call, because the filter is volatile and the consumer may stop
     /// early.
     row_at_a_time: bool,
-    top_n: Option<TopNScan>,
-    /// The rows that suffice for the consumer, if the key order is its sort order.
-    first_rows: Option<FirstRows>,
+    /// The required order of the output, and the way in which the key provides it.
+    order: Option<(Vec<SortKey>, ProvidedOrder)>,
     /// The number of leading rows that remain to be [skipped](Operator::skip_first).
     to_skip: usize,
-    /// The number of keys to read in the next step. It doubles each time.
-    step_rows: usize,
-    /// Whether the next step is expected to satisfy the consumer. If it does not, usually only a
-    /// few rows are missing, so the doubling starts again from a smaller step.
-    is_first_step: bool,
+    size: BatchSize,
 }
 
 enum ScanState<'p> {
@@ -75,6 +72,8 @@ enum ScanState<'p> {
         /// The ranges to scan after this one.
         others: std::vec::IntoIter<PrefixedRange>,
     },
+    /// The ranges or replica sets are each in the required order, and have scans of their own.
+    Merge(Box<Merge<'p>>),
 }
 
 impl ScanState<'_> {
@@ -83,7 +82,7 @@ impl ScanState<'_> {
         match self {
             ScanState::Keys { keys, .. } => keys.len() > 1,
             ScanState::Range { others, .. } => others.len() > 0,
-            ScanState::New => false,
+            ScanState::New | ScanState::Merge(_) => false,
         }
     }
 }
@@ -97,43 +96,6 @@ enum ScanStep<T> {
     Copied,
 }
 
-/// The state of a scan that feeds a top-N sort (`ORDER BY … LIMIT`) on the key columns that follow
-/// those fixed by equality conditions. The sort keeps the best N rows and uses the last of them to
-/// narrow the key range:
-///
-/// ```text
-///   ORDER BY id LIMIT 2       bucket 0: 3 8 9       the best two are 3 and 8
-///                             bucket 1: 1 7 …       stops before 8; now they are 1 and 3
-///                             bucket 2:             stops before 3
-/// ```
-struct TopNScan {
-    order: ProvidedOrder,
-    /// The number of keys to read first in each range.
-    first_step_rows: usize,
-    /// The encoded sort columns beyond which no row is needed, and whether equal rows are not
-    /// either.
-    cutoff: Option<(Vec<u8>, bool)>,
-}
-
-impl TopNScan {
-    /// Removes the keys beyond the cutoff from `range`, whose keys all start with `prefix`.
-    fn narrow(&self, prefix: &[u8], range: &mut KeyRange) {
-        let Some((cutoff, excludes_equal)) = &self.cutoff else { return };
-        let equal = key_encoding::prefix_range([prefix, cutoff].concat());
-        let KeyRange { start, end } = range;
-        if self.order.is_reversed {
-            let first = if *excludes_equal { equal.end.unwrap_or_default() } else { equal.start };
-            *start = std::mem::take(start).max(first);
-        } else {
-            let last = if *excludes_equal { Some(equal.start) } else { equal.end };
-            *end = last.into_iter().chain(end.take()).min();
-        }
-    }
-}
-
-/// The minimum size of a batch that costs a round trip, or whose rows others may have locked.
-const COSTLY_STEP_ROWS_MIN: usize = 16;
-
 impl<'p> TableScanExec<'p> {
     /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
     pub fn new(plan: &'p TableScan, is_limited: bool) -> TableScanExec<'p> {
@@ -145,11 +107,9 @@ impl<'p> TableScanExec<'p> {
             processed: 0,
             batch_rows: 0,
             deferred_error: DeferredError::default(),
-            top_n: None,
-            first_rows: None,
+            order: None,
             to_skip: 0,
-            step_rows: BATCH_ROWS,
-            is_first_step: false,
+            size: BatchSize::FULL,
         }
     }
 
@@ -165,6 +125,12 @@ impl<'p> TableScanExec<'p> {
         self.deferred_error.raise()?;
         if context.slice.is_exhausted() {
             return Poll::Pending;
+        }
+        if self.order.is_some() && matches!(self.state, ScanState::New) {
+            self.start_in_order(context)?;
+        }
+        if let ScanState::Merge(merge) = &mut self.state {
+            return merge.next(context).map_ok(|rows| rows.map(BatchOutput::Rows));
         }
         if self.processed == self.stored.len() {
             if matches!(&self.state, ScanState::Keys { keys, at } if *at >= keys.len()) {
@@ -264,24 +230,58 @@ impl<'p> TableScanExec<'p> {
     }
 
     fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
-        // A narrowed range would not match the pages that were requested in advance.
-        if context.reader.supports_filters() && !self.plan.is_paged {
-            self.top_n = None;
+        self.state = start(self.plan, self.order.as_ref().map(|(_, order)| order), context)?;
+        if self.state.has_several_reads() {
+            prefetch::announce(context, |context| {
+                // The scan is charged to the statement's slice when it runs.
+                let context = ExecContext { slice: &crate::Slice::unlimited(), ..*context };
+                self.copy(ScanState::New, self.size).skip_rows(&context)
+            });
         }
-        let order = self.top_n.as_ref().map(|top| &top.order);
-        self.state = start(self.plan, order, context)?;
-        if self.state.has_several_reads() && !(self.plan.is_paged && self.top_n.is_some()) {
-            prefetch::announce_scan(self.plan, context.eval.params, context);
+        Ok(())
+    }
+
+    /// Returns a scan with the same plan and order.
+    fn copy(&self, state: ScanState<'p>, size: BatchSize) -> TableScanExec<'p> {
+        let order = self.order.as_ref().map(|(_, order)| (Vec::new(), *order));
+        TableScanExec { state, order, size, ..TableScanExec::new(self.plan, false) }
+    }
+
+    /// Starts an ordered scan. The ranges with one prefix follow each other in the required order. Those
+    /// with different prefixes, and the rows of different replica sets, are merged.
+    fn start_in_order(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        self.start(context)?;
+        let (ScanState::Range { request, prefix, position, others }, Some((order, _))) =
+            (&self.state, &self.order)
+        else {
+            return Ok(());
+        };
+        let parts = context.reader.parts(request);
+        if parts <= 1 && others.as_slice().last().is_none_or(|last| last.prefix == *prefix) {
+            return Ok(());
         }
-        if let (Some(top), ScanState::Range { request, prefix, position, .. }) =
-            (&self.top_n, &mut self.state)
-        {
-            // Across all buckets in memory, each one is small and a forward scan is faster. On
-            // disk, it would read the whole first bucket before the range narrows.
-            let is_on_disk = self.plan.table.is_cold() && !context.reader.is_remote();
-            position.backwards = top.order.is_reversed && (is_in_key_order(request) || is_on_disk);
-            top.narrow(prefix, &mut request.range);
+        let first = PrefixedRange {
+            source: request.source,
+            prefix: prefix.clone(),
+            range: request.range.clone(),
+        };
+        let ranges: Vec<_> = std::iter::once(first).chain(others.clone()).collect();
+        let groups = ranges.chunk_by(|a, b| a.prefix == b.prefix);
+        let size = if context.reader.is_remote() {
+            self.size
+        } else {
+            self.size.divided(groups.clone().count())
+        };
+        let mut inputs: Vec<Box<dyn Operator + 'p>> = Vec::new();
+        for (group, part) in itertools::iproduct!(groups, 0..parts.max(1)) {
+            let (PrefixedRange { source, prefix, range }, others) =
+                (group[0].clone(), group[1..].to_vec());
+            let request = ScanRequest { source, range, filter: request.filter.clone(), ..*request };
+            let position = ScanPosition { part: Some(part), ..position.clone() };
+            let state = ScanState::Range { request, prefix, position, others: others.into_iter() };
+            inputs.push(Box::new(self.copy(state, size)));
         }
+        self.state = ScanState::Merge(Box::new(Merge::new(inputs, order, self.size)));
         Ok(())
     }
 
@@ -295,8 +295,13 @@ impl<'p> TableScanExec<'p> {
             self.start(context)?;
         }
         let table: &'p TableDef = &self.plan.table;
+        let record = |rows, buckets| {
+            context.instrumentation.inspect(|counts| counts.add_examined(self.plan, rows, buckets));
+        };
         match &mut self.state {
-            ScanState::New => Err(SqlError::internal("table scan was not started")),
+            ScanState::New | ScanState::Merge(_) => {
+                Err(SqlError::internal("table scan was not started"))
+            }
             ScanState::Keys { keys, at } => {
                 if *at >= keys.len() {
                     return Ok(false);
@@ -314,6 +319,7 @@ impl<'p> TableScanExec<'p> {
                         bytes += row.len();
                     }
                     *at += 1;
+                    record(1, 0);
                     context.slice.charge_rows(1);
                 }
                 Ok(true)
@@ -323,12 +329,9 @@ impl<'p> TableScanExec<'p> {
                     let Some(next) = others.next() else { return Ok(false) };
                     (request.source, *prefix, request.range) =
                         (next.source, next.prefix, next.range);
-                    let ScanPosition { backwards, index_only, .. } = *position;
-                    *position = ScanPosition { backwards, index_only, ..ScanPosition::default() };
-                    if let Some(top) = &self.top_n {
-                        top.narrow(prefix, &mut request.range);
-                        (self.step_rows, self.is_first_step) = (top.first_step_rows, true);
-                    }
+                    let ScanPosition { backwards, index_only, part, .. } = *position;
+                    *position =
+                        ScanPosition { backwards, index_only, part, ..ScanPosition::default() };
                 }
                 if self.to_skip > 0 {
                     // The keys suffice to count the rows.
@@ -337,31 +340,26 @@ impl<'p> TableScanExec<'p> {
                     let limit = context.slice.batch_rows().min(self.to_skip);
                     let examined = context.reader.scan(request, position, limit, &mut counter)?;
                     (position.index_only, self.to_skip) = (columns, self.to_skip - counter.0);
-                    context.slice.charge_rows(examined);
+                    context.slice.charge_rows(examined.max(1));
+                    record(examined, 0);
                     return Ok(true);
                 }
-                // The reader must count only rows that pass the filter, and read them in key order.
-                let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
-                position.first_rows =
-                    self.first_rows.filter(|_| is_filtered && is_in_key_order(request));
-                let is_unordered = self.top_n.is_none() && self.first_rows.is_none();
                 position.claim_mode = self.plan.claim_mode;
-                if position.after.is_none() && is_unordered && position.claim_mode.is_none() {
+                if position.after.is_none() && self.order.is_none() && position.claim_mode.is_none()
+                {
                     position.index_use = crate::IndexUse::Optional;
                 }
-                if context.reader.is_remote() || position.claim_mode.is_some() {
-                    self.step_rows = self.step_rows.max(COSTLY_STEP_ROWS_MIN);
-                }
-                let limit = context.slice.batch_rows().min(self.step_rows);
-                let is_nearly_done =
-                    std::mem::take(&mut self.is_first_step) && !context.reader.is_remote();
-                self.step_rows = if is_nearly_done { limit.div_ceil(4) } else { limit * 2 };
-                position.is_paged = self.plan.is_paged && self.top_n.is_some();
-                if position.is_paged {
-                    let (count, backwards) = (limit as u32, position.backwards);
-                    position.first_rows = Some(FirstRows { count, backwards });
-                }
+                let rows =
+                    self.size.rows().max(position.claim_mode.map_or(1, |_| COSTLY_BATCH_ROWS_MIN));
+                // A replica set would also count the rows that only this instance can reject.
+                let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
+                position.page_rows = (rows < BATCH_ROWS && is_filtered).then_some(rows as u32);
+                let limit = context.slice.batch_rows().min(rows);
                 let examined = context.reader.scan(request, position, limit, found)?;
+                record(examined, std::mem::take(&mut position.buckets));
+                if !position.done && examined > 0 {
+                    self.size.advance(context);
+                }
                 // An empty range costs a search too, and there can be many of them.
                 context.slice.charge_rows(examined.max(usize::from(others.len() > 0)));
                 Ok(true)
@@ -423,73 +421,29 @@ impl Operator for TableScanExec<'_> {
     }
 
     fn start_small(&mut self, count: usize) {
-        (self.step_rows, self.is_first_step) = (count.clamp(1, BATCH_ROWS), count < BATCH_ROWS);
+        self.size = BatchSize::starting_at(count);
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
-        let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
-        let Some(order) = provided_order(self.plan, columns).filter(|_| !is_volatile) else {
-            return 0;
-        };
-        self.start_small(wanted);
-        let count = order.columns.len();
-        self.top_n = Some(TopNScan { order, first_step_rows: self.step_rows, cutoff: None });
-        count
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.order = self.plan.provided_order(order).map(|provided| (order.to_vec(), provided));
     }
 
     fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
         let TableScan { table, filter, claim_mode, .. } = self.plan;
         let has_all_rows = filter.is_none() && claim_mode.is_none();
-        if self.top_n.is_none() || !has_all_rows || !context.reader.keeps_key_order(table) {
+        if self.order.is_none() || !has_all_rows || !context.reader.counts_exactly(table) {
             return Ok(false);
         }
-        self.start(context)?;
-        // Several ranges are each in order, but not together.
-        let is_ordered = matches!(&self.state, ScanState::Range { request, others, .. }
-            if others.len() == 0 && is_in_key_order(request));
-        self.to_skip = if is_ordered { count } else { 0 };
-        Ok(is_ordered)
+        self.size = BatchSize::starting_at(count);
+        self.start_in_order(context)?;
+        let is_skipped = matches!(self.state, ScanState::Range { .. });
+        self.to_skip = if is_skipped { count } else { 0 };
+        Ok(is_skipped)
     }
-
-    fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
-        if let Some(order) = provided_order(self.plan, columns)
-            && order.columns.len() == columns.len()
-        {
-            let backwards = order.is_reversed;
-            self.first_rows =
-                u32::try_from(wanted).ok().map(|count| FirstRows { count, backwards });
-        }
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        let Some(top) = &mut self.top_n else { return };
-        let mut cutoff = Vec::new();
-        for ((ty, order), value) in top.order.columns.iter().zip(values) {
-            if memcomparable::encode(*ty, value, *order, &mut cutoff).is_err() {
-                return;
-            }
-        }
-        top.cutoff = Some((cutoff, excludes_equal));
-        if let ScanState::Range { request, prefix, .. } = &mut self.state {
-            top.narrow(prefix, &mut request.range);
-        }
-    }
-}
-
-/// Returns the part of the order of the output `columns` that the access path of `plan` provides.
-fn provided_order(plan: &TableScan, columns: &[(usize, KeyOrder)]) -> Option<ProvidedOrder> {
-    let wanted: Vec<_> = columns.iter().map(|(at, order)| (plan.columns[*at], *order)).collect();
-    access_path::matching_key_order(&plan.table, &plan.access, &wanted)
-}
-
-/// Returns whether a replica set reads the whole range of `request` in key order, because it does
-/// not visit one bucket after another.
-fn is_in_key_order(request: &ScanRequest<'_>) -> bool {
-    request.source != ScanSource::AllBuckets || request.table.distribution_columns().is_empty()
 }
 
 /// Evaluates the access path's expressions to get the keys or key ranges to scan. `order` is the
-/// order in which a top-N sort needs them.
+/// order in which the consumer needs them.
 fn start<'p>(
     plan: &'p TableScan,
     order: Option<&ProvidedOrder>,
@@ -539,7 +493,8 @@ fn start<'p>(
             Vec::from_iter(search(table, &table.indexes[*index], conditions, buckets, context)?)
         }
     };
-    if order.is_some_and(|order| order.is_reversed) {
+    let backwards = order.is_some_and(|order| order.is_reversed);
+    if backwards {
         ranges.reverse();
     }
     let mut others = ranges.into_iter();
@@ -557,7 +512,7 @@ fn start<'p>(
         filter,
     };
     let index_only = plan.is_index_only.then(|| plan.columns_used());
-    let position = ScanPosition { index_only, ..ScanPosition::default() };
+    let position = ScanPosition { backwards, index_only, ..ScanPosition::default() };
     Ok(ScanState::Range { request, prefix, position, others })
 }
 

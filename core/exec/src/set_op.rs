@@ -5,7 +5,7 @@ use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
 use basalt_expr::context::ColumnSource;
-use basalt_plan::logical::SetKind;
+use basalt_plan::logical::{SetKind, SortKey};
 use basalt_types::{Datum, SqlType};
 
 use super::ExecContext;
@@ -43,15 +43,8 @@ impl Operator for DistinctExec<'_> {
         self.input.iter_mut().for_each(|input| input.start_small(count));
     }
 
-    fn push_top_n(&mut self, columns: &[(usize, basalt_types::KeyOrder)], wanted: usize) -> usize {
-        // Skipping rows by any other column could change the first row of a group.
-        let is_key = |(at, _): &&(usize, _)| self.columns.iter().any(|(key, _)| key == at);
-        let leading = &columns[..columns.iter().take_while(is_key).count()];
-        self.input.as_mut().map_or(0, |input| input.push_top_n(leading, wanted))
-    }
-
-    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
-        self.input.iter_mut().for_each(|input| input.narrow_range(values, excludes_equal));
+    fn require_order(&mut self, order: &[SortKey]) {
+        self.input.iter_mut().for_each(|input| input.require_order(order));
     }
 
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {

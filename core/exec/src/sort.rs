@@ -1,34 +1,39 @@
-//! The ORDER BY operator, including top-N sorts.
+//! The ORDER BY operator, including top-N and incremental sorts.
 //!
-//! A top-N sort has a *cutoff* once it has N rows. If its input is in the order of the sort keys,
-//! the cutoff ends the scan. Otherwise the first key is compared with the cutoff in vectorized form,
-//! and only the rows that can be among the top N are built.
+//! If the input provides all keys, its rows pass through. If it provides the leading ones, they are
+//! sorted one [run](crate::ordered::Runs) at a time.
+//!
+//! A top-N sort has a *cutoff* once it has N rows. The first key of an unsorted input is compared with
+//! the cutoff in vectorized form, and only the rows that can be among the top N are built.
 
+use std::borrow::Cow;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
-use basalt_plan::Physical;
 use basalt_plan::logical::SortKey;
 use basalt_plan::physical::{TOP_ROWS_MAX, TopN};
-use basalt_types::{Datum, KeyOrder, compare};
+use basalt_types::{Datum, compare};
 
 use super::ExecContext;
 use super::memory::Memory;
-use super::operator::{Operator, Row, RowInput, eval_exprs, open, top_rows};
+use super::operator::{BatchSize, ExecNode, Operator, Row, RowInput, eval_exprs, top_rows};
 use crate::external_sort::{KeyComparator, SortSpec, SortedRows, Sorter};
 use crate::vectorized;
 use crate::vectorized_plan::{BatchInput, BatchOutput, VECTORIZED_ROWS_MIN};
 
 /// The operator for ORDER BY. The sort is stable.
 pub struct SortExec<'p> {
-    plan: &'p Physical,
     input: RowInput<'p>,
     /// The vectorized form of the input, if it runs in place of `input`.
     batches: Option<Box<BatchInput<'p>>>,
-    keys: &'p [SortKey],
+    keys: Cow<'p, [SortKey]>,
     top: Option<&'p TopN>,
-    /// The number of rows that the consumer has asked for through [`Operator::keep_first`].
-    kept: Option<usize>,
+    /// The number of further rows that the consumer can need, if it is limited.
+    wanted: Option<usize>,
+    /// The least sizes of the runs.
+    size: BatchSize,
+    /// The bytes that the sorts of earlier runs have written to temporary files.
+    disk_bytes: u64,
     stage: Stage,
 }
 
@@ -36,6 +41,8 @@ enum Stage {
     New,
     Collect(SortInput),
     Emit(SortedRows),
+    /// The input provides all keys.
+    Presorted,
 }
 
 /// The state of a sort while it consumes its input.
@@ -43,50 +50,22 @@ struct SortInput {
     sorter: Sorter,
     /// LIMIT plus OFFSET for a top-N sort, or `None` for a full sort.
     limit: Option<usize>,
-    /// The source of the cutoff if the limit is too large for the sorter to apply.
-    large_limit: Option<LargeLimit>,
-    /// For a top-N sort, the number of leading sort keys by which the input operator can skip rows
-    /// that cannot be in the top N, or 0 if it cannot skip any.
-    bound_columns: usize,
     /// The sort keys of the latest cutoff, which are none before the first.
     cutoff: Row,
     /// Whether the input is exhausted.
     input_done: bool,
 }
 
-/// The last in sort order among the first N rows to arrive. No later row in that order is among the
-/// top N, and finding this one needs no sort.
-struct LargeLimit {
-    order: KeyComparator,
-    /// The number of the N rows that have yet to arrive.
-    missing: usize,
-    last_keys: Row,
-}
-
-impl LargeLimit {
-    fn add(&mut self, keys: &Row) {
-        if self.missing > 0 {
-            self.missing -= 1;
-            if self.last_keys.is_empty() || self.order.compare(keys, &self.last_keys).is_gt() {
-                self.last_keys.clone_from(keys);
-            }
-        }
-    }
-}
-
 impl SortInput {
-    /// Moves the cutoff of a top-N sort to the N-th best row so far. Returns false if too few rows
-    /// have arrived since the last cutoff.
-    fn advance_cutoff(&mut self, memory: &Memory) -> bool {
-        let Some(wanted) = self.limit.filter(|wanted| *wanted > 0) else { return false };
+    /// Moves the cutoff of a top-N sort to the N-th best row so far, if enough rows have arrived.
+    fn advance_cutoff(&mut self, memory: &Memory) {
+        let Some(wanted) = self.limit.filter(|wanted| *wanted > 0) else { return };
         // Computing a cutoff requires a sort, so wait for N / 2 more rows before the next one.
-        let enough = wanted.saturating_add(if self.cutoff.is_empty() { 0 } else { wanted / 2 + 1 });
-        let keys = match &self.large_limit {
-            Some(limit) => (limit.missing == 0).then_some(&limit.last_keys[..]),
-            None if self.sorter.rows_in_memory() < enough => None,
-            None => self.sorter.nth_keys(wanted, memory),
-        };
-        keys.map(|keys| keys.clone_into(&mut self.cutoff)).is_some()
+        if self.sorter.rows_in_memory() > wanted + wanted / 2
+            && let Some(keys) = self.sorter.nth_keys(wanted, memory)
+        {
+            keys.clone_into(&mut self.cutoff);
+        }
     }
 
     /// Returns whether a row in which the `first` sort key has this `value` is beyond the cutoff.
@@ -101,7 +80,6 @@ impl SortInput {
         if keys.first().is_some_and(|first| self.excludes(first, &values[0])) {
             return Ok(());
         }
-        self.large_limit.iter_mut().for_each(|limit| limit.add(&values));
         self.sorter.add(values, row, context.memory)
     }
 
@@ -129,125 +107,147 @@ impl SortInput {
 }
 
 impl<'p> SortExec<'p> {
-    /// Creates the operator that sorts the rows of `plan`.
-    pub fn new(plan: &'p Physical, keys: &'p [SortKey], top: Option<&'p TopN>) -> SortExec<'p> {
-        let input = RowInput::new(open(plan));
-        SortExec { plan, input, batches: None, keys, top, kept: None, stage: Stage::New }
+    /// Creates the operator that sorts the rows of `input`, which must not have been used.
+    pub fn new(
+        input: ExecNode<'p>,
+        keys: Cow<'p, [SortKey]>,
+        top: Option<&'p TopN>,
+    ) -> SortExec<'p> {
+        let (input, size, stage) = (RowInput::new(input), BatchSize::FULL, Stage::New);
+        SortExec { input, batches: None, keys, top, wanted: None, size, disk_bytes: 0, stage }
     }
 
     /// Returns the vectorized input of a top-N sort, if it has one and that pays.
     fn vectorize(&self, context: &ExecContext<'_>) -> Option<Box<BatchInput<'p>>> {
-        let is_large = self.plan.estimated_rows() >= VECTORIZED_ROWS_MIN
+        let plan = self.input.operator.plan();
+        let is_large = plan.estimated_rows() >= VECTORIZED_ROWS_MIN
             || basalt_runtime::buggify!("exec: a small top-N sort is vectorized");
         let has_plain_keys = !self.keys.is_empty()
             && self.keys.iter().all(|key| key.expr.column_position().is_some());
-        let is_possible = has_plain_keys && self.kept.is_none() && context.hosted.is_none();
-        (is_large && is_possible).then(|| BatchInput::open(self.plan).map(Box::new))?
+        let is_possible = has_plain_keys && context.hosted.is_none();
+        (is_large && is_possible).then(|| BatchInput::open(plan).map(Box::new))?
     }
 
-    /// Starts the sort. Also returns whether its input omits the first `skipped` rows.
-    fn start(&mut self, skipped: usize, context: &ExecContext<'_>) -> SqlResult<(SortInput, bool)> {
-        let wanted = match self.top {
-            None => self.kept,
-            Some(top) => usize::try_from(top_rows(top, context)?).ok().filter(|n| *n < usize::MAX),
-        };
-        let columns: Vec<_> = self.keys.iter().map(|key| key.expr.column_position()).collect();
-        if let Some(kept) = self.kept {
-            let order = columns.iter().zip(self.keys).map(|(at, key)| Some(((*at)?, key.order())));
-            if let Some(order) = order.collect::<Option<Vec<_>>>() {
-                self.input.operator.keep_first(&order, kept);
+    /// Starts the sort. Returns whether its input omits the first `skipped` rows.
+    fn start(&mut self, skipped: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
+        if let Some(top) = self.top {
+            self.wanted = usize::try_from(top_rows(top, context)?).ok().filter(|n| *n < usize::MAX);
+        }
+        // The inputs of a merge have keys of their own, and were asked for an order already.
+        let may_stop = self.top.is_some() || matches!(self.keys, Cow::Owned(_));
+        let presorted = self.input.operator.plan().ordered_prefix(&self.keys, may_stop);
+        if presorted == 0 {
+            self.batches = self.limit().and_then(|_| self.vectorize(context));
+            self.collect();
+            return Ok(false);
+        }
+        self.input.divide(&self.keys[..presorted]);
+        let (input, is_complete) = (&mut self.input.operator, presorted == self.keys.len());
+        let is_skipped = skipped > 0 && is_complete && input.skip_first(skipped, context)?;
+        if let Some(wanted) = &mut self.wanted {
+            *wanted = wanted.saturating_sub(if is_skipped { skipped } else { 0 });
+            self.size = BatchSize::starting_at(self.size.rows().min(*wanted));
+        }
+        // Only the row after a run shows that it has ended.
+        input.start_small(self.size.rows() + usize::from(!is_complete));
+        if is_complete {
+            self.wanted.into_iter().for_each(|wanted| input.keep_first(wanted));
+            self.input.start_run(usize::MAX);
+            self.stage = Stage::Presorted;
+        } else {
+            basalt_runtime::sometimes!("exec: a sort is incremental");
+            self.input.start_run(self.size.rows());
+            self.collect();
+        }
+        Ok(is_skipped)
+    }
+
+    /// Returns the number of rows that the sorter keeps, or `None` if it keeps all.
+    fn limit(&self) -> Option<usize> {
+        self.wanted.filter(|wanted| *wanted as u64 <= TOP_ROWS_MAX)
+    }
+
+    /// Starts to collect the input, or its current run.
+    fn collect(&mut self) {
+        let columns = self.keys.iter().map(|key| key.expr.column_position()).collect();
+        let (spec, limit) = (SortSpec::new(KeyComparator::new(&self.keys), columns), self.limit());
+        let sorter = Sorter::new(spec, limit);
+        self.stage =
+            Stage::Collect(SortInput { sorter, limit, cutoff: Row::new(), input_done: false });
+    }
+
+    /// Returns the next rows, which are none at the end.
+    fn next_rows(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
+        loop {
+            match &mut self.stage {
+                Stage::New => _ = self.start(0, context)?,
+                _ if self.wanted == Some(0) => return Poll::Ready(Ok(Vec::new())),
+                Stage::Presorted => {
+                    let rows = ready!(self.input.operator.next(context))?.unwrap_or_default();
+                    let runs = self.input.runs.as_mut().expect("the input was divided");
+                    rows.iter().try_for_each(|row| runs.admit(row).map(drop))?;
+                    return Poll::Ready(Ok(rows));
+                }
+                Stage::Collect(state) if state.input_done => {
+                    self.stage = Stage::Emit(ready!(state.sorter.poll_finish(context))?);
+                }
+                Stage::Collect(state) => {
+                    ready!(state.sorter.poll_ready(context))?;
+                    state.advance_cutoff(context.memory);
+                    state.input_done = !ready!(match &mut self.batches {
+                        Some(batches) => state.add_batch(&self.keys, batches, context),
+                        None => self
+                            .input
+                            .consume_batch(context, |row| state.add(&self.keys, row, context)),
+                    })?;
+                }
+                Stage::Emit(_) if context.slice.is_exhausted() => return Poll::Pending,
+                Stage::Emit(rows) => {
+                    let batch = ready!(rows.poll_batch(context))?;
+                    context.slice.charge_rows(batch.len());
+                    if !batch.is_empty() {
+                        return Poll::Ready(Ok(batch));
+                    }
+                    self.size.advance(context);
+                    if !self.input.start_run(self.size.rows()) {
+                        return Poll::Ready(Ok(batch));
+                    }
+                    self.disk_bytes += rows.disk_bytes();
+                    self.collect();
+                }
             }
         }
-        let bound_columns = match wanted {
-            Some(wanted) => {
-                let leading = columns.iter().zip(self.keys);
-                let leading = leading.map_while(|(column, key)| Some(((*column)?, key.order())));
-                self.input.operator.push_top_n(&leading.collect::<Vec<_>>(), wanted)
-            }
-            None => 0,
-        };
-        let is_skipped = skipped > 0
-            && bound_columns > 0
-            && bound_columns == self.keys.len()
-            && wanted.is_some_and(|wanted| wanted > skipped)
-            && self.input.operator.skip_first(skipped, context)?;
-        let wanted = wanted.map(|wanted| wanted - if is_skipped { skipped } else { 0 });
-        if let (Some(wanted), true) = (wanted, is_skipped) {
-            self.input.operator.start_small(wanted);
-        }
-        let order = KeyComparator::new(self.keys);
-        let (small, large) = match wanted {
-            Some(wanted) if wanted as u64 > TOP_ROWS_MAX => (None, Some(wanted)),
-            wanted => (wanted, None),
-        };
-        if small.is_some() && bound_columns == 0 {
-            self.batches = self.vectorize(context);
-        }
-        let large_limit = large.filter(|_| bound_columns > 0).map(|missing| LargeLimit {
-            order: order.clone(),
-            missing,
-            last_keys: Vec::new(),
-        });
-        let sorter = Sorter::new(SortSpec::new(order, columns), small);
-        let (cutoff, input_done) = (Row::new(), false);
-        // Without a bound on the input, the sorter keeps all rows of a large limit.
-        let limit = if large_limit.is_some() { wanted } else { small };
-        Ok((
-            SortInput { sorter, limit, large_limit, bound_columns, cutoff, input_done },
-            is_skipped,
-        ))
     }
 }
 
 impl Operator for SortExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if matches!(self.stage, Stage::New) {
-            self.stage = Stage::Collect(self.start(0, context)?.0);
+        let mut batch = ready!(self.next_rows(context))?;
+        if let Some(wanted) = &mut self.wanted {
+            batch.truncate(*wanted);
+            *wanted -= batch.len();
         }
-        if let Stage::Collect(state) = &mut self.stage {
-            while !state.input_done {
-                ready!(state.sorter.poll_ready(context))?;
-                let has_more = ready!(match &mut self.batches {
-                    Some(batches) => state.add_batch(self.keys, batches, context),
-                    None => {
-                        self.input.consume_batch(context, |row| state.add(self.keys, row, context))
-                    }
-                })?;
-                state.input_done = !has_more;
-                if has_more && state.advance_cutoff(context.memory) && state.bound_columns > 0 {
-                    let last = &state.cutoff[..state.bound_columns];
-                    self.input.operator.narrow_range(last, last.len() == self.keys.len());
-                }
-            }
-            self.stage = Stage::Emit(ready!(state.sorter.poll_finish(context))?);
-        }
-        let Stage::Emit(rows) = &mut self.stage else { return Poll::Ready(Ok(None)) };
-        if context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        let batch = ready!(rows.poll_batch(context))?;
-        context.slice.charge_rows(batch.len());
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 
-    fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
-        if self.top.is_none() || !matches!(self.stage, Stage::New) {
-            return Ok(false);
-        }
-        let (input, is_skipped) = self.start(count, context)?;
-        self.stage = Stage::Collect(input);
-        Ok(is_skipped)
+    fn start_small(&mut self, count: usize) {
+        self.size = BatchSize::starting_at(count);
     }
 
-    fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
-        self.kept = columns.is_empty().then_some(wanted);
+    fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
+        Ok(self.top.is_some() && matches!(self.stage, Stage::New) && self.start(count, context)?)
+    }
+
+    fn keep_first(&mut self, wanted: usize) {
+        self.wanted = Some(wanted);
     }
 
     fn disk_bytes(&self) -> u64 {
-        match &self.stage {
-            Stage::New => 0,
+        let current = match &self.stage {
+            Stage::New | Stage::Presorted => 0,
             Stage::Collect(state) => state.sorter.disk_bytes(),
             Stage::Emit(rows) => rows.disk_bytes(),
-        }
+        };
+        self.disk_bytes + current
     }
 }

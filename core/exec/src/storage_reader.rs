@@ -141,10 +141,15 @@ pub trait Reader {
         true
     }
 
-    /// Returns whether a scan of one bucket, index or key directory of `table` returns all its rows in
-    /// key order, obeys [`ScanPosition::backwards`], and counts no more rows than its limit.
-    fn keeps_key_order(&self, _table: &TableDef) -> bool {
+    /// Returns whether a scan of `table` counts no more rows than its limit.
+    fn counts_exactly(&self, _table: &TableDef) -> bool {
         false
+    }
+
+    /// Returns the number of replica sets that have rows for `request`. A scan reads one after another
+    /// unless it selects a [part](ScanPosition::part), so only each part is in key order.
+    fn parts(&self, _request: &ScanRequest<'_>) -> usize {
+        1
     }
 
     /// Returns whether reads cost a round trip, so that [`Reader::prefetch`] is worthwhile.
@@ -344,14 +349,14 @@ pub struct ScanPosition {
     /// index scan.
     pub after: Option<(BucketId, Vec<u8>)>,
     pub done: bool,
-    /// Whether to read each bucket, or the index, in descending key order. A reader may ignore this
-    /// hint.
+    /// Whether to read each bucket, or the index, in descending key order.
     pub backwards: bool,
-    /// The rows that suffice from each replica set, if the rest of the range is not needed. A
-    /// reader may ignore this hint.
-    pub first_rows: Option<FirstRows>,
-    /// Whether `first_rows` only ends a page, after which the scan continues.
-    pub is_paged: bool,
+    /// The number of rows after which a replica set ends its page, or `None` for a full page.
+    pub page_rows: Option<u32>,
+    /// The only one of the scan's [parts](Reader::parts) to read, or `None` for all.
+    pub part: Option<usize>,
+    /// The number of trees that a scan of all buckets has opened since this was last reset.
+    pub buckets: usize,
     pub index_use: IndexUse,
     /// The only columns that will be read, in an index-only scan. A reader may then return rows
     /// that it has built from index keys, and whose other columns have arbitrary values.
@@ -373,7 +378,7 @@ pub enum IndexUse {
     Replaced,
 }
 
-/// The leading rows of a key range: the first `count` that satisfy the scan's filter.
+/// The rows of one page of a key range: the first `count` that satisfy the scan's filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FirstRows {
     pub count: u32,

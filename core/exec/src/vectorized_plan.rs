@@ -166,7 +166,11 @@ fn is_step(plan: &Physical) -> bool {
     let is_pure = |expr: &Expr| !expr.is_volatile() && !expr.calls_user_code();
     match plan {
         // A condition that reads no column must be evaluated before its input runs.
-        Physical::Filter { condition, .. } => is_pure(condition) && condition.reads_columns(),
+        Physical::Filter { input, condition } => {
+            is_pure(condition)
+                && condition.reads_columns()
+                && input.stop_condition(condition).is_none()
+        }
         Physical::Project { exprs, .. } => exprs.iter().all(is_pure),
         Physical::Append { .. } => true,
         _ => false,

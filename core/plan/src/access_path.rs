@@ -28,9 +28,6 @@ use crate::spans::{
 /// The assumed number of distinct values in the first column of a composite primary key, when the
 /// paths of a table without statistics are compared. Such a column is often a tenant.
 const ASSUMED_TENANTS: f64 = 10.0;
-/// The number of rows that an ordered scan of all buckets reads for each row that is needed,
-/// because its range narrows only gradually.
-const BUCKET_ORDER_FACTOR: f64 = 8.0;
 
 /// The structure through which a scan finds its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +45,15 @@ pub enum ScanKey {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScanChoice {
     pub key: ScanKey,
-    /// Whether the key provides the order of a top-N sort, which is expected to stop the scan
-    /// early.
-    pub stops_early: bool,
+    /// Whether the key was chosen for its order.
+    pub is_ordered: bool,
     pub is_index_only: bool,
     pub estimate: Estimate,
     /// The estimated number of rows in the whole table.
     pub table_rows: f64,
+    /// The number of executions, as the inner side of a lookup join, that cost as much as hashing the
+    /// table. `None` if the join must not become a hash join.
+    pub lookups_max: Option<u32>,
 }
 
 /// An access path and the conditions that it enforces.
@@ -230,12 +229,12 @@ pub fn is_in_one_bucket(table: &TableDef, conditions: &[Expr]) -> bool {
 }
 
 /// The part of a sort order that an access path provides.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct ProvidedOrder {
     /// The number of key columns before the first sort column. They are constant within each range.
     pub skipped: usize,
-    /// The type and key order of each leading sort column that the key has.
-    pub columns: Vec<(SqlType, KeyOrder)>,
+    /// The number of leading sort columns that the key has.
+    pub columns: usize,
     /// Whether the sort order is the reverse of the key order.
     pub is_reversed: bool,
 }
@@ -249,7 +248,13 @@ pub fn matching_key_order(
 ) -> Option<ProvidedOrder> {
     let primary = table.primary_key.iter().map(|column| (*column, KeyOrder::ASCENDING));
     let (keys, fixed): (Vec<(ColumnIndex, KeyOrder)>, usize) = match access {
-        Access::Get { .. } | Access::Inverted { .. } => return None,
+        Access::Get { .. }
+        | Access::Inverted { .. }
+        | Access::Index { buckets: Buckets::FromGlobalIndex, .. }
+        | Access::KeyRange { buckets: Buckets::Listed(_), .. } => return None,
+        Access::Full | Access::KeyRange { buckets: Buckets::All, .. } if !table.is_global() => {
+            return None;
+        }
         Access::Full => (primary.collect(), 0),
         Access::KeyRange { spans, .. } => (primary.collect(), fixed_columns(spans)),
         Access::Index { index, spans, .. } => {
@@ -260,7 +265,7 @@ pub fn matching_key_order(
     };
     let first = wanted.first()?.0;
     let skipped = keys.iter().take(fixed + 1).position(|(key, _)| *key == first)?;
-    let (mut columns, mut is_reversed) = (Vec::new(), None);
+    let (mut columns, mut is_reversed) = (0, None);
     for ((column, wanted), (key, order)) in wanted.iter().zip(&keys[skipped..]) {
         let def = &table.columns[usize::from(*column)];
         let reverses = wanted.descending != order.descending;
@@ -272,7 +277,7 @@ pub fn matching_key_order(
             break;
         }
         is_reversed = Some(reverses);
-        columns.push((def.ty, *order));
+        columns += 1;
     }
     Some(ProvidedOrder { skipped, columns, is_reversed: is_reversed? })
 }
@@ -286,10 +291,12 @@ pub struct PathChooser<'a> {
     pub profile: &'a TableProfile,
     pub values: KnownValues<'a>,
     pub settings: PlannerSettings,
-    /// The order of the top-N sort that consumes the rows. Empty if there is none.
+    /// The order of the sort that consumes the rows. Empty if there is none.
     pub order: &'a [(ColumnIndex, KeyOrder)],
     /// The fraction of the rows that the consumer needs.
     pub fraction: f64,
+    /// The cost per row of sorting the rows if they are not in that order.
+    pub sort_row: f64,
     /// The columns that the scan outputs, or `None` if it must fetch its rows.
     pub output: Option<&'a [usize]>,
 }
@@ -319,6 +326,7 @@ impl<'a> PathChooser<'a> {
             settings: PlannerSettings::default(),
             order: &[],
             fraction: 1.0,
+            sort_row: 0.0,
             output: None,
         }
     }
@@ -334,7 +342,8 @@ impl<'a> PathChooser<'a> {
                 && column.distinct < column.rows;
             if is_tenant { ColumnProfile { distinct: ASSUMED_TENANTS, ..column } } else { column }
         };
-        let costing = Costing::new(self, assumed.rows, &assumed_column);
+        let costing =
+            Costing::new(PathChooser { profile: assumed, ..self }, assumed.rows, &assumed_column);
         let indexes = (0..self.table.indexes.len()).map(ScanKey::Index);
         let mut best: Option<CostedPath> = None;
         let mut count = 0;
@@ -362,7 +371,7 @@ impl<'a> PathChooser<'a> {
                 // The absence of a match is only known at the end, so a limit alone favors no path.
                 _ if self.order.is_empty() => estimate.cost_of(self.fraction.max(0.5)),
                 true => estimate.cost_of(self.fraction),
-                false => estimate.total + estimate.rows * cost::TOP_N_ROW,
+                false => estimate.total + estimate.rows * self.sort_row,
             };
             let is_point = path.access.is_point();
             count += 1;
@@ -406,7 +415,9 @@ impl<'a> Costing<'a> {
         column: &'a dyn Fn(usize) -> ColumnProfile,
     ) -> Costing<'a> {
         let selectivity = Selectivity { column, values: scan.values };
-        let result_rows = table_rows * selectivity.of_all(scan.conditions);
+        let dependence =
+            scan.profile.dependence(scan.table, scan.conditions, selectivity, &|_| true);
+        let result_rows = table_rows * selectivity.of_all(scan.conditions) * dependence;
         Costing { scan, selectivity, table_rows, result_rows }
     }
 
@@ -419,7 +430,7 @@ impl<'a> Costing<'a> {
             && matches!(access, Access::Full | Access::KeyRange { buckets: Buckets::All, .. });
         let provided = matching_key_order(table, access, order);
         // Unless a scan reads on from one bucket into the next, it searches the files for each.
-        let per_bucket = if access.is_sequential() && provided.is_none() { 0.0 } else { block };
+        let per_bucket = if access.is_sequential() { 0.0 } else { block };
         let per_range =
             if in_all_buckets { self.all_buckets_cost(per_bucket) } else { cost::SEEK + block };
         let is_index = matches!(
@@ -442,15 +453,18 @@ impl<'a> Costing<'a> {
         }
         if let Some(provided) = &provided {
             // The sort needs all rows that tie with its last one in the provided columns.
-            let columns = order.iter().take(provided.columns.len());
+            let columns = order.iter().take(provided.columns);
             let distinct = columns.map(|(at, _)| (self.selectivity.column)((*at).into()).distinct);
-            let is_partial = provided.columns.len() < order.len();
+            let is_partial = provided.columns < order.len();
             let ties = if is_partial { 1.0 / distinct.product::<f64>() } else { 0.0 };
-            let repeats = if in_all_buckets { BUCKET_ORDER_FACTOR } else { 1.0 } * ranges.max(1.0);
-            let extra = run * (ties + self.scan.fraction * (repeats - 1.0)).min(1.0);
-            // The rows that precede the narrowing of the range also pass through the sort.
-            let sorted = if in_all_buckets { self.result_rows * extra / run.max(1.0) } else { 0.0 };
-            (startup, run) = (startup + extra + sorted * cost::TOP_N_ROW, run - extra);
+            // A merge of ranges needs the first row of each.
+            let merged = if provided.skipped > 0 { (ranges - 1.0).max(0.0) } else { 0.0 };
+            let extra = run * (ties + merged / self.result_rows.max(1.0)).min(1.0);
+            let tied = self.result_rows * ties;
+            let per_tied_row =
+                if tied > 1.0 { cost::sort_row(tied).min(self.scan.sort_row) } else { 0.0 };
+            startup += extra + tied * per_tied_row;
+            run += (self.result_rows - tied) * per_tied_row - extra;
         }
         let is_enabled = if access.is_sequential() {
             settings.enable_seqscan
@@ -493,7 +507,13 @@ impl<'a> Costing<'a> {
     fn rows_examined(&self, access: &Access) -> f64 {
         let table = self.scan.table;
         let in_spans = |spans: &[Span], columns: &[ColumnIndex]| {
-            spans.iter().map(|span| self.selectivity.of_span(span, columns)).sum::<f64>().min(1.0)
+            let PathChooser { profile, conditions, .. } = self.scan;
+            let is_fixed =
+                |column| columns[..fixed_columns(spans).min(columns.len())].contains(&column);
+            let independent: f64 =
+                spans.iter().map(|span| self.selectivity.of_span(span, columns)).sum();
+            (independent * profile.dependence(table, conditions, self.selectivity, &is_fixed))
+                .min(1.0)
         };
         let fraction = match access {
             Access::Get { .. } => return self.ranges(access),

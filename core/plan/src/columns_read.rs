@@ -119,6 +119,11 @@ impl ColumnsRead {
     }
 
     fn add_scans(&mut self, plan: &Physical) {
+        if let Physical::DependentJoin(join) = plan
+            && let Some(fallback) = &join.fallback
+        {
+            self.add_scans(&fallback.join);
+        }
         match plan {
             Physical::Scan(scan) => self.add_scan(scan),
             plan => plan.inputs().into_iter().for_each(|input| self.add_scans(input)),

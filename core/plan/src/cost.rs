@@ -106,7 +106,7 @@ impl Estimate {
     /// Returns the estimate of sorting all of these rows.
     #[must_use]
     pub fn sorted(self) -> Estimate {
-        self.consumed(f64::from((self.rows as u64).max(2).ilog2()), self.rows)
+        self.consumed(sort_row(self.rows), self.rows)
     }
 
     /// Returns the estimate of reading only the first `count` of these rows.
@@ -145,6 +145,11 @@ impl Estimate {
     pub fn dependent_join(self, inner: f64, rows: f64) -> Estimate {
         Estimate::new(rows, self.startup, self.run() + self.rows * (RESTART + inner) + rows * ROW)
     }
+}
+
+/// Returns the cost per row of sorting this many `rows`.
+pub fn sort_row(rows: f64) -> f64 {
+    f64::from((rows as u64).max(2).ilog2())
 }
 
 /// Returns `rows` limited to the range of row estimates, which starts at 1.

@@ -379,6 +379,11 @@ pub struct SortKey {
 }
 
 impl SortKey {
+    /// Creates a key that sorts `expr` in the default order.
+    pub fn ascending(expr: Expr) -> SortKey {
+        SortKey { expr, descending: false, nulls_first: false }
+    }
+
     pub fn order(&self) -> KeyOrder {
         KeyOrder { descending: self.descending, nulls_first: self.nulls_first }
     }

@@ -7,13 +7,15 @@ use basalt_types::row::RowLayout;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{SqlType, memcomparable};
 
-use super::logical::{Join, JoinKind, LockedTable, Logical, Mark, Scan, SetKind, SortKey};
+use super::logical::{
+    CorrelatedParam, Join, JoinKind, LockedTable, Logical, Mark, Scan, SetKind, WORKING_TABLE,
+};
 use super::physical::{
-    AggregatePhase, DependentJoin, GroupLimit, HashAggregate, HashJoin, LockPhase, MarkJoin,
+    AggregatePhase, DependentJoin, HashAggregate, HashFallback, HashJoin, LockPhase, MarkJoin,
     NestedLoop, Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
-use crate::access_path::PathChooser;
+use crate::access_path::{PathChooser, ScanChoice, ScanKey};
 use crate::catalog::Relation;
 use crate::selectivity::SMALL_TABLE_ROWS;
 use crate::{RowLocking, access_path};
@@ -27,7 +29,7 @@ pub fn lower(plan: Logical) -> Physical {
         Logical::RecursiveCte(recursion) => Physical::RecursiveUnion(RecursiveUnion {
             distinct: (!recursion.all).then(|| recursion.first.types()),
             first: Box::new(lower(*recursion.first)),
-            next: Box::new(lower(*recursion.next)),
+            next: lower_repeated(*recursion.next, &[]),
             param: recursion.param,
         }),
         Logical::Values { rows, .. } => Physical::Values { rows },
@@ -49,7 +51,6 @@ pub fn lower(plan: Logical) -> Physical {
             calls: group.calls,
             phase: AggregatePhase::Single,
             sets: group.sets,
-            limit: None,
             rows: group.rows.unwrap_or(1.0),
         }),
         Logical::Window { input, windows } => lower_window(*input, windows),
@@ -93,9 +94,7 @@ fn lower_aggregate_input(input: Logical) -> Physical {
 
 /// Lowers a window node, adding a sort on its partition and order keys.
 fn lower_window(input: Logical, windows: Windows) -> Physical {
-    let partition = windows.partition.iter().cloned();
-    let partition = partition.map(|expr| SortKey { expr, descending: false, nulls_first: false });
-    let keys: Vec<SortKey> = partition.chain(windows.order.iter().cloned()).collect();
+    let keys = windows.sort_keys();
     let mut input = Box::new(lower(input));
     if !keys.is_empty() {
         input = Box::new(Physical::Sort { input, keys, top: None });
@@ -144,7 +143,7 @@ fn lower_scan(scan: Scan) -> Physical {
         is_index_only,
         estimate,
         table_rows: choice.map_or(SMALL_TABLE_ROWS, |choice| choice.table_rows),
-        stops_early: choice.is_some_and(|choice| choice.stops_early),
+        is_ordered: choice.is_some_and(|choice| choice.is_ordered),
         is_paged: false,
         claim_mode: locking.and_then(RowLocking::skipping_mode),
         table,
@@ -192,45 +191,7 @@ pub(crate) fn add_limit(input: Physical, limit: Option<Expr>, offset: Option<Exp
     if let (Some(top), Some(limit)) = (sort_limit_mut(&mut input), &limit) {
         *top = Some(TopN { limit: limit.clone(), offset: offset.clone() });
     }
-    limit_groups(&mut input);
     Physical::Limit { input, limit, offset }
-}
-
-/// If `plan` is a top-N sort of an aggregation by its grouping keys, and a scan below can stop
-/// early in that order, tells the aggregation which groups are needed.
-fn limit_groups(plan: &mut Physical) -> Option<()> {
-    let (mut below, keys, top) = match plan {
-        Physical::Project { input, .. } => return limit_groups(input),
-        Physical::Mark(mark) => return limit_groups(&mut mark.input),
-        Physical::Sort { input, keys, top: Some(top) } => (&mut **input, keys, top),
-        _ => return None,
-    };
-    let is_key = |key: &&SortKey| {
-        let ty = key.expr.ty();
-        key.expr.column_position().is_some()
-            && memcomparable::is_orderable(ty)
-            && ty.element().is_none()
-    };
-    let mut order: Vec<SortKey> = keys.iter().take_while(is_key).cloned().collect();
-    while let Physical::Project { input, exprs } = below {
-        (!exprs.iter().any(Expr::is_volatile)).then_some(())?;
-        let source = |key: SortKey| {
-            let expr = exprs[key.expr.column_position()?].clone();
-            Some(SortKey { expr, ..key })
-        };
-        order = order.into_iter().map_while(source).collect();
-        below = input;
-    }
-    let Physical::Aggregate(node) = below else { return None };
-    let is_grouped =
-        |key: &SortKey| key.expr.column_position().is_some_and(|at| at < node.keys.len());
-    let order: Vec<SortKey> = order.into_iter().take_while(is_grouped).collect();
-    let is_fixed = !top.limit.is_volatile() && !top.offset.as_ref().is_some_and(Expr::is_volatile);
-    let stops_early = node.input.driving_scans().iter().any(|scan| scan.stops_early);
-    if !order.is_empty() && node.sets.is_none() && is_fixed && stops_early {
-        node.limit = Some(GroupLimit { order, top: top.clone() });
-    }
-    Some(())
 }
 
 /// Finds the sort that feeds a LIMIT and returns its `top` field, so that the caller can make it a
@@ -277,7 +238,83 @@ fn is_repeatable_scan(plan: &Physical) -> bool {
     }
 }
 
+/// Lowers a subplan that runs repeatedly, with other `arguments` or another working table each time.
+fn lower_repeated(plan: Logical, arguments: &[CorrelatedParam]) -> Box<Physical> {
+    let mut plan = Box::new(lower(plan));
+    keep_hash_tables(&mut plan, arguments, true);
+    plan
+}
+
+/// Returns whether the rows of `plan` are the same for all `arguments` and working tables. If
+/// `is_own`, marks the hash joins whose right inputs have that property.
+fn keep_hash_tables(plan: &mut Physical, arguments: &[CorrelatedParam], is_own: bool) -> bool {
+    // The tables of a nested subplan belong to the operator that repeats it.
+    let has_subplan = matches!(
+        plan,
+        Physical::DependentJoin(_) | Physical::Mark(_) | Physical::RecursiveUnion(_)
+    );
+    let mut are_fixed = [true; 2];
+    for (at, input) in plan.inputs_mut().into_iter().enumerate() {
+        are_fixed[at] = keep_hash_tables(input, arguments, is_own && (at == 0 || !has_subplan));
+    }
+    let is_fixed = |expr: &Expr| !expr.is_volatile() && !reads_arguments(expr, arguments);
+    match plan {
+        Physical::HashJoin(join) if is_own && join.kind != JoinKind::Full => {
+            join.keeps_table = are_fixed[1] && join.right_keys.iter().all(is_fixed);
+        }
+        Physical::CteScan(scan) if scan.param >= WORKING_TABLE => return false,
+        Physical::LockRows { .. } => return false,
+        _ => {}
+    }
+    are_fixed == [true; 2] && plan.exprs_mut().iter().all(|expr| is_fixed(expr))
+}
+
+/// Returns the one of `arguments` that binds `expr`, if that is a parameter.
+fn argument_of<'a>(expr: &Expr, arguments: &'a [CorrelatedParam]) -> Option<&'a CorrelatedParam> {
+    let Expr::Param { index, .. } = expr else { return None };
+    arguments.iter().find(
+        |argument| matches!(argument.param, Expr::Param { index: bound, .. } if bound == *index),
+    )
+}
+
+/// Returns whether `expr` reads any of the correlated parameters `arguments`.
+pub fn reads_arguments(expr: &Expr, arguments: &[CorrelatedParam]) -> bool {
+    let mut is_found = false;
+    expr.walk(&mut |part| is_found |= argument_of(part, arguments).is_some());
+    is_found
+}
+
+/// Returns the hash join that is equivalent to `join`, if that looks up rows of one table by equality.
+fn hash_fallback(join: &Join) -> Option<HashFallback> {
+    let Logical::Scan(scan @ Scan { choice: Some(choice), .. }) = &*join.right else { return None };
+    let (lookups, width) = (choice.lookups_max?, join.left.width());
+    let is_correlated = |condition: &Expr| reads_arguments(condition, &join.arguments);
+    let (mut on, conditions): (Vec<_>, _) =
+        scan.conditions.iter().cloned().partition(is_correlated);
+    let mut has_columns = true;
+    for condition in &mut on {
+        condition.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                let position = scan.columns.iter().position(|column| column == index);
+                has_columns &= position.is_some();
+                *index = width + position.unwrap_or(0);
+            } else if let Some(argument) = argument_of(part, &join.arguments) {
+                *part = argument.value.clone();
+            }
+        });
+    }
+    on.extend(join.on.iter().cloned());
+    let (key, is_index_only) = (ScanKey::Sequential, false);
+    let choice = Some(ScanChoice { key, is_index_only, lookups_max: None, ..*choice });
+    let right = Logical::Scan(Scan { conditions, choice, ..scan.clone() });
+    let left = Logical::Values { width, rows: Vec::new() };
+    let join = Box::new(lower_join(Join::new(join.kind, left, right, on)));
+    (has_columns && matches!(*join, Physical::HashJoin(_)))
+        .then_some(HashFallback { lookups, join })
+}
+
 fn lower_join(join: Join) -> Physical {
+    let fallback = hash_fallback(&join);
     let Join { kind, left, right, on, arguments, rows } = join;
     let rows = rows.unwrap_or(1.0);
     let (left_width, right_width) = (left.width(), right.width());
@@ -285,8 +322,9 @@ fn lower_join(join: Join) -> Physical {
         return Physical::DependentJoin(DependentJoin {
             kind,
             left: Box::new(lower(*left)),
-            right: Box::new(lower(*right)),
+            right: lower_repeated(*right, &arguments),
             arguments,
+            fallback,
             left_width,
             right_width,
             condition: conjunction(on),
@@ -322,6 +360,7 @@ fn lower_join(join: Join) -> Physical {
         right,
         left_keys,
         right_keys,
+        keeps_table: false,
         left_width,
         right_width,
         condition,
@@ -389,7 +428,11 @@ fn lower_mark(mut mark: Mark) -> Physical {
         column: mark.input.width(),
         is_volatile: mark.subquery.is_volatile(),
         input: Box::new(lower(*mark.input)),
-        subquery: Box::new(lower(*mark.subquery)),
+        subquery: if mark.arguments.is_empty() {
+            Box::new(lower(*mark.subquery))
+        } else {
+            lower_repeated(*mark.subquery, &mark.arguments)
+        },
         kind: mark.kind,
         arguments: mark.arguments,
         guard: mark.guard,

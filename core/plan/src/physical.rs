@@ -118,10 +118,9 @@ pub struct TableScan {
     pub estimate: Estimate,
     /// The estimated number of rows in the whole table.
     pub table_rows: f64,
-    /// Whether a top-N sort on the key's order is expected to stop the scan early.
-    pub stops_early: bool,
-    /// Whether a coordinator fetches the rows in pages, so that such a sort or the client can stop
-    /// the scan.
+    /// Whether the access path was chosen for its order, which the operators above should keep.
+    pub is_ordered: bool,
+    /// Whether a coordinator fetches the rows in pages, so that its consumer can stop the scan.
     pub is_paged: bool,
 }
 
@@ -247,6 +246,8 @@ pub struct HashJoin {
     pub condition: Option<Expr>,
     /// The estimated number of output rows.
     pub rows: f64,
+    /// Whether the join is in a subplan that runs repeatedly, with the same right rows each time.
+    pub keeps_table: bool,
 }
 
 impl HashJoin {
@@ -282,6 +283,16 @@ pub struct DependentJoin {
     pub condition: Option<Expr>,
     /// The estimated number of output rows.
     pub rows: f64,
+    pub fallback: Option<HashFallback>,
+}
+
+/// The hash join that takes over from a lookup join with more left rows than expected.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HashFallback {
+    /// The number of lookups after which it takes over.
+    pub lookups: u32,
+    /// A [`Physical::HashJoin`] whose left input is empty, and whose right input is a scan.
+    pub join: Box<Physical>,
 }
 
 /// A mark join, which outputs each input row with one extra column that holds the result of a
@@ -331,18 +342,8 @@ pub struct HashAggregate {
     /// The `GROUPING SETS`, each a list of positions in the grouping keys, or `None` for a plain
     /// `GROUP BY`. Only used in single-phase aggregation.
     pub sets: Option<Vec<Vec<usize>>>,
-    /// The groups that suffice for a top-N sort above, or `None` if all are needed.
-    pub limit: Option<GroupLimit>,
     /// The estimated number of output rows.
     pub rows: f64,
-}
-
-/// The groups that have one of the first `top` values in the sort `order`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct GroupLimit {
-    /// Grouping keys, as columns of the aggregation's output.
-    pub order: Vec<SortKey>,
-    pub top: TopN,
 }
 
 /// The role of an aggregation node in single-phase or two-phase aggregation.
@@ -475,7 +476,14 @@ impl Physical {
             Physical::NestedLoop(join) => join.condition.iter_mut().collect(),
             Physical::DependentJoin(join) => {
                 let arguments = join.arguments.iter_mut().map(|argument| &mut argument.value);
-                arguments.chain(&mut join.condition).collect()
+                let mut exprs: Vec<_> = arguments.chain(&mut join.condition).collect();
+                if let Some(Physical::HashJoin(hash)) =
+                    join.fallback.as_mut().map(|fallback| &mut *fallback.join)
+                {
+                    exprs.extend(hash.left_keys.iter_mut().chain(&mut hash.right_keys));
+                    exprs.extend(hash.condition.iter_mut().chain(hash.right.exprs_mut()));
+                }
+                exprs
             }
             Physical::Mark(mark) => {
                 let arguments = mark.arguments.iter_mut().map(|argument| &mut argument.value);
@@ -487,8 +495,7 @@ impl Physical {
             }
             Physical::Aggregate(node) => {
                 let calls = node.calls.iter_mut().flat_map(AggregateCall::exprs_mut);
-                let bounds = node.limit.iter_mut().flat_map(|limit| limit.top.exprs_mut());
-                node.keys.iter_mut().chain(calls).chain(bounds).collect()
+                node.keys.iter_mut().chain(calls).collect()
             }
             Physical::Window { windows, .. } => windows.exprs_mut(),
             Physical::Sort { keys, top, .. } => {
@@ -507,13 +514,17 @@ impl Physical {
         }
     }
 
-    /// Returns the scans whose ranges a top-N sort of this plan's rows could narrow.
+    /// Returns the scans that can provide the order of this plan's rows, and stop when its consumer does.
     pub fn driving_scans(&mut self) -> Vec<&mut TableScan> {
         match self {
             Physical::Scan(scan) => vec![scan],
             Physical::Filter { input, .. }
             | Physical::Project { input, .. }
             | Physical::Distinct { input, .. }
+            | Physical::Sort { input, top: None, .. }
+            | Physical::Window { input, .. }
+            | Physical::Aggregate(HashAggregate { input, .. })
+            | Physical::ProjectSet(PhysicalProjectSet { input, .. })
             | Physical::Mark(MarkJoin { input, .. })
             | Physical::HashJoin(HashJoin { left: input, .. })
             | Physical::NestedLoop(NestedLoop { left: input, .. })

@@ -1,13 +1,14 @@
 //! Selectivity estimation: the fraction of rows that satisfy a condition.
 //!
-//! Conditions on different columns are assumed to be independent. A comparison uses the column's
+//! Conditions on different columns are assumed to be independent, unless they lead a key.
+//! A comparison uses the column's
 //! [statistics](basalt_catalog::statistics) if its value is known, and a default otherwise. Sampled
 //! values are only compared, so no function that could reveal them sees them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_catalog::statistics::{ColumnStatistics, TableStatistics};
+use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, EvalContext, Expr};
@@ -15,7 +16,9 @@ use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
 
-use crate::spans::{KeyValues, Restriction, Span, is_key_compatible, like_bounds, list_length};
+use crate::spans::{
+    KeyValues, Restriction, Span, equal_value, is_key_compatible, like_bounds, list_length,
+};
 
 /// The number of rows below which a table is small. It is also assumed if the size is unknown.
 pub const SMALL_TABLE_ROWS: f64 = 1_000.0;
@@ -51,6 +54,8 @@ pub struct ColumnProfile {
     pub rows: f64,
     pub distinct: f64,
     pub null_fraction: f64,
+    /// The fraction of the rows by which the table has grown since it was sampled.
+    pub added_fraction: f64,
     pub statistics: Option<Arc<ColumnStatistics>>,
 }
 
@@ -60,6 +65,7 @@ impl ColumnProfile {
         rows: f64::MAX,
         distinct: DEFAULT_DISTINCT,
         null_fraction: DEFAULT_NULL_FRACTION,
+        added_fraction: 0.0,
         statistics: None,
     };
 
@@ -88,7 +94,39 @@ impl TableProfile {
         };
         let default = if def.nullable { DEFAULT_NULL_FRACTION } else { 0.0 };
         let null_fraction = statistics.as_ref().map_or(default, |known| known.null_fraction);
-        ColumnProfile { rows, distinct: distinct.min(rows).max(1.0), null_fraction, statistics }
+        let sampled = self.statistics.as_ref().map_or(rows, |all| all.rows);
+        let added_fraction = (rows - sampled).max(0.0) / rows.max(1.0);
+        ColumnProfile {
+            rows,
+            distinct: distinct.min(rows).max(1.0),
+            null_fraction,
+            added_fraction,
+            statistics,
+        }
+    }
+
+    /// Returns the factor by which more rows of `table` satisfy `conditions` than if their columns were
+    /// independent. Only equalities on the columns that `is_counted` accepts are considered.
+    pub fn dependence(
+        &self,
+        table: &TableDef,
+        conditions: &[Expr],
+        selectivity: Selectivity<'_>,
+        is_counted: &dyn Fn(ColumnIndex) -> bool,
+    ) -> f64 {
+        let fraction = |name: &String| {
+            let at = table.columns.iter().position(|column| column.name == *name)?;
+            let value = equal_value(table, at as ColumnIndex, conditions)
+                .filter(|_| is_counted(at as ColumnIndex))?;
+            Some(selectivity.equal(&(selectivity.column)(at), value))
+                .filter(|fraction| *fraction > 0.0)
+        };
+        let factor = |prefix: &PrefixStatistics| {
+            let fractions: Vec<f64> = prefix.columns.iter().map(fraction).collect::<Option<_>>()?;
+            let together = fractions.iter().copied().fold(1.0 / prefix.distinct, f64::min);
+            Some(together / fractions.iter().product::<f64>()).filter(|factor| factor.is_finite())
+        };
+        self.statistics.iter().flat_map(|all| &all.prefixes).filter_map(factor).fold(1.0, f64::max)
     }
 }
 
@@ -347,7 +385,11 @@ impl Selectivity<'_> {
         let end = ends.try_fold(not_null, |a: f64, b| Some(a.min(b?)));
         match (start, end) {
             // The rows that were added after the sample are often just beyond the histogram.
-            (Some(start), Some(end)) => ((end - start).max(0.0) + rare_fraction(column)).min(1.0),
+            (Some(start), Some(end)) => {
+                let is_beyond = bounds.upper.is_empty() && end - start < rare_fraction(column);
+                let added = if is_beyond { column.added_fraction * OPEN_RANGE } else { 0.0 };
+                ((end - start).max(0.0) + rare_fraction(column) + added).min(1.0)
+            }
             _ if bounds.lower.is_empty() || bounds.upper.is_empty() => OPEN_RANGE,
             _ => CLOSED_RANGE,
         }

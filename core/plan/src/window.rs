@@ -9,11 +9,11 @@
 //!   1  3  30                                          ┘
 //! ```
 
-use basalt_expr::Expr;
 use basalt_expr::aggregate::Aggregate;
 use basalt_expr::window::WindowFunction;
+use basalt_expr::{CompareOp, Expr};
 use basalt_parser::Exclusion;
-use basalt_types::SqlType;
+use basalt_types::{Datum, SqlType};
 
 use super::logical::SortKey;
 
@@ -85,6 +85,32 @@ pub struct FrameOffset {
 }
 
 impl Windows {
+    /// Returns the order in which the calls need their input.
+    pub fn sort_keys(&self) -> Vec<SortKey> {
+        let partition = self.partition.iter().cloned().map(SortKey::ascending);
+        partition.chain(self.order.iter().cloned()).collect()
+    }
+
+    /// Returns `n` if `condition` is of the form `rank() <= n`, so that it is false for all rows after the
+    /// first for which it is. The results of the calls start at column `width`.
+    pub fn rank_limit<'e>(&self, condition: &'e Expr, width: usize) -> Option<&'e Expr> {
+        use WindowFunction::{DenseRank, Rank, RowNumber};
+        let Expr::Compare { op: CompareOp::Le | CompareOp::Lt, left, right } = condition else {
+            return None;
+        };
+        let call = self.calls.get(left.column_position()?.checked_sub(width)?)?;
+        let is_fixed =
+            right.is_row_independent() && !right.is_volatile() && !right.calls_user_code();
+        let grows = matches!(call.kind, WindowKind::Function(RowNumber | Rank | DenseRank));
+        (grows && is_fixed && self.partition.is_empty()).then_some(right)
+    }
+
+    /// Returns the number of rows after a row's peers on which its results depend, or `None` if they
+    /// may depend on the whole partition.
+    pub fn lookahead(&self) -> Option<usize> {
+        self.calls.iter().try_fold(0, |most, call| Some(call.lookahead()?.max(most)))
+    }
+
     /// Returns all expressions, including row-independent ones.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let order = self.order.iter_mut().map(|key| &mut key.expr);
@@ -94,6 +120,33 @@ impl Windows {
 }
 
 impl WindowCall {
+    fn lookahead(&self) -> Option<usize> {
+        use WindowFunction::{CumeDist, DenseRank, Lag, Lead, Ntile, PercentRank, Rank, RowNumber};
+        let distance = |expr: &Expr| match expr.as_constant()? {
+            Datum::Int4(rows) => Some(rows.unsigned_abs() as usize),
+            Datum::Int8(rows) => usize::try_from(*rows).ok(),
+            _ => None,
+        };
+        if self
+            .args
+            .iter()
+            .chain(&self.filter)
+            .any(|expr| expr.is_volatile() || expr.calls_user_code())
+        {
+            return None;
+        }
+        match (self.kind, &self.frame.end) {
+            (WindowKind::Function(RowNumber | Rank | DenseRank), _) => Some(0),
+            (WindowKind::Function(Lag | Lead), _) => self.args.get(1).map_or(Some(1), distance),
+            (WindowKind::Function(PercentRank | CumeDist | Ntile), _)
+            | (_, FrameBound::Unbounded) => None,
+            (_, FrameBound::Offset(offset)) if offset.follows => {
+                distance(&offset.distance).filter(|_| self.frame.unit == FrameUnit::Rows)
+            }
+            _ => Some(0),
+        }
+    }
+
     /// Returns the argument, FILTER and frame offset expressions.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let bounds = [&mut self.frame.start, &mut self.frame.end].into_iter();

@@ -506,6 +506,7 @@ impl Reader for StoreReader<'_> {
                     }
                     shard.load.count_scanned_bucket();
                     let is_resumed = after.as_ref().is_some_and(|(b, _)| *b == bucket);
+                    batch.position.buckets += usize::from(!is_resumed);
                     let range = rest(resume.filter(|_| is_resumed));
                     batch.add_bucket(store, table, bucket, range)
                 })
@@ -561,7 +562,7 @@ impl Reader for StoreReader<'_> {
         self.inputs.ok_or_else(|| SqlError::internal("motion input outside a fragment"))?(input)
     }
 
-    fn keeps_key_order(&self, table: &TableDef) -> bool {
+    fn counts_exactly(&self, table: &TableDef) -> bool {
         !table.is_cold()
     }
 
@@ -731,7 +732,7 @@ fn remaining_range<'k>(
     backwards: bool,
 ) -> StoredRange<'k> {
     let (start, end) = (range.start.as_slice(), range.end.as_deref());
-    // The range may have narrowed since the previous batch, so `after` can be outside it.
+    // A position from another instance can be outside the range.
     match after {
         Some(after) if backwards && end.is_none_or(|end| after < end) => {
             (Bound::Included(start), Bound::Excluded(after))

@@ -1,21 +1,28 @@
 //! The triggers of sampling: the `ANALYZE` command, and changes of a table.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{InstanceId, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Access;
+use basalt_catalog::statistics::TableStatistics;
 use basalt_session::{Interrupt, Notice, SessionContext};
 use basalt_types::schema::TableRef;
 
 use super::sample::analyze_table;
+use super::state::SampleOrigin;
 use crate::rpc::broadcast;
 use crate::rpc::message::RequestKind;
-use crate::state::InstanceHandle;
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which `ANALYZE` waits for other instances. A slower one finishes by itself.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of columns whose statistics are sent to other instances. Each has at most about 13 kB.
+const PUBLISHED_COLUMNS_MAX: usize = 128;
 
 /// Starts to sample the tables whose statistics are missing or outdated, unless that is in
 /// progress.
@@ -46,8 +53,52 @@ pub fn advance(instance: &InstanceHandle) {
 
 /// Samples those of `tables` whose rows this instance stores.
 pub async fn analyze_locally(instance: &InstanceHandle, tables: &[TableId]) {
+    let mut silent = BTreeSet::new();
     for table in tables {
-        analyze_table(instance, *table).await;
+        if analyze_table(instance, *table).await.is_some() {
+            publish(instance, *table, &mut silent).await;
+        }
+    }
+}
+
+/// Sends the statistics of `table` to the online instances that have none of its rows, if this instance
+/// leads the first replica set that does. Skips the `silent` ones, and adds those that do not respond.
+async fn publish(
+    instance: &InstanceHandle,
+    table: TableId,
+    silent: &mut BTreeSet<InstanceId>,
+) -> Option<()> {
+    let mut peers = &broadcast::online_peers(instance) - silent;
+    let (mut statistics, deadline) = {
+        let state = instance.borrow();
+        let def = state.shard.as_ref()?.store.table(table).filter(|def| !def.is_global())?;
+        let (owners, ring) =
+            (state.bucket_map.groups_in(def.buckets()), &state.ring.as_ref()?.state);
+        (state.leads_own_group() && owners.first() == Some(&state.own_group())).then_some(())?;
+        peers.retain(|id| {
+            ring.instances.get(id).is_some_and(|peer| !owners.contains(&peer.replicaset))
+        });
+        (TableStatistics::clone(state.analyze.tables.get(&table)?), state.now.mono + PEER_TIMEOUT)
+    };
+    statistics.columns.truncate(PUBLISHED_COLUMNS_MAX);
+    let request = RequestKind::TableStatistics(table, Arc::new(statistics));
+    for (peer, outcome) in broadcast::broadcast(instance, &peers, &request, deadline).await {
+        silent.extend((!matches!(outcome, RpcOutcome::Response(_))).then_some(peer));
+    }
+    Some(())
+}
+
+/// Stores the `statistics` that another instance has sent, unless this one can sample `table` itself.
+pub fn receive(state: &mut State, table: TableId, statistics: Arc<TableStatistics>) {
+    if let Some(shard) = &state.shard
+        && let Some(def) = shard.store.table(table)
+        && state.scale_of(def).is_none()
+    {
+        state.analyze.insert(
+            table,
+            SampleOrigin::new(&shard.store, def, state.now.mono),
+            statistics,
+        );
     }
 }
 

@@ -3,17 +3,19 @@
 //! A row is in the sample if the hash of its key is below a threshold, so the same rows give the
 //! same statistics. The scan reads the newest versions and holds no snapshot.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use basalt_base::{BucketId, TableId, Timestamp};
-use basalt_catalog::statistics::{ColumnSample, Population, TableStatistics};
+use basalt_base::codec::Writer;
+use basalt_base::{BucketId, TableId, Timestamp, Wire};
+use basalt_catalog::statistics::{ColumnSample, Population, PrefixStatistics, TableStatistics};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_plan::layout_of;
 use basalt_shard::ShardReplica;
 use basalt_storage::cold::{ColdWait, ScanPlan};
 use basalt_storage::lsm::{Access, Pins};
-use basalt_types::schema::TableRef;
+use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::{RowLayout, RowRef};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,6 +30,8 @@ const SAMPLE_VALUES_MAX: u64 = 200_000;
 const SCANNED_ROWS_MAX: u64 = 500_000;
 const BUCKETS_MIN: u64 = 100;
 const READ_AHEAD_BLOCKS: usize = 16;
+/// The number of key prefixes of one table that have statistics.
+const PREFIXES_MAX: usize = 16;
 
 /// The state of a sampling scan.
 struct Sampler {
@@ -42,6 +46,8 @@ struct Sampler {
     scanned_rows: u64,
     sampled_rows: u64,
     columns: Vec<ColumnSample>,
+    /// The hashes of the sampled values of each key prefix.
+    prefixes: BTreeMap<Vec<ColumnIndex>, Vec<u64>>,
 }
 
 /// The reason that a slice of the scan has ended.
@@ -78,7 +84,8 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
             Pause::Done => break,
         }
     }
-    let Sampler { table, stride, scanned_rows, sampled_rows, columns: samples, .. } = sampler;
+    let Sampler { table, stride, scanned_rows, sampled_rows, columns: samples, prefixes, .. } =
+        sampler;
     let scale = scale * stride as f64;
     let (rows, mut columns) = ((scanned_rows as f64 * scale).round(), Vec::new());
     for (at, sample) in samples.into_iter().enumerate().filter(|_| sampled_rows > 0) {
@@ -90,9 +97,44 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
         let population = Population { rows, coverage: if is_key { 1.0 / scale } else { 1.0 } };
         columns.push(Arc::new(sample.summarize(&table.columns[at], population)));
     }
+    let mut statistics = TableStatistics { rows, columns, prefixes: Vec::new() };
+    for (key, hashes) in prefixes.into_iter().filter(|_| sampled_rows > 0) {
+        if hashes.len() > SLICE_ROWS {
+            wait::next_turn(instance).await;
+        }
+        let has_key = table.distribution_columns().iter().all(|column| key.contains(column));
+        let population = Population { rows, coverage: if has_key { 1.0 / scale } else { 1.0 } };
+        let names = key.iter().map(|at| table.columns[usize::from(*at)].name.clone()).collect();
+        statistics.prefixes.push(PrefixStatistics::new(names, hashes, population));
+    }
     basalt_runtime::sometimes!("analyze: a table is sampled");
-    instance.borrow_mut().analyze.insert(id, origin, TableStatistics { rows, columns });
+    if basalt_runtime::buggify!("analyze: random statistics") {
+        randomize(&mut statistics, origin.writes ^ origin.bytes);
+    }
+    instance.borrow_mut().analyze.insert(id, origin, Arc::new(statistics));
     Some(())
+}
+
+/// Replaces the estimates with arbitrary ones that `seed` determines. No result may depend on them.
+fn randomize(statistics: &mut TableStatistics, mut seed: u64) {
+    let mut next = || {
+        seed = xxh3_64(&seed.to_le_bytes());
+        1.0 / (1_u64 << (seed % 12)) as f64
+    };
+    statistics.rows = (1e7 * next()).round();
+    for column in statistics.columns.iter_mut().map(Arc::make_mut) {
+        (column.null_fraction, column.distinct) = (next(), -next() * next());
+        column.common.iter_mut().for_each(|(_, fraction)| *fraction = next());
+    }
+}
+
+/// Returns the leading parts with several columns of the keys of `table`.
+fn key_prefixes(table: &TableRef) -> impl Iterator<Item = Vec<ColumnIndex>> {
+    let indexes = table.indexes.iter().filter(|index| index.is_tree());
+    let indexes =
+        indexes.map(|index| index.declared_columns().iter().map(|key| key.column).collect());
+    let keys = std::iter::once(table.primary_key.to_vec()).chain(indexes);
+    keys.flat_map(|key| (2..=key.len()).map(move |end| key[..end].to_vec())).take(PREFIXES_MAX)
 }
 
 impl Sampler {
@@ -108,6 +150,7 @@ impl Sampler {
             scanned_rows: 0,
             sampled_rows: 0,
             columns: table.columns.iter().map(|_| ColumnSample::default()).collect(),
+            prefixes: key_prefixes(&table).map(|key| (key, Vec::new())).collect(),
             table,
         }
     }
@@ -173,6 +216,12 @@ impl Sampler {
         {
             cost += values.len() + row.len() / 1_024;
             self.sampled_rows += 1;
+            for (key, hashes) in &mut self.prefixes {
+                let mut encoded = Writer::new();
+                key.iter().for_each(|at| values[usize::from(*at)].write(&mut encoded));
+                hashes.push(xxh3_64(&encoded.into_vec()));
+                cost += key.len();
+            }
             for ((sample, column), value) in
                 self.columns.iter_mut().zip(&self.table.columns).zip(values)
             {

@@ -55,10 +55,15 @@ pub struct AnalyzeState {
 }
 
 impl AnalyzeState {
-    pub fn insert(&mut self, table: TableId, origin: SampleOrigin, statistics: TableStatistics) {
+    pub fn insert(
+        &mut self,
+        table: TableId,
+        origin: SampleOrigin,
+        statistics: Arc<TableStatistics>,
+    ) {
         self.sample_count += 1;
         self.origins.insert(table, (origin, self.sample_count));
-        self.tables.insert(table, Arc::new(statistics));
+        self.tables.insert(table, statistics);
     }
 
     /// Forgets the tables that `store` no longer has.

@@ -326,6 +326,7 @@ impl State {
                 cte_rows,
                 virtual_cache,
                 instrumentation: None,
+                kept_tables: None,
                 hosted: None,
             };
             rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()

@@ -192,10 +192,12 @@ impl Catalog for CatalogView<'_> {
 
     fn table_profile(&self, id: TableId) -> Option<TableProfile> {
         let (store, analyze) = (&self.state.shard.as_ref()?.store, &self.state.analyze);
-        let scale = self.state.scale_of(self.ring.catalog.by_id(id)?)?;
+        let statistics = analyze.tables.get(&id).cloned();
+        let Some(scale) = self.state.scale_of(self.ring.catalog.by_id(id)?) else {
+            return Some(TableProfile { rows: statistics.as_ref()?.rows, statistics });
+        };
         let counted = || store.table_keys(id) as f64 * scale;
         let mut rows = analyze.sampled_rows(store, id).unwrap_or_else(counted);
-        let statistics = analyze.tables.get(&id).cloned();
         if statistics.is_none() && basalt_runtime::buggify!("analyze: a wrong number of rows") {
             rows = 1_000.0 * rows + 1.0;
         }

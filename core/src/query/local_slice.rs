@@ -250,7 +250,7 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.with_store(&[], |reader| reader.spans_replica_sets()).unwrap_or(false)
     }
 
-    fn keeps_key_order(&self, table: &TableDef) -> bool {
+    fn counts_exactly(&self, table: &TableDef) -> bool {
         !table.is_cold()
     }
 

@@ -324,6 +324,7 @@ impl InternalContext {
             cte_rows,
             virtual_cache,
             instrumentation: None,
+            kept_tables: None,
             hosted: None,
         })
     }

@@ -230,6 +230,7 @@ impl SqlHost<'_> {
                     cte_rows,
                     virtual_cache,
                     instrumentation: None,
+                    kept_tables: None,
                     hosted: None,
                 };
                 rewrite.convert(row, &context)

@@ -192,6 +192,10 @@ pub async fn dispatch(
             Box::pin(crate::analyze::refresh::analyze_locally(instance, &tables)).await;
             ResponseKind::Done
         }
+        RequestKind::TableStatistics(table, statistics) => {
+            crate::analyze::refresh::receive(&mut instance.borrow_mut(), table, statistics);
+            ResponseKind::Done
+        }
         RequestKind::Checkpoint => {
             let written =
                 Box::pin(crate::replication::checkpoint::write_locally(instance, interrupt)).await;

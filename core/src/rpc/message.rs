@@ -461,6 +461,24 @@ mod tests {
         ReadReport { position, unchanged_since: Some(Timestamp(60)) }
     }
 
+    fn table_statistics() -> RequestKind {
+        use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
+        use basalt_types::{Datum, SqlType};
+        let column = ColumnStatistics {
+            name: "a".into(),
+            ty: SqlType::Int4,
+            null_fraction: 0.25,
+            width: 4,
+            distinct: -0.5,
+            common: vec![(Datum::Int4(7), 0.125)],
+            histogram: vec![Datum::Int4(1), Datum::Int4(9)],
+        };
+        let prefixes =
+            vec![PrefixStatistics { columns: vec!["a".into(), "b".into()], distinct: 8.0 }];
+        let statistics = TableStatistics { rows: 16.0, columns: vec![column.into()], prefixes };
+        RequestKind::TableStatistics(basalt_base::TableId(16_384), statistics.into())
+    }
+
     fn statistics() -> basalt_cluster::statistics::Statistics {
         use basalt_cluster::statistics::*;
         let key = StatementKey { query_id: -7, user: UserId(10), database: DatabaseId::DEFAULT };
@@ -670,9 +688,13 @@ mod tests {
         round_trip(Body::Request(Request { id: 6, boot: None, kind: RequestKind::Activity }));
         let filter = RequestKind::ResetStatements(Default::default());
         let analyze = RequestKind::Analyze(vec![basalt_base::TableId(16_384)]);
-        for kind in
-            [RequestKind::Statistics { statements: 50 }, filter, analyze, RequestKind::Checkpoint]
-        {
+        for kind in [
+            RequestKind::Statistics { statements: 50 },
+            filter,
+            analyze,
+            RequestKind::Checkpoint,
+            table_statistics(),
+        ] {
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         }
         crate::advisory::message::examples().into_iter().for_each(|kind| {

@@ -164,6 +164,11 @@ pub enum RequestKind {
     ResetStatements(basalt_cluster::statistics::StatementFilter),
     /// Has the recipient sample these tables for the optimizer's statistics.
     Analyze(Vec<basalt_base::TableId>),
+    /// Gives the recipient the optimizer's statistics of a table that it does not store.
+    TableStatistics(
+        basalt_base::TableId,
+        std::sync::Arc<basalt_catalog::statistics::TableStatistics>,
+    ),
     /// Has the recipient write a snapshot of its replica set.
     Checkpoint,
 }
@@ -315,6 +320,11 @@ impl RequestKind {
                 w.u8(152);
                 tables.write(w);
             }
+            RequestKind::TableStatistics(table, statistics) => {
+                w.u8(162);
+                table.write(w);
+                statistics.write(w);
+            }
             RequestKind::Checkpoint => w.u8(154),
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Call { group, statement, arguments } => {
@@ -385,6 +395,7 @@ impl RequestKind {
             150 => RequestKind::Statistics { statements: Wire::read(r)? },
             151 => RequestKind::ResetStatements(Wire::read(r)?),
             152 => RequestKind::Analyze(Wire::read(r)?),
+            162 => RequestKind::TableStatistics(Wire::read(r)?, Wire::read(r)?),
             154 => RequestKind::Checkpoint,
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {

@@ -60,6 +60,21 @@ fn await_owners(world: &mut World, home: TierBuckets, expected: &[usize]) {
 }
 
 #[test]
+fn instances_outside_the_home_have_its_statistics() {
+    let mut world = cluster();
+    world.expect(1, A, &[("analyze member", "ANALYZE")]);
+    for at in 0..3 {
+        let rows = "select 'rows=' || reltuples from pg_class where relname = 'member'";
+        let values = "select 'teams=' || n_distinct from pg_stats where attname = 'team'";
+        world.expect(
+            at,
+            A,
+            &[(rows, "rows=400"), (values, "teams=20"), ("explain table member", "rows=400")],
+        );
+    }
+}
+
+#[test]
 fn statements_at_the_home_send_no_requests() {
     let mut world = cluster();
     for (sql, result) in [

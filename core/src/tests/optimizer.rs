@@ -460,6 +460,98 @@ fn catalog_lookups_find_the_same_rows_as_scans() {
 }
 
 #[test]
+fn lookup_join_with_unexpectedly_many_rows_becomes_a_hash_join() {
+    for set_count in [1, 3] {
+        let mut session = shop(set_count);
+        session.expect("analyze", "ANALYZE");
+        // Each condition on an expression is expected to leave one row in 200.
+        let outer = "(select * from orders where id * 0 = 0 and total * 0 = 0) o";
+        for (join, result) in [
+            ("join item i on i.product = o.customer and i.line < o.id", "9594"),
+            ("left join product p on p.id = o.id and price < 50 where p.id is null", "1800"),
+            ("where not exists (select from product p where p.id = o.id)", "1200"),
+        ] {
+            let query = format!("select count(*) from {outer} {join}");
+            session.expect(&query, result);
+            let plan = session.run(&format!("explain analyze {query}"));
+            assert!(plan.contains("Nested Loop") && !plan.contains("loops=2400"), "{plan}");
+            session.expect("set enable_hashjoin = off", "SET");
+            session.expect(&query, result);
+            session.expect(&format!("explain analyze {query}"), "loops=2400");
+            session.expect("reset all", "RESET");
+        }
+    }
+}
+
+#[test]
+fn repeated_subplans_build_their_hash_tables_once() {
+    let mut session = shop(1);
+    session.expect("analyze", "ANALYZE");
+    for (query, expected) in [
+        (
+            "select sum((select p.id from orders o join product p on p.price = o.total
+                where o.customer = c.id order by p.id + 0 limit 1)) from customer c where id < 50",
+            "2398",
+        ),
+        (
+            "with recursive r (n) as (select 1 union select price + 1 from r join product on price = n)
+                select sum(n) from r",
+            "5050",
+        ),
+    ] {
+        let (result, examined) = session.examine(query);
+        assert!(result.contains(expected) && examined < 5_000, "{result} from {examined} rows");
+    }
+}
+
+#[test]
+fn subquery_without_an_index_reads_its_table_once_and_raises_no_needless_error() {
+    for set_count in [1, 3] {
+        let mut session = Session::in_world(replica_sets(set_count));
+        let setup = "
+            create table o (id int primary key, k int8);
+            create table i (id int primary key, k int, v int);
+            insert into o select g, g from generate_series(1, 200) g union select 0, 9999999999;
+            insert into i select g, g, 1 from generate_series(1, 200) g;
+            insert into i values (0, -1, 2147483647)";
+        session.expect(setup, "INSERT");
+        session.expect("analyze", "ANALYZE");
+        for (value, sum) in [
+            ("case when k < 1000 then exists (select from i where i.k = o.k::int) end", 200),
+            ("k > 1000 or exists (select from i where i.k = o.k::int)", 201),
+            ("case when k < 1000 then (select count(*) from i where i.k = o.k::int) end", 200),
+            ("select sum(v * 2) from i where i.k = o.k", 400),
+            ("id = 1 or exists (select from i where i.k + 1 = o.k)", 200),
+            ("id = 1 or exists (select from i where i.k = o.k and v % 2 = 0)", 1),
+        ] {
+            let (result, examined) = session.examine(&format!("select sum(({value})::int) from o"));
+            assert_eq!(result, format!("sum\n{sum}\nSELECT 1"), "{value}");
+            assert!(examined < 2_000, "{value}: {examined} rows and buckets");
+        }
+    }
+}
+
+#[test]
+fn columns_of_one_key_are_not_assumed_to_be_independent() {
+    let mut session = Session::new();
+    let setup =
+        "create table t (id int primary key, city int, zip int); create index on t (city, zip);
+        insert into t select g, g % 50, g % 100 from generate_series(1, 5000) g";
+    session.expect(setup, "INSERT");
+    session.expect("analyze", "ANALYZE");
+    session.expect("explain select * from t where city = 7 and zip = 7", "rows=50 ");
+}
+
+#[test]
+fn explain_analyze_counts_the_rows_that_scans_examine() {
+    for set_count in [1, 3] {
+        let (mut session, query) = (shop(set_count), "select * from product where price = 7");
+        session.expect(&format!("explain analyze {query}"), "Rows Examined: 1200");
+        session.expect(&format!("explain (analyze, format json) {query}"), "Buckets Visited");
+    }
+}
+
+#[test]
 fn statistics_script() {
     let mut session = Session::new();
     let script = include_str!("scripts/analyze.txt");

@@ -34,6 +34,15 @@ pub fn temporary_files(world: &mut World) -> usize {
 const SORT: &str = "select 'last ' || id from t order by v, id desc limit 1 offset 7999";
 
 #[test]
+fn join_that_spills_keeps_the_order_of_its_left_rows() {
+    let mut world = one_with_low_spill_threshold();
+    let query =
+        "select 'id ' || a.id from t a join t b on -b.id = -a.id order by a.id limit 1 offset 6";
+    let explain = format!("explain analyze {query}");
+    world.expect(0, LONG, &[(query, "id 7"), (&explain, "Disk Usage"), (&explain, "in key order")]);
+}
+
+#[test]
 fn sorts_groups_and_joins_use_temporary_files_and_leave_none() {
     let mut world = one_with_low_spill_threshold();
     for (query, answer) in [

@@ -107,6 +107,19 @@ fn assert_nothing_held(world: &mut World) {
 }
 
 #[test]
+fn cursor_in_the_order_of_a_key_computes_its_rows_on_demand() {
+    for mut world in on_each_route() {
+        let declare = "begin; declare c cursor for select 'id' || id, repeat('x', 99) from t order by id desc";
+        assert_reads_part(&mut world, |world| {
+            world.expect(0, READER, &[(declare, "DECLARE"), ("fetch 2 from c", "id19999")]);
+        });
+        let rest = [("move 19990 in c", "MOVE 19990"), ("fetch c", "id8"), ("commit", "COMMIT")];
+        world.expect(0, READER, &rest);
+        assert_nothing_held(&mut world);
+    }
+}
+
+#[test]
 fn query_waits_for_its_client_and_keeps_its_snapshot() {
     for mut world in on_each_route() {
         stall(&mut world);

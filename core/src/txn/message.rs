@@ -248,7 +248,7 @@ pub enum LookupKind {
         /// An encoded filter expression to push down, as in `ScanRequest`.
         filter: Option<Bytes>,
         after: Option<(BucketId, Vec<u8>)>,
-        /// The rows after which the scan is done, or `None` to scan the whole range.
+        /// The rows after which the page ends, or `None` for a full page in ascending order.
         first_rows: Option<FirstRows>,
     },
     /// The primary keys of a [`KeyProbe`](basalt_exec::KeyProbe). The result has those that exist in

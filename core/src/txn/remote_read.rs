@@ -279,7 +279,7 @@ impl LookupExecutor<'_, '_> {
                     after: after.clone(),
                     done: false,
                     backwards: first_rows.is_some_and(|first| first.backwards),
-                    first_rows: *first_rows,
+                    page_rows: first_rows.map(|first| first.count),
                     ..ScanPosition::default()
                 };
                 let skips_locked = skips_validation && state.transactions.locks.count() > 0;
@@ -317,14 +317,16 @@ fn scan_page(
     size: PageSize,
     retain: impl Fn(&mut Vec<Bytes>) -> SqlResult<()>,
 ) -> SqlResult<(LookupResult, usize)> {
-    let wanted = position.first_rows.map_or(usize::MAX, |first| first.count as usize);
+    let wanted = position.page_rows.map_or(usize::MAX, |rows| rows.max(1) as usize);
     let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
     let layout = layout_of(request.table);
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
     let step_rows = if request.table.is_cold() { COLD_STEP_ROWS } else { STEP_ROWS }.min(size.rows);
-    while !position.done && scanned < size.rows && bytes < PAGE_BYTES {
+    while !position.done && scanned < size.rows && bytes < PAGE_BYTES && rows.len() < wanted {
+        // The steps grow with the number of rows that the filter has rejected.
+        let step_rows = step_rows.min((wanted - rows.len()).max(scanned - rows.len().min(scanned)));
         let mut step = Vec::with_capacity(step_rows);
         scanned += match reader.scan(request, &mut position, step_rows, &mut step) {
             Err(_) if scanned > size.min_rows && reader.take_wait().is_some() => break,
@@ -336,7 +338,6 @@ fn scan_page(
         retain(&mut step)?;
         bytes += step.iter().map(|row| row.len()).sum::<usize>();
         rows.append(&mut step);
-        position.done |= rows.len() >= wanted;
     }
     let found = LookupResult {
         rows,

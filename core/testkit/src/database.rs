@@ -281,6 +281,7 @@ impl TestDb {
                 cte_rows,
                 virtual_cache: &VirtualRows::default(),
                 instrumentation: None,
+                kept_tables: None,
                 hosted: None,
             };
             let mut operator = open(plan);
@@ -556,7 +557,7 @@ impl TestDb {
             }
             let row = RowRef::new(&layout, bytes).unwrap();
             let mut index_key = Vec::new();
-            for c in &index.columns {
+            for c in index.stored_columns(table).iter() {
                 let order = c.order();
                 let at = usize::from(c.column);
                 let value = row.datum(at).unwrap();
@@ -591,24 +592,41 @@ impl Reader for TestDb {
                 rows,
             );
         }
-        let all: Box<dyn Iterator<Item = (BucketId, Vec<u8>, Bytes)>> = match request.source {
+        let backwards = position.backwards;
+        let mut all: Box<dyn Iterator<Item = (BucketId, Vec<u8>, Bytes)>> = match request.source {
+            ScanSource::KeyOrder => {
+                let rows = self.rows.iter().filter(|((table, _, _), _)| *table == request.table.id);
+                let mut rows: Vec<_> = rows.map(|((_, _, key), row)| (key, row)).collect();
+                rows.sort();
+                Box::new(rows.into_iter().map(|(key, row)| (BucketId(0), key.clone(), row.clone())))
+            }
             ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => {
                 let rows = self.index_rows(request.table, id).into_iter();
                 Box::new(rows.map(|(key, row)| (BucketId(0), key, row)))
             }
             _ => {
-                let (bucket, key) = position.after.clone().unwrap_or((BucketId(0), Vec::new()));
+                let (bucket, key) = position
+                    .after
+                    .clone()
+                    .filter(|_| !backwards)
+                    .unwrap_or((BucketId(0), Vec::new()));
                 let rows = self.rows.range((request.table.id, bucket, key)..);
                 let rows = rows.take_while(|((table, _, _), _)| *table == request.table.id);
                 Box::new(rows.map(|((_, bucket, key), row)| (*bucket, key.clone(), row.clone())))
             }
         };
+        if backwards {
+            let rows: Vec<_> = all.collect();
+            all = Box::new(rows.into_iter().rev());
+        }
         let wanted = |bucket: BucketId, key: &[u8]| {
             let in_bucket = match request.source {
                 ScanSource::Bucket(one) => one == bucket,
                 _ => true,
             };
-            let is_after = position.after.as_ref().is_none_or(|(b, k)| (bucket, key) > (*b, k));
+            let is_after = position.after.as_ref().is_none_or(|(b, k)| {
+                if backwards { (bucket, key) < (*b, k) } else { (bucket, key) > (*b, k) }
+            });
             in_bucket && is_after && request.range.contains(key)
         };
         let limit = limit.min(self.scan_rows);

@@ -7,8 +7,10 @@
 //!
 //! Input from table scans and hash joins is aggregated in vectorized batches where possible. Groups
 //! that do not fit in memory are spilled to disk.
+//!
+//! If the input is sorted by some of the keys, the groups are instead built and emitted one
+//! [run](crate::ordered::Runs) at a time, so that they keep that order and the consumer can stop early.
 
-mod first_groups;
 mod group_ids;
 mod groups;
 mod spill;
@@ -18,15 +20,15 @@ use std::collections::btree_map;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
+use basalt_plan::logical::SortKey;
 use basalt_plan::physical::HashAggregate;
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::memory::OutputReservation;
-use super::operator::{BATCH_ROWS, Operator, Row, RowInput, open};
+use super::memory::{OutputReservation, row_bytes};
+use super::operator::{BATCH_BYTES, BATCH_ROWS, BatchSize, Operator, Row, RowInput, open};
 use crate::key_encoding::group_key;
 use crate::vectorized_plan::{BatchInput, BatchOutput};
-use first_groups::FirstGroups;
 use groups::{Group, GroupTable, allocate_group, has_key, new_group, set_count, set_prefix};
 use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;
@@ -35,9 +37,9 @@ use vectorized::BatchValues;
 pub struct HashAggregateExec<'p> {
     plan: &'p HashAggregate,
     source: AggregateInput<'p>,
-    /// The groups that are needed, if not all are.
-    first: Option<Box<FirstGroups<'p>>>,
-    is_started: bool,
+    size: BatchSize,
+    /// The groups of earlier runs that have not been returned yet, and their size in bytes.
+    ready: (Vec<Row>, usize),
     /// Whether the input is exhausted.
     input_done: bool,
     stage: Stage,
@@ -89,7 +91,7 @@ impl<'p> HashAggregateExec<'p> {
                 assert!(added.is_ok(), "adding a preallocated group cannot fail");
             }
         }
-        let is_vectorized = plan.limit.is_none() && vectorized::is_vectorizable(plan);
+        let is_vectorized = vectorized::is_vectorizable(plan);
         let batches = is_vectorized.then(|| BatchInput::open(&plan.input)).flatten();
         let source = match batches {
             Some(input) => AggregateInput::Batches(Box::new(input), Vec::new().into_iter()),
@@ -99,8 +101,8 @@ impl<'p> HashAggregateExec<'p> {
         HashAggregateExec {
             plan,
             source,
-            first: None,
-            is_started: false,
+            size: BatchSize::FULL,
+            ready: (Vec::new(), 0),
             input_done: false,
             stage,
             disk_bytes: 0,
@@ -192,7 +194,6 @@ impl AggregateInput<'_> {
         &mut self,
         plan: &HashAggregate,
         builder: &mut GroupBuilder,
-        first: Option<&mut FirstGroups<'_>>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<bool>> {
         // A single group cannot be spilled, so it must stay within the memory limit.
@@ -203,15 +204,7 @@ impl AggregateInput<'_> {
         };
         let (input, rows) = match self {
             AggregateInput::Rows(input) => {
-                let Some(first) = first else {
-                    return input.consume_batch(context, |row| add_row(&row));
-                };
-                let has_more = input.consume_batch(context, |row| {
-                    let is_needed = context.memory.overcommit(|| first.admit(&row, context))?;
-                    if is_needed { add_row(&row) } else { Ok(()) }
-                });
-                first.narrow(&mut input.operator);
-                return has_more;
+                return input.consume_batch(context, |row| add_row(&row));
             }
             AggregateInput::Batches(input, rows) => (input, rows),
         };
@@ -252,14 +245,36 @@ impl AggregateInput<'_> {
 }
 
 impl HashAggregateExec<'_> {
+    fn is_ordered(&self) -> bool {
+        matches!(&self.source, AggregateInput::Rows(input) if input.runs.is_some())
+    }
+
+    /// Returns the groups of the next runs, which are none at the end.
+    fn next_runs(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
+        while self.ready.0.len() < self.size.rows() && self.ready.1 < BATCH_BYTES {
+            let groups = ready!(self.next_groups(context))?;
+            if groups.is_empty() {
+                let AggregateInput::Rows(input) = &mut self.source else { break };
+                if !input.start_run(1) {
+                    break;
+                }
+                (self.stage, self.input_done) = (Stage::Build(Box::default()), false);
+            }
+            self.ready.1 += groups.iter().map(|row| row_bytes(row)).sum::<usize>();
+            self.ready.0.extend(groups);
+        }
+        self.size.advance(context);
+        let rest = self.ready.0.split_off(self.ready.0.len().min(BATCH_ROWS));
+        Poll::Ready(Ok(std::mem::replace(&mut self.ready, (rest, 0)).0))
+    }
+
     /// Returns the next batch of groups, which is empty at the end.
     fn next_groups(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let plan = self.plan;
         if let Stage::Build(builder) = &mut self.stage {
             while !self.input_done {
                 ready!(builder.poll_ready(plan, context))?;
-                let first = self.first.as_deref_mut();
-                self.input_done = !ready!(self.source.poll_add(plan, builder, first, context))?;
+                self.input_done = !ready!(self.source.poll_add(plan, builder, context))?;
             }
             if is_one_group(plan) {
                 ready!(builder.poll_group(context, |group| group.poll_spilled(plan, context)))?;
@@ -300,22 +315,31 @@ impl HashAggregateExec<'_> {
 
 impl Operator for HashAggregateExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if !std::mem::replace(&mut self.is_started, true)
-            && let AggregateInput::Rows(input) = &mut self.source
-        {
-            self.first = FirstGroups::start(self.plan, &mut input.operator, context)?.map(Box::new);
+        let batch = ready!(if self.is_ordered() {
+            self.next_runs(context)
+        } else {
+            self.next_groups(context)
+        })?;
+        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+    }
+
+    fn require_order(&mut self, order: &[SortKey]) {
+        let mut input = RowInput::new(open(&self.plan.input));
+        input.divide(order);
+        self.source = AggregateInput::Rows(input);
+    }
+
+    fn start_small(&mut self, count: usize) {
+        if !self.is_ordered() {
+            let order = self.plan.natural_order();
+            if order.is_empty() {
+                return;
+            }
+            self.require_order(&order);
         }
-        loop {
-            let mut batch = ready!(self.next_groups(context))?;
-            if batch.is_empty() {
-                return Poll::Ready(Ok(None));
-            }
-            if let Some(first) = &self.first {
-                batch = first.complete(batch, context)?;
-            }
-            if !batch.is_empty() {
-                return Poll::Ready(Ok(Some(batch)));
-            }
+        self.size = BatchSize::starting_at(count);
+        if let AggregateInput::Rows(input) = &mut self.source {
+            input.operator.start_small(count.saturating_add(1));
         }
     }
 

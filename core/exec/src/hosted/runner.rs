@@ -76,6 +76,7 @@ impl<'a> Runner<'a> {
             cte_rows: &self.cte_rows,
             virtual_cache: &VirtualRows::default(),
             instrumentation: prepared.analyze.map(|_| &self.instrumentation),
+            kept_tables: None,
             hosted: Some(self),
         };
         context.drive(advance)

@@ -68,7 +68,7 @@ impl<'p> JoinMatcher<'p> {
     pub fn add_right(&mut self, row: Row, context: &ExecContext<'_>) -> SqlResult<()> {
         context.memory.reserve_row(&row)?;
         self.right.push(row);
-        self.matched.push(false);
+        self.matched.extend((self.kind == JoinKind::Full).then_some(false));
         Ok(())
     }
 
@@ -121,7 +121,9 @@ impl<'p> JoinMatcher<'p> {
             };
             if holds {
                 current.has_match = true;
-                self.matched[at] = true;
+                if self.kind == JoinKind::Full {
+                    self.matched[at] = true;
+                }
             }
             if holds && !self.kind.is_left_only() {
                 self.ready.push_back(row);

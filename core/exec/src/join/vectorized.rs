@@ -146,7 +146,9 @@ impl<'p> VectorizedHashJoin<'p> {
             JoinKind::Semi | JoinKind::Anti => condition.is_none_or(vectorized::cannot_fail),
             JoinKind::Full => false,
         };
-        is_supported && plan.left_keys.iter().chain(&plan.right_keys).all(vectorized::cannot_fail)
+        is_supported
+            && !plan.keeps_table
+            && plan.left_keys.iter().chain(&plan.right_keys).all(vectorized::cannot_fail)
     }
 
     /// Opens a vectorized join. Returns `None` if the join requires row-at-a-time execution.

@@ -8,6 +8,9 @@
 //!      ▲                                                      │
 //!      └──────────────────────────────────────────────────────┘
 //! ```
+//!
+//! If the consumer may stop early and the calls look only a few rows ahead, the first rows of a long
+//! partition are computed from a *prefix* of it, which grows fourfold each time.
 
 mod frame;
 mod moving_aggregate;
@@ -25,10 +28,13 @@ use basalt_types::Datum;
 
 use super::ExecContext;
 use super::memory::{OutputReservation, row_bytes};
-use super::operator::{BATCH_ROWS, ExecNode, Operator, Row, eval_exprs, open};
+use super::operator::{BATCH_ROWS, BatchSize, ExecNode, Operator, Row, eval_exprs, open};
 use crate::external_sort::KeyComparator;
 use frame::{FrameOffsets, FrameRows, Partition, WindowPosition};
 use moving_aggregate::MovingAggregate;
+
+/// The length of the longest prefix of a partition that is computed by itself.
+const PREFIX_ROWS_MAX: usize = 16 * BATCH_ROWS;
 
 /// The operator that appends one column per window function call.
 pub struct WindowExec<'p> {
@@ -49,6 +55,13 @@ pub struct WindowExec<'p> {
     /// The finished rows that have not been returned yet.
     ready: VecDeque<Row>,
     ready_reserved: OutputReservation,
+    size: BatchSize,
+    /// The number of buffered rows from which they are computed as a prefix.
+    prefix_rows: usize,
+    /// Whether the partition continues after the buffered rows.
+    is_prefix: bool,
+    /// The number of rows of the partition that its prefixes have supplied.
+    emitted: usize,
 }
 
 /// The key values of the previous row, for detecting partition and peer group boundaries.
@@ -88,6 +101,10 @@ impl<'p> WindowExec<'p> {
             offsets: Vec::new(),
             ready: VecDeque::new(),
             ready_reserved: OutputReservation::default(),
+            size: BatchSize::FULL,
+            prefix_rows: usize::MAX,
+            is_prefix: false,
+            emitted: 0,
         }
     }
 
@@ -103,6 +120,10 @@ impl<'p> WindowExec<'p> {
                     return Poll::Ready(Ok(()));
                 }
                 if is_first || !self.order_keys.equals(&order) {
+                    if (self.prefix_rows..=PREFIX_ROWS_MAX).contains(&self.partition.rows.len()) {
+                        self.is_prefix = true;
+                        return Poll::Ready(Ok(()));
+                    }
                     self.partition.groups.push(self.partition.rows.len());
                 }
                 (self.partition_keys.values, self.order_keys.values) = (partition, order);
@@ -121,6 +142,22 @@ impl<'p> WindowExec<'p> {
                 }
             }
         }
+    }
+
+    /// Outputs the rows of a computed prefix whose results are final, and removes all its results.
+    fn emit_prefix(&mut self, context: &ExecContext<'_>) {
+        let rows = &mut self.partition.rows;
+        let end = rows.len().saturating_sub(self.windows.lookahead().unwrap_or(usize::MAX));
+        self.ready.extend(rows[self.emitted..end].iter().cloned());
+        let mut bytes = 0;
+        for row in rows.iter_mut() {
+            let results = row.drain(row.len() - self.windows.calls.len()..);
+            bytes += results.map(|value| value.memory_bytes()).sum::<usize>();
+        }
+        self.bytes -= bytes;
+        self.ready_reserved.add(bytes, end - self.emitted);
+        context.slice.charge_rows(rows.len());
+        (self.emitted, self.prefix_rows) = (end, 4 * rows.len());
     }
 
     /// Evaluates every window function for all rows of the buffered partition. Returns `Pending` if
@@ -161,8 +198,17 @@ impl<'p> WindowExec<'p> {
 }
 
 impl Operator for WindowExec<'_> {
+    fn start_small(&mut self, count: usize) {
+        self.size = BatchSize::starting_at(count);
+        let lookahead = self.windows.lookahead();
+        if let Some(rows) = lookahead {
+            self.prefix_rows = count.max(1).saturating_add(rows);
+        }
+        self.input.start_small(count.saturating_add(lookahead.unwrap_or(0)).saturating_add(1));
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        while self.ready.len() < BATCH_ROWS {
+        while self.ready.len() < self.size.rows() {
             if self.progress.is_none() {
                 if !self.input_done {
                     ready!(self.buffer_partition(context))?;
@@ -173,13 +219,19 @@ impl Operator for WindowExec<'_> {
             }
             ready!(self.compute(context))?;
             self.progress = None;
-            let rows = std::mem::take(&mut self.partition).rows;
+            if std::mem::take(&mut self.is_prefix) {
+                self.emit_prefix(context);
+                continue;
+            }
+            let mut rows = std::mem::take(&mut self.partition).rows;
+            rows.drain(..std::mem::take(&mut self.emitted));
             self.ready_reserved.add(std::mem::take(&mut self.bytes), rows.len());
             self.ready.extend(rows);
         }
         if context.slice.is_exhausted() {
             return Poll::Pending;
         }
+        self.size.advance(context);
         let batch: Vec<Row> = self.ready.drain(..self.ready.len().min(BATCH_ROWS)).collect();
         context.slice.charge_rows(batch.len());
         self.ready_reserved.release(batch.len(), context.memory);

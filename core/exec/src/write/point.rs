@@ -237,6 +237,7 @@ impl<'p> PointWrite<'p> {
             cte_rows,
             virtual_cache,
             instrumentation,
+            kept_tables: None,
             hosted,
         };
         self.run(&context, sink)

@@ -20,10 +20,7 @@ const ROWS_PER_GROUP: f64 = 4.0;
 
 impl Planner<'_> {
     pub fn place_aggregate(&self, node: &mut HashAggregate, mobility: Mobility) -> Output {
-        let mut input = match node.limit {
-            Some(_) => self.place_top_n_input(&mut node.input),
-            None => self.place(&mut node.input, &Demand::All),
-        };
+        let mut input = self.place(&mut node.input, &Demand::All);
         if !input.is_sharded() || mobility == Mobility::CoordinatorOnly || node.sets.is_some() {
             gather(&mut node.input, &mut input, &Demand::All);
         } else if !input.is_grouped_by(&node.keys) {
@@ -48,10 +45,6 @@ impl Planner<'_> {
             if has_local_duplicates(node, input) {
                 split(node);
             }
-        }
-        if node.limit.is_some() {
-            // Only the cutoff over all replica sets tells which groups each of them has completed.
-            return gather(&mut node.input, input, &Demand::All);
         }
         self.group(&mut node.input, input, &node.keys);
     }
@@ -205,10 +198,9 @@ fn remove_duplicates(node: &mut HashAggregate, input: &mut Output) {
 /// Turns `node` into the final phase of an aggregation, and inserts the partial phase below it.
 fn split(node: &mut HashAggregate) {
     let (keys, calls, rows) = (node.keys.clone(), node.calls.clone(), node.rows);
-    let limit = node.limit.clone();
     wrap(&mut node.input, |input| {
         let phase = AggregatePhase::Partial;
-        Physical::Aggregate(HashAggregate { input, keys, calls, phase, sets: None, limit, rows })
+        Physical::Aggregate(HashAggregate { input, keys, calls, phase, sets: None, rows })
     });
     node.phase = AggregatePhase::Final;
     node.keys.iter_mut().enumerate().for_each(|(at, key)| *key = Expr::column(at, key.ty()));

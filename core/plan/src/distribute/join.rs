@@ -49,6 +49,8 @@ impl Planner<'_> {
         };
         let keys = pairs.filter(is_usable).map(|(l, r)| [l.clone(), r.clone()]).collect();
         let (kind, left_width, rows) = (join.kind, join.left_width, join.rows);
+        // A fragment would build the table again for each outer row.
+        let mobility = if join.keeps_table { Mobility::CoordinatorOnly } else { mobility };
         let shape = JoinShape { kind, keys, left_width, mobility, rows };
         self.place_join(&shape, [&mut join.left, &mut join.right])
     }

@@ -27,6 +27,7 @@ impl Planner<'_> {
     /// Inserts the motions that the operators of `plan` need, and returns where its rows are then.
     /// `demand` is the number of rows that its consumer reads.
     pub fn place(&self, plan: &mut Physical, demand: &Demand) -> Output {
+        self.page_for_order(plan, demand);
         let mobility = Mobility::of_node(plan);
         let computed = |rows| match mobility {
             Mobility::Anywhere => Output::new(Locus::Replicated, rows),
@@ -39,7 +40,9 @@ impl Planner<'_> {
                 computed(DEFAULT_ROWS)
             }
             Physical::Filter { input, condition } => {
-                let demand = if matches!(demand, Demand::All) { demand } else { &Demand::Unknown };
+                let reads_all =
+                    matches!(demand, Demand::All) && input.stop_condition(condition).is_none();
+                let demand = if reads_all { demand } else { &Demand::Unknown };
                 let output = self.place_input(input, mobility, demand);
                 Output { rows: output.rows * selectivity(condition), ..output }
             }
@@ -100,12 +103,28 @@ impl Planner<'_> {
         output
     }
 
+    /// Has the coordinator merge the ordered scans below `plan`, if it would otherwise read all rows to
+    /// meet a smaller `demand`, or would sort about as many rows as they have.
+    fn page_for_order(&self, plan: &mut Physical, demand: &Demand) {
+        let may_stop = !matches!(demand, Demand::All);
+        let needs_order = match plan {
+            Physical::Sort { top: None, .. } => may_stop || plan.paged_rows().is_some(),
+            Physical::Aggregate(_) | Physical::Window { .. } | Physical::Distinct { .. } => {
+                may_stop
+            }
+            _ => false,
+        };
+        if needs_order && !self.is_correlated {
+            page_ordered_scans(plan);
+        }
+    }
+
     /// Plans the `input` of a top-N sort. No sort can stop a scan on the other side of a motion, so
     /// if one would come between them, the coordinator pages through the scan instead.
-    pub fn place_top_n_input(&self, input: &mut Physical) -> Output {
+    fn place_top_n_input(&self, input: &mut Physical) -> Output {
         let stoppable = |plan: &mut Physical| {
             let scans = plan.driving_scans().into_iter();
-            scans.filter(|scan| scan.stops_early && scan.spans_replica_sets()).count()
+            scans.filter(|scan| scan.is_ordered && scan.spans_replica_sets()).count()
         };
         let count = stoppable(input);
         if count == 0 || self.is_correlated || self.is_trial {
@@ -117,7 +136,7 @@ impl Planner<'_> {
             *input = trial;
             return output;
         }
-        input.driving_scans().into_iter().for_each(|scan| scan.is_paged = scan.stops_early);
+        page_ordered_scans(input);
         self.place(input, &Demand::All)
     }
 
@@ -160,6 +179,10 @@ impl Planner<'_> {
         };
         Output::new(locus, first.rows + second.rows)
     }
+}
+
+fn page_ordered_scans(plan: &mut Physical) {
+    plan.driving_scans().into_iter().for_each(|scan| scan.is_paged |= scan.is_ordered);
 }
 
 /// Returns the estimated fraction of rows that satisfy `condition`.

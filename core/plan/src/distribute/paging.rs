@@ -46,6 +46,7 @@ fn sizes(plan: &Physical) -> Option<Sizes> {
             scan.spans_replica_sets().then_some(Sizes { result, requested })
         }
         Physical::Project { input, .. } => sizes(input),
+        Physical::Sort { input, .. } if !plan.presorted_keys().is_empty() => sizes(input),
         Physical::Filter { input, condition } => {
             let input = sizes(input)?;
             Some(Sizes { result: input.result * super::operators::selectivity(condition), ..input })

@@ -39,18 +39,22 @@ pub fn of_node(plan: &Physical, inputs: &[Estimate]) -> Estimate {
         Physical::DependentJoin(join) => first.dependent_join(second.total, join.rows),
         Physical::Mark(mark) if mark.arguments.is_empty() => first.hash_join(second, first.rows),
         Physical::Mark(_) => first.dependent_join(second.total, first.rows),
-        Physical::Aggregate(HashAggregate { limit: Some(_), rows, .. }) => {
+        Physical::Aggregate(HashAggregate { keys, rows, .. })
+            if !keys.is_empty() && plan.has_ordered_scan() =>
+        {
             first.streamed(cost::HASH_ROW, *rows)
         }
         Physical::Aggregate(node) => first.consumed(cost::HASH_ROW, node.rows),
         Physical::Motion(_) => {
             Estimate::new(first.rows, first.total + cost::ROUND_TRIP, first.rows * cost::ROW)
         }
+        Physical::Sort { .. } if !plan.presorted_keys().is_empty() => {
+            first.streamed(cost::TOP_N_ROW, first.rows)
+        }
         Physical::Sort { top: None, .. } => first.sorted(),
-        Physical::Sort { input, top: Some(TopN { limit, offset }), .. } => {
+        Physical::Sort { top: Some(TopN { limit, offset }), .. } => {
             let wanted = count(limit) + offset.as_ref().map_or(0.0, count);
-            let read = if stops_early(input) { first.limited(wanted) } else { first };
-            read.consumed(cost::TOP_N_ROW, first.rows.min(wanted))
+            first.consumed(cost::TOP_N_ROW, first.rows.min(wanted))
         }
         Physical::Limit { limit, offset, .. } => {
             let skipped = offset.as_ref().map_or(0.0, count);
@@ -66,14 +70,6 @@ fn count(expr: &Expr) -> f64 {
     match expr.as_constant() {
         Some(Datum::Int8(count)) => (*count).max(0) as f64,
         _ => cost::DEFAULT_LIMIT,
-    }
-}
-
-/// Returns whether the scan that drives `plan` is expected to be stopped by a top-N sort.
-fn stops_early(plan: &Physical) -> bool {
-    match plan {
-        Physical::Scan(scan) => scan.stops_early,
-        plan => plan.inputs().first().is_some_and(|input| stops_early(input)),
     }
 }
 

@@ -18,9 +18,13 @@ pub struct NodeStats {
     pub loops: u64,
     /// The maximum number of bytes written to temporary files in any one loop.
     pub disk_bytes: u64,
+    /// The number of rows and index entries that a scan has read over all loops.
+    pub examined: u64,
+    /// The number of trees that a scan of all buckets in memory has opened over all loops.
+    pub buckets: u64,
 }
 
-wire_struct!(NodeStats { rows, loops, disk_bytes });
+wire_struct!(NodeStats { rows, loops, disk_bytes, examined, buckets });
 
 /// An amount of rows that were sent, and their encoded size.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -78,6 +82,14 @@ impl Instrumentation {
         self.update(node, |stats| stats.rows += rows as u64);
     }
 
+    /// Records that `scan` has examined further `rows` and opened further `buckets`.
+    pub fn add_examined(&self, scan: &TableScan, rows: usize, buckets: usize) {
+        let mut nodes = self.nodes.borrow_mut();
+        let stats = nodes.entry(Carrier::Scan(scan).address()).or_default();
+        stats.examined += rows as u64;
+        stats.buckets += buckets as u64;
+    }
+
     /// Records the number of bytes that a node has written to temporary files in its current loop.
     pub fn record_disk_bytes(&self, node: &Physical, bytes: u64) {
         self.update(node, |stats| stats.disk_bytes = stats.disk_bytes.max(bytes));
@@ -87,6 +99,8 @@ impl Instrumentation {
     pub fn add_remote(&self, node: &Physical, remote: NodeStats) {
         self.update(node, |stats| {
             stats.rows = stats.rows.saturating_add(remote.rows);
+            stats.examined = stats.examined.saturating_add(remote.examined);
+            stats.buckets = stats.buckets.saturating_add(remote.buckets);
             stats.loops = stats.loops.saturating_add(remote.loops);
             stats.disk_bytes = stats.disk_bytes.max(remote.disk_bytes);
         });
@@ -112,5 +126,8 @@ impl Instrumentation {
 }
 
 fn address(node: &Physical) -> usize {
-    std::ptr::from_ref(node).addr()
+    match node {
+        Physical::Scan(scan) => Carrier::Scan(scan).address(),
+        _ => std::ptr::from_ref(node).addr(),
+    }
 }

@@ -39,10 +39,9 @@
 mod estimate;
 mod expr;
 mod instrumentation;
+mod properties;
 
 pub use instrumentation::{Carrier, Instrumentation, NodeStats, Traffic};
-
-use std::fmt::Write as _;
 
 use basalt_catalog::index_deparse;
 use basalt_expr::Expr;
@@ -125,7 +124,7 @@ pub fn analyze_lines(
     let mut root = statement(prepared, is_distributed);
     root.add_actual(actual);
     if let Plan::Point(_) = prepared.plan {
-        root.actual = Some(NodeStats { rows, loops: 1, disk_bytes: 0 });
+        root.actual = Some(NodeStats { rows, loops: 1, ..NodeStats::default() });
     }
     let Some(AnalyzeOptions { json, buckets, costs, .. }) = prepared.analyze else {
         return Vec::new();
@@ -159,6 +158,8 @@ struct Node<'p> {
     moved: Option<Traffic>,
     /// The `Name: text` lines printed under the title.
     notes: Vec<(&'static str, String)>,
+    /// The structured form of the title and of the notes that are lists, for JSON.
+    properties: properties::Properties,
     children: Vec<Node<'p>>,
     /// The names of the output columns, for formatting the parent's expressions.
     columns: Vec<String>,
@@ -182,6 +183,7 @@ impl<'p> Node<'p> {
             estimate: None,
             carrier: None,
             moved: None,
+            properties: Vec::new(),
             notes,
             children,
             columns,
@@ -261,6 +263,14 @@ impl<'p> Node<'p> {
 
     fn add_actual(&mut self, actual: &Instrumentation) {
         self.actual = self.plan.map(|plan| actual.stats(plan));
+        if let Some(Physical::DependentJoin(DependentJoin { fallback: Some(fallback), .. })) =
+            self.plan
+            && let Some(scan) = fallback.join.inputs().pop().map(|scan| actual.stats(scan))
+            && scan.loops > 0
+        {
+            self.notes
+                .push(("Switched To", format!("hash join, which examined {} rows", scan.examined)));
+        }
         self.moved = self.carrier.map(|carrier| actual.traffic(carrier));
         self.children.iter_mut().for_each(|child| child.add_actual(actual));
     }
@@ -274,6 +284,58 @@ impl<'p> Node<'p> {
                 format!(" (actual rows={} loops={loops})", rows_per_loop(rows, loops))
             }
         }
+    }
+
+    /// Returns the measured work of a scan, which is shown together with the estimated costs.
+    fn work(&self) -> Vec<(&'static str, u64)> {
+        let (Some(Physical::Scan(_)), Some(actual), Some(_)) =
+            (self.plan, self.actual, self.estimate)
+        else {
+            return Vec::new();
+        };
+        // Rows that are only counted are examined a leaf at a time.
+        let counts = [
+            ("Rows Examined", actual.examined.max(actual.rows)),
+            ("Buckets Visited", actual.buckets),
+        ];
+        counts.into_iter().filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// Renames the nodes of this subtree that work differently because they provide `order`.
+    fn require_order(&mut self, order: &[SortKey]) {
+        let Some(plan) = self.plan.filter(|_| !order.is_empty()) else { return };
+        let mut inputs = 1;
+        match plan {
+            Physical::Append { .. } => (self.title, inputs) = ("Merge Append".into(), 2),
+            Physical::Aggregate(_) => self.group_in_order(),
+            Physical::Scan(scan) if !scan.access.is_sequential() => {
+                let is_reversed = scan.provided_order(order).is_some_and(|order| order.is_reversed);
+                if is_reversed && !self.properties.iter().any(|(name, _)| *name == "Scan Direction")
+                {
+                    self.title = self.title.replacen("Scan", "Scan Backward", 1);
+                    self.properties.push(("Scan Direction", "Backward".into()));
+                }
+            }
+            _ => {}
+        }
+        let below = plan.input_order(order);
+        for (child, input) in self.children.iter_mut().zip(plan.inputs()).take(inputs) {
+            child.require_order(&below[..input.ordered_prefix(&below, true)]);
+        }
+    }
+
+    fn group_in_order(&mut self) {
+        self.title = self.title.replace("Hash", "Group");
+        self.properties.push(("Strategy", "Sorted".into()));
+    }
+
+    /// Adds a note that is an array in JSON, unless there are no `items`.
+    fn list(mut self, name: &'static str, items: &[String]) -> Node<'p> {
+        if items.is_empty() {
+            return self;
+        }
+        self.properties.push((name, items.into()));
+        self.note(name, items.join(", "))
     }
 
     fn is_sort(&self) -> bool {
@@ -317,6 +379,9 @@ impl<'p> Node<'p> {
         for (name, text) in &self.notes {
             lines.push(format!("{}{name}: {text}", " ".repeat(notes)));
         }
+        for (name, count) in self.work() {
+            lines.push(format!("{}{name}: {count}", " ".repeat(notes)));
+        }
         if let Some(Traffic { rows, bytes }) = self.moved {
             lines.push(format!("{}Moved: rows={rows} bytes={bytes}", " ".repeat(notes)));
         }
@@ -333,8 +398,9 @@ impl<'p> Node<'p> {
     fn json(&self) -> serde_json::Value {
         let mut map = serde_json::Map::new();
         map.insert("Node Type".into(), self.title.clone().into());
+        map.extend(self.properties.iter().map(|(name, value)| ((*name).into(), value.clone())));
         for (name, text) in &self.notes {
-            map.insert((*name).into(), text.clone().into());
+            map.entry(*name).or_insert_with(|| text.clone().into());
         }
         if let Some((Estimate { rows, startup, total }, width)) = self.estimate {
             let rounded = |cost: f64| (cost * 100.0).round() / 100.0;
@@ -347,6 +413,7 @@ impl<'p> Node<'p> {
             map.insert("Actual Rows".into(), rows_per_loop(rows, loops).into());
             map.insert("Actual Loops".into(), loops.into());
         }
+        map.extend(self.work().into_iter().map(|(name, count)| (name.into(), count.into())));
         if let Some(Traffic { rows, bytes }) = self.moved {
             map.insert("Moved Rows".into(), rows.into());
             map.insert("Moved Bytes".into(), bytes.into());
@@ -395,6 +462,7 @@ fn statement(prepared: &Prepared, is_distributed: bool) -> Node<'_> {
         let number = prepared.params.len() + at + 1;
         let mut init = Node::new(format!("{name} (returns ${number})"), Vec::new())
             .with_children(vec![plan_node(&subquery.plan)]);
+        init.properties.push(("Parent Relationship", "InitPlan".into()));
         init.add_motions(is_distributed);
         node.children.insert(at, init);
     }
@@ -413,11 +481,30 @@ fn plan_node(plan: &Plan) -> Node<'_> {
     };
     let subplan = |query| Node::new("SubPlan", Vec::new()).with_children(vec![operator(query)]);
     let children = std::iter::once(operator(source)).chain(plan.row_queries().map(subplan));
-    Node::new(format!("{label} on {}", table.name), Vec::new()).with_children(children.collect())
+    let mut properties = properties::of_scan("ModifyTable", &table.name, &table.name, None);
+    properties.push(("Operation", label.into()));
+    Node { properties, ..Node::new(format!("{label} on {}", table.name), Vec::new()) }
+        .with_children(children.collect())
 }
 
 fn operator(plan: &Physical) -> Node<'_> {
-    Node { plan: Some(plan), ..describe(plan) }
+    let mut node = Node { plan: Some(plan), ..describe(plan) };
+    node.properties.splice(..0, properties::of_node(plan));
+    match plan {
+        Physical::Sort { keys, .. } => {
+            let presorted = plan.presorted_keys();
+            node.children[0].require_order(presorted);
+            if presorted.len() == keys.len() {
+                return node.children.swap_remove(0);
+            }
+        }
+        Physical::Aggregate(group) if !group.natural_order().is_empty() => node.group_in_order(),
+        _ => {}
+    }
+    for (child, relationship) in node.children.iter_mut().zip(["Outer", "Inner"]) {
+        child.properties.push(("Parent Relationship", relationship.into()));
+    }
+    node
 }
 
 fn describe(plan: &Physical) -> Node<'_> {
@@ -462,9 +549,7 @@ fn describe(plan: &Physical) -> Node<'_> {
         }
         Physical::Project { exprs, .. } => {
             let columns = format_exprs(exprs, &below);
-            Node::new("Project", columns.clone())
-                .note("Output", columns.join(", "))
-                .with_children(children)
+            Node::new("Project", columns.clone()).list("Output", &columns).with_children(children)
         }
         Physical::Window { windows, .. } => {
             let added = windows.calls.iter().map(|call| {
@@ -480,9 +565,14 @@ fn describe(plan: &Physical) -> Node<'_> {
         }
         Physical::Distinct { .. } => Node::new("Unique", below).with_children(children),
         Physical::Sort { keys, top, .. } => {
-            let title = if top.is_some() { "Top-N Sort" } else { "Sort" };
-            let text = sort_keys(keys, &below);
-            Node::new(title, below).note("Sort Key", text).with_children(children)
+            let (presorted, keys) = (plan.presorted_keys().len(), sort_keys(keys, &below));
+            let title = match (presorted, top) {
+                (0, None) => "Sort",
+                (0, Some(_)) => "Top-N Sort",
+                _ => "Incremental Sort",
+            };
+            let node = Node::new(title, below).list("Sort Key", &keys);
+            node.list("Presorted Key", &keys[..presorted]).with_children(children)
         }
         Physical::LockRows { .. } => Node::new("LockRows", below).with_children(children),
         Physical::Limit { .. } => Node::new("Limit", below).with_children(children),
@@ -577,7 +667,7 @@ fn mark_join<'p>(mark: &MarkJoin, children: Vec<Node<'p>>) -> Node<'p> {
     columns.push(condition.clone());
     let arguments = format_arguments(&mark.arguments, left);
     Node::new(title, columns)
-        .note("Output", condition)
+        .list("Output", &[condition])
         .note_some("Parameters", (!arguments.is_empty()).then_some(arguments))
         .with_children(children)
 }
@@ -621,8 +711,8 @@ fn aggregate<'p>(node: &HashAggregate, below: Vec<String>) -> Node<'p> {
     };
     if *phase == AggregatePhase::Final {
         // The partial aggregate below already has the right column names.
-        let key = below[..keys.len().min(below.len())].join(", ");
-        return Node::new(title, below).note_some("Group Key", (!key.is_empty()).then_some(key));
+        let key = below[..keys.len().min(below.len())].to_vec();
+        return Node::new(title, below).list("Group Key", &key);
     }
     let mut columns = format_exprs(keys, &below);
     let groups: Vec<String> = match sets {
@@ -644,29 +734,27 @@ fn aggregate<'p>(node: &HashAggregate, below: Vec<String>) -> Node<'p> {
     if sets.is_some() {
         columns.push("grouping set".to_owned());
     }
-    let node = Node::new(title, columns);
+    let mut node = Node::new(title, columns);
     if keys.is_empty() {
         return node;
     }
+    node.properties.push(("Group Key", node.columns[..keys.len()].into()));
     groups.into_iter().fold(node, |node, group| {
         node.note("Group Key", if group.is_empty() { "()".to_owned() } else { group })
     })
 }
 
-fn sort_keys(keys: &[SortKey], below: &[String]) -> String {
-    let mut text = String::new();
-    for (at, key) in keys.iter().enumerate() {
-        let comma = if at > 0 { ", " } else { "" };
+fn sort_keys(keys: &[SortKey], below: &[String]) -> Vec<String> {
+    let text = |key: &SortKey| {
         let descending = if key.descending { " DESC" } else { "" };
         let nulls = match (key.descending, key.nulls_first) {
             (false, true) => " NULLS FIRST",
             (true, false) => " NULLS LAST",
             _ => "",
         };
-        let shown = format_expr(&key.expr, below);
-        write!(text, "{comma}{shown}{descending}{nulls}").expect("writing to a String cannot fail");
-    }
-    text
+        format!("{}{descending}{nulls}", format_expr(&key.expr, below))
+    };
+    keys.iter().map(text).collect()
 }
 
 fn table_scan(scan: &TableScan) -> Node<'_> {
@@ -678,15 +766,8 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
     });
     let names: Vec<String> = names.collect();
     let columns = scan.columns.iter().map(|at| names[usize::from(*at)].clone()).collect();
-    let method = if scan.is_index_only { "Index Only Scan" } else { "Index Scan" };
-    let primary = format!("{method} using {}", table.primary_key_name);
-    let title = match &scan.access {
-        access if access.is_sequential() => "Seq Scan".to_owned(),
-        Access::Get { .. } | Access::KeyRange { .. } | Access::Full => primary,
-        Access::Index { index, .. } | Access::Inverted { index, .. } => {
-            format!("{method} using {}", table.indexes[*index].name)
-        }
-    };
+    let using = properties::index_name(scan).map(|name| format!(" using {name}"));
+    let title = format!("{}{}", properties::scan_method(scan), using.unwrap_or_default());
     let searched = match &scan.access {
         Access::Inverted { conditions, .. } => conditions,
         _ => &scan.enforced,
@@ -712,7 +793,9 @@ fn point(plan: &PointPlan) -> Node<'_> {
             format!("({name} = {})", expr::format_slot(slot))
         })
         .collect();
-    Node::new(format!("Point Get using {} on {}", table.primary_key_name, table.name), Vec::new())
+    let (name, index) = (&table.name, &table.primary_key_name);
+    let properties = properties::of_scan("Index Scan", name, name, Some(index));
+    Node { properties, ..Node::new(format!("Point Get using {index} on {name}"), Vec::new()) }
         .note("Index Cond", slots.join(" AND "))
         .note("Buckets", by_distribution(table, "one"))
         .note_some("Placement", placement(table))

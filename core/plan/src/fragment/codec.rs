@@ -19,8 +19,9 @@ use crate::logical::{
 };
 use crate::lower::layout_of;
 use crate::physical::{
-    Access, AggregatePhase, Buckets, DependentJoin, GroupLimit, HashAggregate, HashJoin, MarkJoin,
-    Motion, MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan, TopN,
+    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashFallback, HashJoin,
+    MarkJoin, Motion, MotionKind, NestedLoop, Physical, PhysicalProjectSet, Receive, TableScan,
+    TopN,
 };
 use crate::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use crate::spans::{BoundExpr, KeyValues, Span};
@@ -320,14 +321,13 @@ code_enum!(Physical {
 } else put_input);
 
 code_struct!(TableScan {
-    table, access, filter, columns, is_index_only;
+    table, access, filter, columns, is_index_only, is_ordered;
     layout = table_layout(&table),
     alias = String::new(),
     enforced = Vec::new(),
     claim_mode = None,
     estimate = Default::default(),
     table_rows = 0.0,
-    stops_early = false,
     is_paged = false
 } if fits_table);
 code_enum!(Access {
@@ -354,14 +354,16 @@ code_struct!(HashJoin {
     right_keys,
     left_width,
     right_width,
-    condition;
+    condition,
+    keeps_table;
     rows = 0.0
 });
 code_struct!(NestedLoop { kind, left, right, left_width, right_width, condition; rows = 0.0 });
 code_struct!(DependentJoin {
-    kind, left, right, arguments, left_width, right_width, condition;
+    kind, left, right, arguments, left_width, right_width, condition, fallback;
     rows = 0.0
 });
+code_struct!(HashFallback { lookups, join });
 code_struct!(MarkJoin { input, subquery, kind, arguments, guard, column, is_volatile });
 code_enum!(MarkKind { 1 = In { keys, matches }, 2 = Scalar, 3 = Exists, });
 code_struct!(CorrelatedParam { param, value });
@@ -370,8 +372,7 @@ code_enum!(SetKind { 1 = Union, 2 = Intersect, 3 = Except, });
 code_struct!(SortKey { expr, descending, nulls_first });
 code_struct!(TopN { limit, offset });
 
-code_struct!(GroupLimit { order, top });
-code_struct!(HashAggregate { input, keys, calls, phase, sets, limit; rows = 0.0 });
+code_struct!(HashAggregate { input, keys, calls, phase, sets; rows = 0.0 });
 code_enum!(AggregatePhase { 1 = Single, 2 = Partial, 3 = Final, });
 code_struct!(AggregateCall { aggregate, args, distinct, filter, order });
 code_struct!(Windows { partition, order, calls });

@@ -189,6 +189,7 @@ impl<'a> Estimator<'a> {
             }
             match self.catalog.known_values().value_of(expr) {
                 Some(Datum::Int8(count)) => count.max(0) as f64,
+                Some(Datum::Int4(count)) => f64::from(count.max(0)),
                 _ => DEFAULT_LIMIT,
             }
         };
@@ -217,6 +218,8 @@ impl<'a> Estimator<'a> {
         if let Some(statistics) = statistics.as_mut().map(Arc::make_mut) {
             // A column that differs between partitions, such as their key, cannot be generalized.
             let others: Vec<_> = profiles.iter().filter_map(|of| of.statistics.as_ref()).collect();
+            statistics.prefixes.clear();
+            statistics.rows = others.iter().map(|other| other.rows).sum();
             statistics.columns.retain(|column| {
                 let same = others.iter().flat_map(|other| &other.columns);
                 same.filter(|other| other.name == column.name).all(|other| column.overlaps(other))
@@ -322,7 +325,11 @@ impl<'a> Estimator<'a> {
         };
         let (profile, conditions) =
             (self.table_profile(table), substitute_index_exprs(table, scan.conditions.clone()));
-        profile.rows * self.selectivity(&conditions, &|at| profile.column(table, at))
+        let (column, values) = (&|at| profile.column(table, at), self.catalog.known_values());
+        let selectivity = Selectivity { column, values };
+        profile.rows
+            * selectivity.of_all(&conditions)
+            * profile.dependence(table, &conditions, selectivity, &|_| true)
     }
 
     fn join_rows(&self, join: &Join) -> f64 {

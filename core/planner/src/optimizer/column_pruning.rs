@@ -6,7 +6,7 @@
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{
-    Join, JoinKind, LockedTable, LogicalAggregate, Mark, MarkKind, ProjectSet, Scan,
+    Join, JoinKind, LockedTable, LogicalAggregate, Mark, MarkKind, ProjectSet, Scan, SetKind,
 };
 use basalt_plan::spans::is_key_compatible;
 use basalt_plan::window::Windows;
@@ -21,8 +21,16 @@ type ColumnMap = Vec<Option<usize>>;
 
 /// Drops unused columns throughout the plan. The output columns are unchanged.
 pub fn prune(plan: Logical) -> Logical {
+    let needed = vec![true; plan.width()];
+    prune_exactly(plan, &needed)
+}
+
+/// Returns `plan` with only its `needed` output columns, in their order.
+fn prune_exactly(plan: Logical, needed: &[bool]) -> Logical {
     let types = plan.types();
-    let (plan, moves) = prune_to(plan, &vec![true; types.len()]);
+    let (plan, moves) = prune_to(plan, needed);
+    let kept = (0..needed.len()).filter(|at| needed[*at]);
+    let (moves, types): (ColumnMap, Vec<_>) = kept.map(|at| (moves[at], types[at])).unzip();
     if plan.width() == types.len() && moves.iter().enumerate().all(|(at, to)| *to == Some(at)) {
         return plan;
     }
@@ -119,9 +127,13 @@ fn prune_to(plan: Logical, needed: &[bool]) -> (Logical, ColumnMap) {
             (Logical::Distinct { input: Box::new(input), columns }, moves)
         }
         Logical::SetOperation { kind, all, left, right } => {
-            let width = left.width();
-            let (left, right) = (Box::new(prune(*left)), Box::new(prune(*right)));
-            (Logical::SetOperation { kind, all, left, right }, identity_map(width))
+            // Any other operation compares whole rows.
+            let is_append = kind == SetKind::Union && all;
+            let needed: Vec<bool> =
+                needed.iter().map(|is_needed| *is_needed || !is_append).collect();
+            let left = Box::new(prune_exactly(*left, &needed));
+            let right = Box::new(prune_exactly(*right, &needed));
+            (Logical::SetOperation { kind, all, left, right }, compact(&needed))
         }
         Logical::RecursiveCte(mut recursion) => {
             let width = recursion.first.width();

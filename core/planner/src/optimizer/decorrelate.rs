@@ -29,7 +29,7 @@ use basalt_plan::cost::Estimate;
 use basalt_plan::logical::{
     CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan,
 };
-use basalt_plan::{Logical, cost, is_hashable, plain_columns};
+use basalt_plan::{Logical, cost, is_hashable, plain_columns, reads_arguments};
 use basalt_types::{Datum, SqlType};
 
 use super::cardinality::Estimator;
@@ -120,12 +120,6 @@ struct SplitSubquery {
     outputs: Vec<Expr>,
 }
 
-fn depends_on(expr: &Expr, arguments: &[CorrelatedParam]) -> bool {
-    let mut depends = false;
-    expr.walk(&mut |part| depends |= arguments.iter().any(|argument| argument.param == *part));
-    depends
-}
-
 /// Separates a subquery's `plan` into an uncorrelated plan and the filter conditions that use its
 /// correlated parameters, `arguments`. The subquery's row order and duplicates must not matter.
 /// Returns `None` if the rest of the plan is correlated or volatile.
@@ -154,7 +148,7 @@ fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<Sp
             Logical::Distinct { input, columns } if columns.len() == input.width() => *input,
             Logical::Filter { input, conditions: all } => {
                 let (outer, own): (Vec<Expr>, Vec<Expr>) =
-                    all.into_iter().partition(|condition| depends_on(condition, arguments));
+                    all.into_iter().partition(|condition| reads_arguments(condition, arguments));
                 conditions = outer;
                 plan = match own.is_empty() {
                     true => *input,
@@ -169,7 +163,7 @@ fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<Sp
         };
     }
     let mut depends = false;
-    plan.rewrite_exprs(&mut |expr| depends |= depends_on(expr, arguments));
+    plan.rewrite_exprs(&mut |expr| depends |= reads_arguments(expr, arguments));
     (!depends && !plan.is_volatile()).then_some(SplitSubquery { plan, conditions, outputs })
 }
 
@@ -344,13 +338,15 @@ fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -
     let mut calls = calls.clone();
     let mut calls_depend = false;
     for expr in calls.iter_mut().flat_map(|call| call.exprs_mut()) {
-        calls_depend |= depends_on(expr, &mark.arguments) || is_volatile(expr);
+        calls_depend |= reads_arguments(expr, &mark.arguments) || is_volatile(expr);
     }
-    let (outer, own): (Vec<Expr>, Vec<Expr>) =
-        conditions.iter().cloned().partition(|condition| depends_on(condition, &mark.arguments));
+    let (outer, own): (Vec<Expr>, Vec<Expr>) = conditions
+        .iter()
+        .cloned()
+        .partition(|condition| reads_arguments(condition, &mark.arguments));
     let mut rows = (**rows).clone();
     let mut rows_depend = rows.is_volatile();
-    rows.rewrite_exprs(&mut |expr| rows_depend |= depends_on(expr, &mark.arguments));
+    rows.rewrite_exprs(&mut |expr| rows_depend |= reads_arguments(expr, &mark.arguments));
     // The join also computes groups that no outer row needs, so their expressions must not fail.
     let computed =
         own.iter().chain(calls.iter().flat_map(|call| call.args.iter().chain(&call.filter)));
@@ -358,6 +354,10 @@ fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -
         return None;
     }
     let (keys, values) = equal_keys(&outer, &mark.arguments)?;
+    // The join evaluates its keys regardless of the guard.
+    if mark.guard.is_some() && keys.iter().chain(&values).any(can_fail) {
+        return None;
+    }
     let outer_rows = estimator.rows(&mark.input).min(wanted);
     if are_lookups_cheaper(&rows, &outer, outer_rows, estimator) {
         return None;
@@ -460,24 +460,25 @@ fn as_plain_join(join: &Join) -> Option<Logical> {
     Some(Logical::Project { input, exprs })
 }
 
-/// Returns whether an expression may raise an error, such as division by zero. Overflow is ignored,
-/// because aggregates over products are too common to exclude from decorrelation.
+/// Returns whether an expression may raise an error for some rows, such as an overflow. Sums and
+/// products of `numeric` values count as safe, because they overflow only beyond 131,072 digits.
 fn can_fail(expr: &Expr) -> bool {
+    use SqlType::{Float4, Float8, Int2, Int4, Int8, Numeric, Text};
+    const SAFE: [&str; 6] =
+        ["lower", "upper", "textcat", "numeric_add", "numeric_sub", "numeric_mul"];
     let itself = match expr {
         Expr::Call { function, .. } => {
-            let is_arithmetic = |name: &str| {
-                ["pl", "mi", "mul", "_add", "_sub"].iter().any(|end| name.ends_with(end))
-            };
-            let is_safe = ["lower", "upper", "abs", "textcat"].contains(&function.name);
-            !is_safe && !is_arithmetic(function.name)
+            // Arithmetic on constants and parameters alone does not depend on the rows that are read.
+            let is_arithmetic = ["pl", "mi", "mul"].iter().any(|end| function.name.ends_with(end));
+            !(SAFE.contains(&function.name) || is_arithmetic && !expr.reads_columns())
         }
-        Expr::Cast { input, ty, .. } => {
-            let is_number = |ty: SqlType| {
-                use SqlType::{Float4, Float8, Int2, Int4, Int8, Numeric};
-                matches!(ty, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric)
-            };
-            !(is_number(input.ty()) && is_number(*ty)) && *ty != SqlType::Text
-        }
+        Expr::Cast { input, ty, typmod, .. } => !matches!(
+            (input.ty(), *ty, *typmod),
+            (_, Text, _)
+                | (Int2, Int4, _)
+                | (Float4, Float8, _)
+                | (Int2 | Int4 | Int8, Int8 | Float4 | Float8 | Numeric, -1)
+        ),
         _ => false,
     };
     itself || expr.children().into_iter().any(can_fail)
@@ -493,11 +494,12 @@ fn equal_keys(
     let (mut inner, mut outer) = (Vec::new(), Vec::new());
     for condition in conditions {
         let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { return None };
-        let (key, value) = match (depends_on(left, arguments), depends_on(right, arguments)) {
-            (false, true) => (left, right),
-            (true, false) => (right, left),
-            _ => return None,
-        };
+        let (key, value) =
+            match (reads_arguments(left, arguments), reads_arguments(right, arguments)) {
+                (false, true) => (left, right),
+                (true, false) => (right, left),
+                _ => return None,
+            };
         if value.reads_columns()
             || !is_hashable(key.ty(), value.ty())
             || matches!(key.ty().uncollated(), SqlType::Bpchar | SqlType::Citext)

@@ -78,7 +78,7 @@ pub fn plan_joins(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Plann
         fastest.filter(|fastest| cost_of(fastest) < cost_of(&cheapest)).unwrap_or(cheapest);
     let estimate = enumerator.paths[best].estimate;
     let Enumerator { paths, lookups, .. } = enumerator;
-    let (joined, columns) = Builder { graph: &mut graph, paths, lookups }.build(best);
+    let (joined, columns) = Builder { search, graph: &mut graph, paths, lookups }.build(best);
     *plan = joined;
     if columns != output {
         let column = |(id, ty)| Expr::column(position_of(&columns, id), ty);
@@ -111,6 +111,8 @@ struct Input {
     role: Role,
     /// The plan for all rows, and the plan for the goal if this input can drive the join.
     chosen: [Option<Logical>; 2],
+    /// The number of executions of the join that would share a hash table of this input.
+    executions: f64,
 }
 
 /// The way in which an input joins the others.
@@ -191,7 +193,13 @@ impl Graph {
     fn add_input(&mut self, plan: Logical) -> Vec<usize> {
         let (first, width) = (self.owners.len(), plan.width());
         self.owners.resize(first + width, self.inputs.len());
-        self.inputs.push(Input { plan, first, role: Role::Inner, chosen: [None, None] });
+        self.inputs.push(Input {
+            plan,
+            first,
+            role: Role::Inner,
+            chosen: [None, None],
+            executions: 1.0,
+        });
         (first..first + width).collect()
     }
 
@@ -237,6 +245,7 @@ impl Graph {
         let plan_input = |input: &mut Input| {
             let own = input.first..input.first + input.plan.width();
             let mut plan = input.plan.clone();
+            input.executions = search.sharing_executions(&mut plan);
             let all = search.plan(&mut plan, &Goal::ALL).estimate;
             if let Role::Unique { columns, rows } = &mut input.role {
                 *rows = search.estimator.groups(&plan, columns.iter().copied());
@@ -244,7 +253,7 @@ impl Graph {
             input.chosen[0] = Some(plan);
             let position = |id: usize| own.contains(&id).then(|| id - own.start);
             let goal = goal.as_ref().and_then(|goal| goal.for_input(position)).filter(|goal| {
-                goal.fraction < 1.0
+                (goal.fraction < 1.0 || goal.needs_order())
                     && matches!(input.role, Role::Inner)
                     && search.may_try_again(&input.plan)
             });
@@ -312,6 +321,13 @@ impl Graph {
     fn only(&self, set: InputSet) -> Option<(usize, &Role)> {
         let at = set.trailing_zeros() as usize;
         set.is_power_of_two().then(|| (at, &self.inputs[at].role))
+    }
+
+    /// Returns the part of the cost of hashing `set`, which has this `estimate`, that falls on other
+    /// executions of the join.
+    fn shared_build_cost(&self, set: InputSet, estimate: Estimate) -> f64 {
+        let executions = self.only(set).map_or(1.0, |(at, _)| self.inputs[at].executions);
+        (estimate.total + estimate.rows * cost::HASH_ROW) * (1.0 - 1.0 / executions)
     }
 
     /// Returns whether `set` has only one input, which is a scan.
@@ -578,6 +594,13 @@ impl Enumerator<'_> {
                 && (cost * margin < inner.total || outer.rows <= 1.0 && cost < cost::ALL_BUCKETS)
             {
                 (estimate, method) = (with_lookup(cost), Method::Lookup { left: outer_path });
+            } else if has_keys {
+                let saved = self.graph.shared_build_cost(right.inputs, inner);
+                estimate = Estimate {
+                    startup: estimate.startup - saved,
+                    total: estimate.total - saved,
+                    rows,
+                };
             }
             let current = if is_fastest {
                 best.and_then(|of| of.fastest)
@@ -614,13 +637,13 @@ impl Enumerator<'_> {
             self.lookups
                 .insert(key.clone(), plan_lookup(self.search, &input.plan, input.first, &on));
         }
-        let lookup = self.lookups[&key].as_ref()?;
-        Some(if step.kind.is_left_only() { lookup.first_match_cost } else { lookup.cost })
+        Some(self.lookups[&key].as_ref()?.cost_in(step.kind))
     }
 }
 
 /// The conversion of the chosen path to a plan.
 struct Builder<'a> {
+    search: &'a Search<'a>,
     graph: &'a mut Graph,
     paths: Vec<Path>,
     lookups: Lookups,
@@ -664,7 +687,8 @@ impl Builder<'_> {
             _ => {
                 let at = right_inputs.trailing_zeros() as usize;
                 let lookup = self.lookups.remove(&(at, on.clone())).flatten();
-                let lookup = lookup.expect("the lookup was planned");
+                let mut lookup = lookup.expect("the lookup was planned");
+                lookup.limit_lookups(kind, self.search);
                 let mut is_enforced = lookup.is_enforced.into_iter();
                 on.retain(|_| is_enforced.next() != Some(true));
                 arguments = lookup.arguments;

@@ -16,10 +16,11 @@ use basalt_plan::access_path::{
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, JoinKind, Scan, SetKind};
 use basalt_plan::physical::{Access, Buckets};
+use basalt_plan::selectivity::SMALL_TABLE_ROWS;
 use basalt_plan::{Logical, cost};
 
 use super::leakproof::is_leakproof;
-use super::search::{Goal, Search, renumber};
+use super::search::{Search, renumber};
 
 /// The assumed number of replica sets that serve a read that is not confined to known buckets.
 const FAN_OUT: f64 = 3.0;
@@ -35,6 +36,33 @@ pub struct Lookup {
     pub cost: f64,
     /// The cost of finding out whether an outer row has any match.
     pub first_match_cost: f64,
+}
+
+impl Lookup {
+    /// Returns the cost for one outer row of a join of this `kind`.
+    pub fn cost_in(&self, kind: JoinKind) -> f64 {
+        if kind.is_left_only() { self.first_match_cost } else { self.cost }
+    }
+
+    /// Lets a join of this `kind` become a hash join once its lookups have cost as much as one. That
+    /// bounds the harm of too low an estimate of its outer rows.
+    pub fn limit_lookups(&mut self, kind: JoinKind, search: &Search<'_>) {
+        let per_lookup = cost::RESTART + self.cost_in(kind);
+        let settings = search.estimator.catalog.planner_settings();
+        if let Logical::Scan(Scan {
+            relation: Relation::Table(table),
+            locking: None,
+            choice: Some(choice),
+            ..
+        }) = &mut self.plan
+            && settings.enable_hashjoin
+            && settings.enable_seqscan
+            && search.estimator.table_profile(table).statistics.is_some()
+        {
+            let hashing = choice.table_rows.max(SMALL_TABLE_ROWS) * (1.0 + cost::HASH_ROW);
+            choice.lookups_max = Some((hashing / per_lookup).ceil() as u32);
+        }
+    }
 }
 
 /// Plans the `inner` side of a join for one outer row. Its columns start at position `first` of the
@@ -89,7 +117,7 @@ pub fn plan_lookup(
     if arguments.is_empty() {
         return None;
     }
-    let estimate = search.plan(&mut plan, &Goal::ALL).estimate;
+    let estimate = search.plan_subplan(&mut plan, &arguments, 1.0).estimate;
     let is_distributed = search.estimator.catalog.is_distributed();
     let cost = estimate.total + if is_distributed { remote_cost(&mut plan, inner) } else { 0.0 };
     // A remote lookup fetches a whole page, and a condition of the join may reject any row.

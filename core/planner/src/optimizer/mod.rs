@@ -18,6 +18,7 @@ mod constant_propagation;
 mod contradictions;
 mod decorrelate;
 mod fold;
+mod hashed_scan;
 mod join_order;
 mod late_projection;
 mod leakproof;

@@ -12,59 +12,65 @@
 //!         └─ Scan author                                 └─ Scan author  id = $1
 //! ```
 //!
-//! The sort stays in the plan, because it passes the scan a bound beyond which no rows are needed.
-//! The order of a key therefore affects only the cost of a plan, never its result.
+//! The sort stays in the plan, and does only the work that the order of its input leaves. A wrong
+//! expectation about that order therefore affects the cost of a plan, never its result.
 //!
 //! Source: P. Selinger et al., "Access Path Selection in a Relational Database Management System",
 //! 1979.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use basalt_expr::Expr;
-use basalt_plan::access_path::{ScanChoice, substitute_index_exprs};
+use basalt_plan::access_path::{
+    ScanChoice, is_in_one_bucket, path_through, substitute_index_exprs,
+};
 use basalt_plan::catalog::Relation;
 use basalt_plan::cost::{self, Estimate};
 use basalt_plan::logical::{
-    AggregateCall, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan, SetKind, SortKey,
+    AggregateCall, CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan,
+    SetKind, SortKey,
 };
 use basalt_plan::spans::equal_value;
-use basalt_plan::{Logical, plain_columns};
+use basalt_plan::window::Windows;
+use basalt_plan::{Logical, plain_columns, reads_arguments};
 use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::{Datum, KeyOrder, SqlType};
 
 use super::cardinality::{Estimator, joined_rows};
 use super::lookup::push_to_scans;
-use super::{join_order, or_expansion, partition_expansion};
+use super::{hashed_scan, join_order, or_expansion, partition_expansion};
 
 /// The number of nodes that are planned before alternatives that plan a subtree again are no longer
 /// tried. Nested alternatives would otherwise multiply.
 const STEPS_MAX: usize = 2_000;
 /// The fraction of its rows up to which an ordered scan is expected to stop early.
 const EARLY_STOP_FRACTION: f64 = 0.25;
+/// The number of rows from which a complete sort is weighed against reading a key in order.
+const LARGE_SORT_ROWS: f64 = 4_096.0;
+/// The assumed number of iterations of a recursive CTE.
+const ITERATIONS: f64 = 10.0;
+/// The number of rows up to which a hash table is expected to stay in memory between executions.
+const KEPT_ROWS_MAX: f64 = 300_000.0;
+/// The number of executions from which a scan may be hashed. Fewer may all stop at an early match.
+const HASHED_EXECUTIONS_MIN: f64 = 8.0;
 
 /// The rows that the consumer of a plan needs.
 #[derive(Clone, Debug)]
 pub struct Goal {
-    /// The leading output columns by which a top-N sort orders the rows.
+    /// The leading output columns by which the consumer orders the rows.
     pub order: Vec<(usize, KeyOrder)>,
     /// The fraction of the rows after which the consumer stops, if they arrive in that order.
     pub fraction: f64,
-    consumer: Consumer,
-}
-
-/// The node that receives all rows of a plan, after projections at most.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Consumer {
-    /// A `LIMIT`, which makes a sort a top-N sort.
-    Limit,
-    /// A top-N sort, which lets an aggregation stop after its first groups.
-    TopNSort,
-    Other,
+    /// The cost per row of sorting the rows if they do not arrive in that order.
+    sort_row: f64,
+    /// Whether the consumer is a `LIMIT`, after projections at most, which makes a sort a top-N sort.
+    is_limit: bool,
 }
 
 impl Goal {
     /// The goal of a consumer that reads all rows.
-    pub const ALL: Goal = Goal { order: Vec::new(), fraction: 1.0, consumer: Consumer::Other };
+    pub const ALL: Goal =
+        Goal { order: Vec::new(), fraction: 1.0, sort_row: cost::TOP_N_ROW, is_limit: false };
 
     /// Returns the goal for an input, in which `position` locates each sort column that it
     /// supplies. Returns `None` if the input cannot provide the order.
@@ -73,16 +79,22 @@ impl Goal {
         let order: Vec<_> = order.collect();
         (order.is_empty() == self.order.is_empty()).then_some(Goal {
             order,
-            fraction: self.fraction,
-            consumer: Consumer::Other,
+            is_limit: false,
+            ..*self
         })
+    }
+
+    /// Returns whether the order of the rows is worth operators that process one row at a time.
+    pub fn needs_order(&self) -> bool {
+        !self.order.is_empty()
+            && (self.fraction < EARLY_STOP_FRACTION || self.sort_row > cost::TOP_N_ROW)
     }
 
     /// Returns the cost of reaching the goal with a plan that has this `estimate`.
     pub fn cost(&self, estimate: Estimate, is_ordered: bool) -> f64 {
         match is_ordered {
             true => estimate.cost_of(self.fraction),
-            false => estimate.total + estimate.rows * cost::TOP_N_ROW,
+            false => estimate.total + estimate.rows * self.sort_row,
         }
     }
 }
@@ -109,13 +121,23 @@ pub struct Search<'a> {
     /// The next unused parameter number.
     params: &'a Cell<usize>,
     steps: Cell<usize>,
+    /// The innermost repeated subplan that is being planned, if any.
+    repetition: RefCell<Option<Repetition>>,
+}
+
+/// The executions of a subplan, and the inputs that differ between them.
+struct Repetition {
+    count: f64,
+    arguments: Vec<CorrelatedParam>,
+    working_table: Option<usize>,
 }
 
 /// Chooses how to execute `plan`, whose conditions must have been pushed down. `params` is the next
 /// unused parameter number.
 pub fn search(plan: &mut Logical, estimator: &Estimator<'_>, params: &Cell<usize>) {
     let first = params.get();
-    let planned = Search { estimator, params, steps: Cell::new(0) }.plan(plan, &Goal::ALL);
+    let search = Search { estimator, params, steps: Cell::new(0), repetition: RefCell::default() };
+    let planned = search.plan(plan, &Goal::ALL);
     estimator.record_cost(planned.estimate.total);
     // Every lookup copies all parameters, so those of rejected alternatives must not remain.
     let mut used = Vec::new();
@@ -145,6 +167,50 @@ impl Search<'_> {
                 if !table.is_partitioned())
     }
 
+    /// Returns the number of executions that would share a hash table of the rows of `plan`.
+    pub fn sharing_executions(&self, plan: &mut Logical) -> f64 {
+        let Some(repetition) = &*self.repetition.borrow() else { return 1.0 };
+        let mut varies = self.estimator.rows(plan) > KEPT_ROWS_MAX
+            || repetition.working_table.is_some_and(|param| plan.reads_cte(param));
+        plan.rewrite_exprs(&mut |expr| {
+            varies |= expr.is_volatile() || reads_arguments(expr, &repetition.arguments)
+        });
+        if varies { 1.0 } else { repetition.count.max(1.0) }
+    }
+
+    /// Plans one of `count` executions of `plan`, each with other values of `arguments`.
+    pub fn plan_subplan(
+        &self,
+        plan: &mut Logical,
+        arguments: &[CorrelatedParam],
+        count: f64,
+    ) -> Planned {
+        let count = if arguments.is_empty() { 1.0 } else { count };
+        self.plan_repeated(
+            plan,
+            Repetition { count, arguments: arguments.to_vec(), working_table: None },
+        )
+    }
+
+    fn plan_repeated(&self, plan: &mut Logical, repetition: Repetition) -> Planned {
+        let outer = self.repetition.replace(Some(repetition));
+        let planned = self.plan(plan, &Goal::ALL);
+        self.repetition.replace(outer);
+        planned
+    }
+
+    fn plan_recursion(&self, plan: &mut Logical, goal: &Goal) -> Planned {
+        let Logical::RecursiveCte(recursion) = plan else { unreachable!("the plan is recursive") };
+        let first = self.plan_input(&mut recursion.first, None, goal);
+        let (arguments, working_table) = (Vec::new(), Some(recursion.param));
+        let repetition = Repetition { count: ITERATIONS, arguments, working_table };
+        let both = first.followed_by(self.plan_repeated(&mut recursion.next, repetition));
+        Planned {
+            estimate: both.estimate.streamed(cost::HASH_ROW, self.estimator.rows(plan)),
+            ..both
+        }
+    }
+
     /// Turns `plan` into the cheapest equivalent for `goal`.
     pub fn plan(&self, plan: &mut Logical, goal: &Goal) -> Planned {
         self.steps.update(|steps| steps + 1);
@@ -155,6 +221,8 @@ impl Search<'_> {
             Logical::Project { input, exprs } => self.plan_project(input, exprs, goal),
             Logical::Mark(mark) => self.plan_mark(mark, goal),
             Logical::Sort { input, keys } => self.plan_sort(input, keys, goal),
+            Logical::Window { input, windows } => self.plan_window(input, windows, goal),
+            Logical::RecursiveCte(_) => self.plan_recursion(plan, goal),
             Logical::Limit { .. } => self.plan_limit(plan, goal),
             Logical::Aggregate(_) => self.plan_aggregate(plan, goal),
             Logical::Barrier { input } => self.plan(input, goal),
@@ -173,8 +241,14 @@ impl Search<'_> {
 
     fn plan_other(&self, plan: &mut Logical, goal: &Goal) -> Planned {
         let (below, per_row) = match plan {
-            Logical::Filter { conditions, .. } if !conditions.iter().any(Expr::is_volatile) => {
-                (goal.for_input(Some), cost::ROW)
+            Logical::Filter { input, conditions } if !conditions.iter().any(Expr::is_volatile) => {
+                (self.filter_goal(input, conditions, goal), cost::ROW)
+            }
+            Logical::ProjectSet(expand)
+                if !expand.sets.iter().any(|set| set.array.is_volatile()) =>
+            {
+                let width = expand.input.width();
+                (goal.for_input(|at| (at < width).then_some(at)), cost::HASH_ROW)
             }
             Logical::Distinct { columns, .. } => {
                 (goal.for_input(|at| columns.contains(&at).then_some(at)), cost::HASH_ROW)
@@ -236,7 +310,59 @@ impl Search<'_> {
                 *plan = union_all(branches.into_iter().map(Logical::Scan).collect());
             }
         }
-        best
+        self.plan_hashed_scan(plan, table, best, goal).unwrap_or(best)
+    }
+
+    /// Replaces `plan`, which is `planned` for `goal`, with a [hashed scan](hashed_scan) if it is a
+    /// correlated scan whose key ignores the outer row, and that is cheaper.
+    fn plan_hashed_scan(
+        &self,
+        plan: &mut Logical,
+        table: &TableRef,
+        planned: Planned,
+        goal: &Goal,
+    ) -> Option<Planned> {
+        let repetition = self.repetition.borrow();
+        let Repetition { count, arguments, .. } = repetition.as_ref()?;
+        let Logical::Scan(scan) = plan else { return None };
+        let is_correlated = |condition: &Expr| reads_arguments(condition, arguments);
+        if *count < HASHED_EXECUTIONS_MIN || is_in_one_bucket(table, &scan.conditions) {
+            return None;
+        }
+        let conditions = substitute_index_exprs(table, scan.conditions.clone());
+        let path = path_through(table, scan.choice?.key, &conditions)?;
+        (!path.enforced.iter().any(|at| is_correlated(&conditions[*at]))).then_some(())?;
+        let (mut join, rows) = (hashed_scan::as_join(scan, arguments)?, planned.estimate.rows);
+        self.estimator.record_choice();
+        let build = self.plan_stored_scan(&mut join.right, table, &Goal::ALL).estimate;
+        let share =
+            build.consumed(cost::HASH_ROW, 1.0).total / self.sharing_executions(&mut join.right);
+        let hashed = Planned {
+            estimate: Estimate::new(rows, cost::RESTART + share, rows),
+            is_ordered: goal.order.is_empty(),
+        };
+        let cost_of = |planned: Planned| goal.cost(planned.estimate, planned.is_ordered);
+        (cost_of(hashed) < cost_of(planned)).then_some(())?;
+        let exprs =
+            (join.left.width()..).zip(plan.types()).map(|(at, ty)| Expr::column(at, ty)).collect();
+        *plan = Logical::Project {
+            input: Box::new(Logical::Join(Join { rows: Some(rows), ..join })),
+            exprs,
+        };
+        Some(hashed)
+    }
+
+    /// Returns the goal for the `input` of a filter, which stops early if `conditions` limit a rank.
+    fn filter_goal(&self, input: &Logical, conditions: &[Expr], goal: &Goal) -> Option<Goal> {
+        let mut below = goal.for_input(Some)?;
+        if let Logical::Window { input, windows } = input
+            && let Some(limit) =
+                conditions.iter().find_map(|condition| windows.rank_limit(condition, input.width()))
+        {
+            let fraction = self.estimator.limit_rows(limit, None) / self.estimator.rows(input);
+            below.fraction = below.fraction.min(fraction);
+        }
+        Some(below)
     }
 
     /// Chooses the access path of `scan`. Also returns the cost by which it was chosen.
@@ -247,7 +373,8 @@ impl Search<'_> {
         let order: Vec<_> = order.filter(|_| may_stop).collect();
         let profile = self.estimator.table_profile(table);
         let mut chooser = self.estimator.path_chooser(table, &conditions, &profile);
-        (chooser.order, chooser.fraction) = (&order, goal.fraction);
+        (chooser.order, chooser.fraction, chooser.sort_row) =
+            (&order, goal.fraction, goal.sort_row);
         // As in PostgreSQL, a row that is to be locked is fetched.
         chooser.output = scan.locking.is_none().then_some(&scan.columns[..]);
         let best = chooser.choose();
@@ -256,10 +383,15 @@ impl Search<'_> {
         }
         self.estimator.guard_conditions(table, &conditions);
         let is_ordered = best.is_ordered && order.len() == goal.order.len();
-        let stops_early = is_ordered && !order.is_empty() && goal.fraction < EARLY_STOP_FRACTION;
-        let (key, estimate, table_rows) = (best.key, best.estimate, profile.rows);
-        let is_index_only = best.is_index_only;
-        scan.choice = Some(ScanChoice { key, stops_early, is_index_only, estimate, table_rows });
+        let estimate = best.estimate;
+        scan.choice = Some(ScanChoice {
+            key: best.key,
+            is_ordered: is_ordered && goal.needs_order(),
+            is_index_only: best.is_index_only,
+            estimate,
+            table_rows: profile.rows,
+            lookups_max: None,
+        });
         (Planned { estimate, is_ordered }, best.rank)
     }
 
@@ -270,7 +402,7 @@ impl Search<'_> {
         let source = |at: usize| exprs[at].column_position();
         let may_skip_rows = goal.order.is_empty() || !exprs.iter().any(Expr::is_volatile);
         let below = goal.for_input(source).filter(|_| may_skip_rows);
-        let below = below.map(|below| Goal { consumer: goal.consumer, ..below });
+        let below = below.map(|below| Goal { is_limit: goal.is_limit, ..below });
         let planned = self.plan_input(input, below, goal);
         absorb_projection(input, exprs.iter_mut());
         Planned { estimate: planned.estimate.streamed(cost::ROW, planned.estimate.rows), ..planned }
@@ -280,11 +412,10 @@ impl Search<'_> {
         let width = mark.input.width();
         let may_skip_rows = goal.order.is_empty() || !mark.subquery.is_volatile();
         let below = goal.for_input(|at| (at < width).then_some(at)).filter(|_| may_skip_rows);
-        let consumer =
-            if goal.consumer == Consumer::Limit { goal.consumer } else { Consumer::Other };
-        let below = below.map(|below| Goal { consumer, ..below });
+        let below = below.map(|below| Goal { is_limit: goal.is_limit, ..below });
         let input = self.plan_input(&mut mark.input, below, goal);
-        let (subquery, rows) = (self.plan(&mut mark.subquery, &Goal::ALL), input.estimate.rows);
+        let rows = input.estimate.rows;
+        let subquery = self.plan_subplan(&mut mark.subquery, &mark.arguments, rows * goal.fraction);
         let estimate = match mark.kind {
             _ if mark.arguments.is_empty() => input.estimate.hash_join(subquery.estimate, rows),
             MarkKind::Exists => {
@@ -301,7 +432,8 @@ impl Search<'_> {
         let below = goal.for_input(|at| (at < width).then_some(at));
         let below = below.filter(|_| join.kind != JoinKind::Full);
         let left = self.plan_input(&mut join.left, below, goal);
-        let right = self.plan(&mut join.right, &Goal::ALL).estimate;
+        let count = left.estimate.rows * goal.fraction;
+        let right = self.plan_subplan(&mut join.right, &join.arguments, count).estimate;
         let column = |at: usize| match at.checked_sub(width) {
             None => self.estimator.column(&join.left, at),
             Some(at) => self.estimator.column(&join.right, at),
@@ -321,7 +453,7 @@ impl Search<'_> {
         let Some(limit) = limit else { return self.plan_input(input, None, goal) };
         let wanted = self.estimator.limit_rows(limit, offset.as_ref());
         let fraction = (wanted.max(1.0) / self.estimator.rows(input)).min(1.0);
-        let below = Goal { order: Vec::new(), fraction, consumer: Consumer::Limit };
+        let below = Goal { fraction, is_limit: true, ..Goal::ALL };
         let estimate = self.plan(input, &below).estimate.limited(wanted);
         Planned { estimate, is_ordered: goal.order.is_empty() }
     }
@@ -331,20 +463,50 @@ impl Search<'_> {
         if let Some(first) = keys.iter().position(|key| !is_constant(input, &key.expr)) {
             keys.drain(..first);
         }
+        self.plan_sorted(input, keys, goal)
+    }
+
+    /// Plans `input` for a sort by `keys` whose consumer has this `goal`, and returns the sort's
+    /// properties.
+    fn plan_sorted(&self, input: &mut Logical, keys: &[SortKey], goal: &Goal) -> Planned {
         let order = keys.iter().map_while(|key| Some((key.expr.column_position()?, key.order())));
-        let below =
-            Goal { order: order.collect(), fraction: goal.fraction, consumer: Consumer::TopNSort };
-        let estimate = if goal.consumer == Consumer::Limit && !below.order.is_empty() {
-            let Planned { estimate, is_ordered } = self.plan(input, &below);
-            Estimate::new(
-                estimate.rows,
-                below.cost(estimate, is_ordered),
-                estimate.rows * cost::ROW,
-            )
-        } else {
-            self.plan(input, &Goal::ALL).estimate.sorted()
+        let order: Vec<_> = order.collect();
+        let is_ordered = goal.order.is_empty() || goal.order.first() == order.first();
+        let fraction = if is_ordered { goal.fraction } else { 1.0 };
+        let rows = if goal.is_limit { 0.0 } else { self.estimator.rows(input) };
+        let sort_row = if rows < LARGE_SORT_ROWS { cost::TOP_N_ROW } else { cost::sort_row(rows) };
+        let below = Goal { order, fraction, sort_row, is_limit: false };
+        // The choice changes when the input grows.
+        self.estimator.record_choice();
+        if below.order.is_empty() || !goal.is_limit && !below.needs_order() {
+            return Planned {
+                estimate: self.plan(input, &Goal::ALL).estimate.sorted(),
+                is_ordered,
+            };
+        }
+        let Planned { estimate, is_ordered: is_presorted } = self.plan(input, &below);
+        let estimate =
+            if is_presorted { estimate } else { estimate.consumed(sort_row, estimate.rows) };
+        Planned { estimate, is_ordered }
+    }
+
+    fn plan_window(&self, input: &mut Logical, windows: &Windows, goal: &Goal) -> Planned {
+        let keys = windows.sort_keys();
+        let is_first = |(at, order): &(usize, KeyOrder)| {
+            keys.first()
+                .is_some_and(|key| key.expr.column_position() == Some(*at) && key.order() == *order)
         };
-        Planned { estimate, is_ordered: goal.order.is_empty() }
+        let may_stop = goal.fraction < EARLY_STOP_FRACTION
+            && goal.order.first().is_none_or(is_first)
+            && (!windows.partition.is_empty() || windows.lookahead().is_some());
+        let sorted = match goal.for_input(Some).filter(|_| may_stop) {
+            Some(below) => self.plan_sorted(input, &keys, &below),
+            None => self.plan_input(input, None, goal),
+        };
+        Planned {
+            estimate: sorted.estimate.streamed(cost::HASH_ROW, sorted.estimate.rows),
+            ..sorted
+        }
     }
 
     fn plan_aggregate(&self, plan: &mut Logical, goal: &Goal) -> Planned {
@@ -354,10 +516,13 @@ impl Search<'_> {
             *plan = extremes;
             return Planned { estimate, is_ordered };
         }
-        let may_stop = goal.consumer == Consumer::TopNSort
-            && goal.fraction < EARLY_STOP_FRACTION
-            && group.sets.is_none();
-        let below = goal.for_input(|at| group.keys.get(at)?.column_position()).filter(|_| may_stop);
+        let may_stop = goal.fraction < EARLY_STOP_FRACTION && group.sets.is_none();
+        let mut below = goal.for_input(|at| group.keys.get(at)?.column_position());
+        if let Some(below) = below.as_mut().filter(|below| below.order.is_empty()) {
+            let columns = group.keys.iter().map_while(Expr::column_position);
+            below.order = columns.map(|at| (at, KeyOrder::ASCENDING)).collect();
+        }
+        let below = below.filter(|below| may_stop && !below.order.is_empty());
         let input = self.plan(&mut group.input, below.as_ref().unwrap_or(&Goal::ALL));
         let calls = group.calls.iter_mut().flat_map(AggregateCall::exprs_mut);
         absorb_projection(&mut group.input, group.keys.iter_mut().chain(calls));
@@ -404,7 +569,7 @@ impl Search<'_> {
         // If a condition fixes the value, any row has the extreme one.
         let needs_order = !is_constant(&input, column);
         let order = Vec::from_iter(needs_order.then(|| (*index, key.order())));
-        let goal = Goal { order, fraction, consumer: Consumer::Other };
+        let goal = Goal { order, fraction, ..Goal::ALL };
         let planned = Some(self.plan(&mut input, &goal)).filter(|planned| planned.is_ordered)?;
         let first = Logical::Limit {
             input: if needs_order {

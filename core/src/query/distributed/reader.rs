@@ -92,15 +92,22 @@ impl Reader for DistributedReader<'_> {
             if let Some(page) = self.cache.take_page(&key) {
                 break page;
             }
-            // A top-N sort narrows the range before the scan reaches the other replica sets.
-            let reads_ahead = !position.is_paged;
-            self.cache.queue_page(request.table.version, &key, Urgency::Needed, reads_ahead)?;
+            self.cache.queue_page(
+                request.table.version,
+                &key,
+                Urgency::Needed,
+                position.page_rows,
+            )?;
             self.fiber.wait(self.executor.fetch_queued(self.cache))?;
         };
         self.cache.advance_scan(&key, &page, position)?;
         self.cache.record_seen(&page.rows, request.skips_validation);
         page.rows.iter().for_each(|row| rows.add_shared(row));
         Ok(page.rows.len())
+    }
+
+    fn parts(&self, request: &ScanRequest<'_>) -> usize {
+        self.cache.groups_of(&PageKey::new(request, &ScanPosition::default())).len()
     }
 
     fn is_remote(&self) -> bool {
@@ -120,7 +127,12 @@ impl Reader for DistributedReader<'_> {
             Prefetch::Range(request, position) => {
                 let key = PageKey::new(request, position);
                 // The scan itself reports the error.
-                drop(self.cache.queue_page(table.version, &key, Urgency::Announced, true));
+                drop(self.cache.queue_page(
+                    table.version,
+                    &key,
+                    Urgency::Announced,
+                    position.page_rows,
+                ));
             }
             Prefetch::Lock(bucket, key, mode) => {
                 self.cache.queue_lock(table.version, locator(table, bucket, key), mode);

@@ -119,6 +119,8 @@ struct PageSlot {
     slot: Slot<Rc<LookupResult>>,
     /// The number of announced scans that have yet to consume the page. It is kept until then.
     announced_uses: usize,
+    /// The [size](ScanPosition::page_rows) to request. A page of any size serves any scan.
+    rows: Option<u32>,
 }
 
 /// The pages that were consumed last. A correlated subquery scans them again for each outer row.
@@ -245,7 +247,7 @@ impl RemoteRowCache {
         if let Some(page) = consumed.pages.get(key) {
             return Some(page.clone());
         }
-        let PageSlot { slot: Slot::Fetched(page), announced_uses } = pages.get_mut(key)? else {
+        let PageSlot { slot: Slot::Fetched(page), announced_uses, .. } = pages.get_mut(key)? else {
             return None;
         };
         let page = page.clone();
@@ -270,13 +272,13 @@ impl RemoteRowCache {
     }
 
     /// Queues the read of a page, whose table must have the definition `version`. At the start of a
-    /// scan that `reads_ahead`, queues the first pages of all its replica sets.
+    /// scan, queues the first pages of all its replica sets. `rows` is as in [`ScanPosition::page_rows`].
     pub fn queue_page(
         &self,
         version: CatalogVersion,
         page: &PageKey,
         urgency: Urgency,
-        reads_ahead: bool,
+        rows: Option<u32>,
     ) -> SqlResult<()> {
         self.versions.borrow_mut().insert(page.table, version);
         let groups = self.groups_of(page);
@@ -285,7 +287,7 @@ impl RemoteRowCache {
             return Err(SqlError::internal("scan position is past the end"));
         }
         let is_start = page.position == DistributedScanPosition::default();
-        let count = if is_start && reads_ahead { groups.len() } else { 1 };
+        let count = if is_start { groups.len() } else { 1 };
         for (set, group) in groups.into_iter().enumerate().skip(*first).take(count) {
             let position = DistributedScanPosition { set, after: after.clone() };
             let key = PageKey { position, ..page.clone() };
@@ -296,6 +298,7 @@ impl RemoteRowCache {
             let entry = pages.entry(key.clone()).or_default();
             entry.announced_uses += usize::from(urgency == Urgency::Announced);
             if entry.slot.enqueue(urgency) {
+                entry.rows = rows;
                 let queue = QueueId { group, claim_mode: page.claim_mode };
                 self.push(queue, QueuedRead::Page(Box::new(key)), urgency);
             }
@@ -349,14 +352,15 @@ impl RemoteRowCache {
                 }
             }
             QueuedRead::Page(page) => {
-                self.pages.borrow_mut().get_mut(&**page)?.slot.request().then_some(())?;
+                let pages = &mut *self.pages.borrow_mut();
+                let PageSlot { slot, rows, .. } = pages.get_mut(&**page)?;
+                slot.request().then_some(())?;
+                let count = rows.or(page.backwards.then_some(u32::MAX));
+                let first_rows = count.map(|count| FirstRows { count, backwards: page.backwards });
                 let (source, range, filter) =
                     (page.source, page.range.clone(), page.filter.clone());
                 let after = page.position.after.clone();
-                (
-                    page.table,
-                    LookupKind::Range { source, range, filter, after, first_rows: page.first_rows },
-                )
+                (page.table, LookupKind::Range { source, range, filter, after, first_rows })
             }
         };
         Some(Lookup { table, version: self.version(table), kind })
@@ -443,7 +447,7 @@ impl RemoteRowCache {
     }
 
     /// Returns the replica sets that a scan reads, in scan order.
-    fn groups_of(&self, page: &PageKey) -> Vec<GroupId> {
+    pub fn groups_of(&self, page: &PageKey) -> Vec<GroupId> {
         match page.source {
             _ if page.tier.is_empty() => vec![self.owner(BucketId::GLOBAL)],
             ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => {
@@ -458,7 +462,7 @@ impl RemoteRowCache {
     /// Advances the scan at `position` past `page`, whose contents are `found`.
     ///
     /// # Errors
-    /// A retryable error if this ends a full scan that has missed a migrating bucket, which no
+    /// A retryable error if a scan of all buckets has missed a migrating bucket, which no
     /// replica set serves.
     pub fn advance_scan(
         &self,
@@ -471,8 +475,12 @@ impl RemoteRowCache {
         if !is_of_one_set {
             let mut served = self.served.borrow_mut();
             let served = served.entry(page.tier).or_default();
-            served.insert(self.groups_of(page)[page.position.set], found.buckets);
-            if next.is_none() && !covers_all_buckets(page.tier, served.values().copied()) {
+            let groups = self.groups_of(page);
+            served.insert(groups[page.position.set], found.buckets);
+            // An ordered scan can stop at any row, but only after a page from every replica set.
+            if served.len() >= groups.len()
+                && !covers_all_buckets(page.tier, served.values().copied())
+            {
                 basalt_runtime::sometimes!("statement: scan missed a migrating bucket");
                 return Err(SqlError::bucket_not_owned());
             }
@@ -493,13 +501,11 @@ impl RemoteRowCache {
         position: &ScanPosition,
     ) -> Option<DistributedScanPosition> {
         let set = page.position.set;
-        // A replica set reports the end of the scan after the requested number of rows.
-        let is_full = page.first_rows.is_some_and(|first| found.rows.len() >= first.count as usize);
-        if found.after.is_some() && (!found.done || is_full && position.is_paged) {
+        if found.after.is_some() && !found.done {
             return Some(DistributedScanPosition { set, after: found.after.clone() });
         }
         let next = DistributedScanPosition { set: set + 1, after: None };
-        (next.set < self.groups_of(page).len()).then_some(next)
+        (position.part.is_none() && next.set < self.groups_of(page).len()).then_some(next)
     }
 }
 
@@ -555,7 +561,7 @@ pub struct PageKey {
     tier: TierBuckets,
     range: KeyRange,
     filter: Option<Bytes>,
-    first_rows: Option<FirstRows>,
+    backwards: bool,
     /// The mode in which the rows will be claimed, if the scan bypasses the read set.
     claim_mode: Option<RowLock>,
     position: DistributedScanPosition,
@@ -575,7 +581,7 @@ impl PageKey {
             tier: request.table.buckets(),
             range: request.range.clone(),
             filter: request.filter.clone(),
-            first_rows: position.first_rows,
+            backwards: position.backwards,
             claim_mode: position.claim_mode,
             position: DistributedScanPosition::load(position),
         }
@@ -596,7 +602,9 @@ struct DistributedScanPosition {
 impl DistributedScanPosition {
     /// Decodes a position that [`DistributedScanPosition::store`] has encoded in `position`.
     fn load(position: &ScanPosition) -> DistributedScanPosition {
-        let Some((set, key)) = &position.after else { return DistributedScanPosition::default() };
+        let Some((set, key)) = &position.after else {
+            return DistributedScanPosition { set: position.part.unwrap_or(0), after: None };
+        };
         let after = key
             .split_first_chunk()
             .map(|(bucket, key)| (BucketId(u16::from_be_bytes(*bucket)), key.to_vec()));

@@ -45,6 +45,8 @@ pub fn is_paged(statement: Statement<'_>, sink: &dyn RowSink) -> bool {
 /// Returns whether the coordinator's `plan` has made all its reads once it outputs a row.
 fn reads_before_output(plan: &Physical) -> bool {
     match plan {
+        Physical::Sort { .. } if !plan.presorted_keys().is_empty() => false,
+        Physical::Aggregate(_) if plan.has_ordered_scan() => false,
         Physical::Motion(_) | Physical::Sort { .. } | Physical::Aggregate(_) => true,
         Physical::Project { input, .. }
         | Physical::Filter { input, .. }

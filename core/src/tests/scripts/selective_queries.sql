@@ -47,6 +47,19 @@ select o.id, o.status, sum(i.quantity) from orders o left join item i on i.order
     group by o.id order by o.id desc limit 5 offset 3;
 select orders, line, count(*) from item group by line, orders order by orders, count(*), line limit 5;
 select distinct customer from orders order by 1 limit 10;
+select customer, sum(total) from orders group by 1 having sum(total) > 10 order by 1 limit 5;
+select count(*) from (select customer, count(*) from orders group by 1 limit 5) g;
+select distinct on (customer) customer, id from orders order by customer, created desc limit 5;
+-- Windows and merges in order.
+select id, rank() over (partition by customer order by total desc) from orders
+    order by customer, id limit 7;
+select id, sum(total) over w, lead(total, 2) over w from orders window w as (order by created)
+    order by created limit 7;
+select * from (select id, row_number() over (order by id) n from orders) o where n > 9 order by id limit 3;
+select created from orders union all select id from product union all select 3 order by 1 limit 9;
+select customer from orders order by customer fetch first 3 rows with ties;
+select * from (select id, row_number() over (order by created desc) n from orders) o where n <= 5;
+select id, generate_series(1, 1) from orders order by id limit 4;
 -- Joins.
 select o.id from orders o join customer c on c.id = o.customer where c.email = 'c17';
 select p.sku, i.quantity from item i join product p on p.id = i.product

@@ -1,0 +1,171 @@
+//! Sort order as a property of physical plans.
+//!
+//! An *order* is a list of sort keys that are plain columns. A sort asks how many of its leading keys
+//! its input can provide, and then requires that order of it. The requirement travels down to the
+//! scans, which read their keys forward or backward:
+//!
+//! ```text
+//!   Sort by author, count               sorts the rows of one author at a time
+//!   └─ Aggregate by author, tag         outputs the groups of one author at a time
+//!      └─ Append                        merges its inputs
+//!         ├─ Scan post_2025             merges its key ranges and replica sets
+//!         └─ Scan post_2026
+//! ```
+//!
+//! A sort stays in the plan even if it has nothing left to do, because distributed planning may put a
+//! motion below it, which provides no order.
+
+use basalt_expr::Expr;
+use basalt_types::SqlType;
+
+use crate::access_path::{ProvidedOrder, matching_key_order};
+use crate::is_hashable;
+use crate::logical::{JoinKind, SortKey};
+use crate::physical::{DependentJoin, HashAggregate, HashJoin, NestedLoop, Physical, TableScan};
+
+/// Returns whether a value sorts in the same place under both types.
+fn sorts_alike(a: SqlType, b: SqlType) -> bool {
+    a == b || a == a.uncollated() && b == b.uncollated() && is_hashable(a, b)
+}
+
+/// Returns the leading keys of `order` for which `source` finds a column, given their positions.
+fn translate<'e>(order: &[SortKey], source: impl Fn(usize) -> Option<&'e Expr>) -> Vec<SortKey> {
+    let below = |key: &SortKey| {
+        let expr = source(key.expr.column_position()?)?;
+        let is_same = expr.column_position().is_some() && sorts_alike(expr.ty(), key.expr.ty());
+        is_same.then(|| SortKey { expr: expr.clone(), ..*key })
+    };
+    order.iter().map_while(below).collect()
+}
+
+/// Returns the leading keys of `order` that are among the first `width` columns.
+fn within(order: &[SortKey], width: usize) -> Vec<SortKey> {
+    let is_within = |key: &&SortKey| key.expr.column_position().is_some_and(|at| at < width);
+    order.iter().take_while(is_within).cloned().collect()
+}
+
+impl Physical {
+    /// Returns the leading part of `order` that this node preserves, as an order of its first input,
+    /// or of both inputs of an `Append`. A scan keeps the positions of its output.
+    pub fn input_order(&self, order: &[SortKey]) -> Vec<SortKey> {
+        match self {
+            Physical::Scan(_) | Physical::Append { .. } | Physical::Distinct { .. } => {
+                within(order, usize::MAX)
+            }
+            // A sort above evaluates volatile expressions for all rows, whatever is read from it.
+            Physical::Filter { condition, .. } if !condition.is_volatile() => {
+                within(order, usize::MAX)
+            }
+            Physical::Project { exprs, .. } if !exprs.iter().any(Expr::is_volatile) => {
+                translate(order, |at| exprs.get(at))
+            }
+            Physical::ProjectSet(expand) if !expand.arrays.iter().any(Expr::is_volatile) => {
+                within(order, usize::MAX)
+            }
+            Physical::Mark(mark) if !mark.is_volatile => within(order, mark.column),
+            Physical::HashJoin(HashJoin { kind, left_width, .. })
+            | Physical::NestedLoop(NestedLoop { kind, left_width, .. })
+            | Physical::DependentJoin(DependentJoin { kind, left_width, .. })
+                if *kind != JoinKind::Full =>
+            {
+                within(order, *left_width)
+            }
+            Physical::Aggregate(node) if node.sets.is_none() => {
+                translate(order, |at| node.keys.get(at))
+            }
+            Physical::Window { input, .. } if matches!(**input, Physical::Sort { .. }) => {
+                within(order, usize::MAX)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the number of leading keys of `order` by which this plan can sort its rows without
+    /// reading all of them first. `may_stop` tells whether the consumer has a limit.
+    pub fn ordered_prefix(&self, order: &[SortKey], may_stop: bool) -> usize {
+        match self {
+            _ if order.is_empty() => 0,
+            Physical::Scan(scan) => scan.provided_order(order).map_or(0, |order| order.columns),
+            Physical::Sort { keys, .. } => {
+                let is_same = |(own, wanted): &(&SortKey, &SortKey)| {
+                    own == wanted && own.expr.column_position().is_some()
+                };
+                keys.iter().zip(order).take_while(is_same).count()
+            }
+            // These operators are not vectorized if they keep an order.
+            Physical::Aggregate(_) if !self.has_ordered_scan() => 0,
+            Physical::HashJoin(_) | Physical::Append { .. }
+                if !may_stop && !self.has_ordered_scan() =>
+            {
+                0
+            }
+            // An input that provides fewer keys than the other is sorted.
+            Physical::Append { left, right } => match left.ordered_prefix(order, may_stop) {
+                all if all == order.len() => all,
+                some => some.max(right.ordered_prefix(order, may_stop)),
+            },
+            _ => {
+                let below = self.input_order(order);
+                self.inputs().first().map_or(0, |input| input.ordered_prefix(&below, may_stop))
+            }
+        }
+    }
+
+    /// Returns the keys of a sort that its input provides. They are empty for any other node.
+    pub fn presorted_keys(&self) -> &[SortKey] {
+        let Physical::Sort { input, keys, top } = self else { return &[] };
+        &keys[..input.ordered_prefix(keys, top.is_some())]
+    }
+
+    /// Returns the part of a filter's `condition` over this plan that [limits a
+    /// rank](crate::window::Windows::rank_limit), if there is one.
+    pub fn stop_condition<'e>(&self, condition: &'e Expr) -> Option<&'e Expr> {
+        let Physical::Window { input, windows } = self else { return None };
+        let width = input.output_types()?.len();
+        let parts = if let Expr::And(parts) = condition {
+            &parts[..]
+        } else {
+            std::slice::from_ref(condition)
+        };
+        parts
+            .iter()
+            .find(|part| windows.rank_limit(part, width).is_some() && !condition.is_volatile())
+    }
+
+    /// Returns whether the optimizer has chosen a scan that drives this plan for its order.
+    pub fn has_ordered_scan(&self) -> bool {
+        match self {
+            Physical::Scan(scan) => scan.is_ordered,
+            Physical::Append { left, right } => left.has_ordered_scan() || right.has_ordered_scan(),
+            Physical::Motion(_) | Physical::Limit { .. } => false,
+            _ => self.inputs().first().is_some_and(|input| input.has_ordered_scan()),
+        }
+    }
+}
+
+impl HashAggregate {
+    /// Returns the order of the input in which groups can be completed one after another for a consumer
+    /// that wants no order itself. It is empty unless the optimizer has planned for that.
+    pub fn natural_order(&self) -> Vec<SortKey> {
+        if self.sets.is_some() || !self.input.has_ordered_scan() {
+            return Vec::new();
+        }
+        let mut order: Vec<_> = self.keys.iter().cloned().map(SortKey::ascending).collect();
+        order.truncate(self.input.ordered_prefix(&order, true));
+        order
+    }
+}
+
+impl TableScan {
+    /// Returns the part of `order`, which is over the output, that the access path provides.
+    pub fn provided_order(&self, order: &[SortKey]) -> Option<ProvidedOrder> {
+        let stored = |key: &SortKey| {
+            let column = *self.columns.get(key.expr.column_position()?)?;
+            let ty = self.table.columns[usize::from(column)].ty;
+            sorts_alike(ty, key.expr.ty()).then(|| (column, key.order()))
+        };
+        let wanted: Vec<_> = order.iter().map_while(stored).collect();
+        let is_volatile = self.filter.as_ref().is_some_and(Expr::is_volatile);
+        matching_key_order(&self.table, &self.access, &wanted).filter(|_| !is_volatile)
+    }
+}
