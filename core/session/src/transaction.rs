@@ -88,7 +88,7 @@ pub struct Transaction {
     /// not they responded.
     contacted: RefCell<BTreeSet<GroupId>>,
     /// Foreign key checks deferred to commit, each with the number of the statement that deferred
-    /// it. Used only if the data spans several replica sets.
+    /// it, in the order of those numbers.
     deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
     /// The memory of `deferred_checks`, once there have been any.
     deferred_memory: OnceCell<Box<Memory>>,
@@ -530,7 +530,7 @@ impl Transaction {
         }
         self.deferred_triggers.borrow_mut().roll_back_to(done);
         self.audit_records.borrow_mut().retain(|(number, _)| *number <= done);
-        self.drop_checks(|number, _| number > done);
+        self.drop_checks(done, |_| true);
         self.violated_keys.borrow_mut().retain(|(number, _)| *number <= done);
         self.constraint_modes.borrow_mut().retain(|(number, _)| *number <= done);
         self.first_locking_statement
@@ -681,11 +681,13 @@ impl Transaction {
         Ok(())
     }
 
-    /// Drops the deferred checks that `is_obsolete` accepts, given the number of their statement.
-    fn drop_checks(&self, is_obsolete: impl Fn(u64, &DeferredFkCheck) -> bool) {
+    /// Drops the deferred checks that `is_obsolete` accepts, among those of the statements after the
+    /// first `done`.
+    fn drop_checks(&self, done: u64, is_obsolete: impl Fn(&DeferredFkCheck) -> bool) {
         let Some(memory) = self.deferred_memory.get() else { return };
         let mut checks = self.deferred_checks.borrow_mut();
-        let dropped = checks.extract_if(.., |(number, check)| is_obsolete(*number, check));
+        let first = checks.partition_point(|(number, _)| *number <= done);
+        let dropped = checks.extract_if(first.., |(_, check)| is_obsolete(check));
         memory.release(dropped.map(|(_, check)| check.bytes()).sum());
     }
 
@@ -731,7 +733,7 @@ impl Transaction {
     /// Ends a `COPY FROM`, and discards the checks that have waited for its end.
     pub fn end_copy(&self) {
         self.is_copying.set(false);
-        self.drop_checks(|_, check| check.ends_with_copy);
+        self.drop_checks(0, |check| check.ends_with_copy);
     }
 
     /// Returns whether `prepared` may leave foreign key checks to the end of a running `COPY`.

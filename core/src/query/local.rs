@@ -516,6 +516,11 @@ impl State {
                 Poll::Ready(self.finish_writes(attempt, outcome))
             }
             Poll::Ready(result) => {
+                if result.as_ref().is_err_and(SqlError::is_bucket_not_owned) {
+                    // The coordinator repeats the statement, and may then wait for newer rows. It
+                    // could not use them if these reads stayed in the transaction.
+                    attempt.reads.take();
+                }
                 // The holder of the lock on the conflicting row may still delete it, so wait before
                 // reporting the error.
                 let error_locks = std::mem::take(&mut attempt.error_locks);

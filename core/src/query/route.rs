@@ -298,14 +298,11 @@ fn lacks_sequence_values(statement: &Statement<'_>) -> bool {
 /// Returns whether `statement` must start on the coordinator, which keeps the transaction's
 /// [deferred checks](crate::txn::deferred_fk). Other statements go there only after a violation.
 fn needs_deferred_checks(statement: &Statement<'_>) -> bool {
-    let Some(transaction) = &statement.context.transaction else { return false };
-    // A lasting effect cannot be repeated, and one violation makes further ones likely.
-    let avoids_restart = || {
-        statement.prepared.access.effects.has_lasting_effects || transaction.has_deferred_checks()
-    };
-    is_set_constraints(statement.prepared)
+    // A statement with a lasting effect could not run a second time.
+    let prepared = statement.prepared;
+    statement.context.transaction.is_some() && is_set_constraints(prepared)
         || statement.defers_keys_to_copy()
-        || statement.may_defer_keys() && avoids_restart()
+        || prepared.access.effects.has_lasting_effects && statement.may_defer_keys()
 }
 
 /// A [`Reader`] over an empty database that records which buckets are accessed.

@@ -202,7 +202,7 @@ impl SideEffects {
         self.restore_session(context);
     }
 
-    /// Returns the sequence values of an abandoned attempt, so that the next attempt leaves no gap. A
+    /// Frees the sequence values of an abandoned attempt, so that the next attempt leaves no gap. A
     /// sequence that another statement has used since keeps its state.
     pub fn give_back_values(&self, state: &State) {
         for range in self.attempt.borrow_mut().iter_mut().flat_map(|own| own.allocated.drain(..)) {

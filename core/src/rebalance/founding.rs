@@ -14,7 +14,8 @@ use crate::state::{InstanceHandle, State};
 /// as part of housekeeping.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let (Ok(term), Some(tier)) = (state.leading_term(), state.buckets_to_found()) else { return };
+    let Some(tier) = state.buckets_to_found() else { return };
+    let Ok(term) = state.leading_term() else { return };
     let Some(migration) = state.migration_in(term).ok().filter(|own| !own.is_busy) else { return };
     migration.is_busy = true;
     let instance = instance.clone();

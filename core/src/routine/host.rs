@@ -627,9 +627,8 @@ impl SqlHost<'_> {
         if outputs.is_empty() { Ok(()) } else { rows.row(&outputs) }
     }
 
-    fn is_on_own_replicaset(&self, transaction: &Transaction) -> bool {
-        !transaction.has_deferred_checks()
-            && transaction.involves_only(self.instance.borrow().own_group())
+    pub(super) fn is_on_own_replicaset(&self, transaction: &Transaction) -> bool {
+        transaction.involves_only(self.instance.borrow().own_group())
     }
 
     /// Runs DDL that expands to several statements, such as `CREATE TABLE AS`, in a new transaction.

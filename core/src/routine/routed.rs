@@ -37,7 +37,7 @@ use crate::query::side_effects::SideEffects;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, coordinator, forwarded_write};
+use crate::txn::{commit, coordinator, deferred_fk, forwarded_write};
 use crate::wait::{self, unless_interrupted};
 
 /// The maximum size of a result that is logged, in bytes.
@@ -372,9 +372,18 @@ fn attempt(
     if needs_session(host) {
         return Err(SqlError::bucket_not_owned());
     }
+    let transaction = host.transaction()?;
+    if transaction.has_deferred_checks() {
+        host.settle()?;
+        let checked =
+            host.block_on(deferred_fk::check(host.instance, &transaction, host.interrupt));
+        if !host.is_on_own_replicaset(&transaction) {
+            return Err(SqlError::bucket_not_owned());
+        }
+        checked?;
+    }
     let notices = host.notices.drain(..).map(|notice| notice.message).collect();
     let sequences = host.context.sequences.borrow().clone();
-    let transaction = host.transaction()?;
     let has_written = transaction.has_written();
     let (rows, error) = (rows.rows, None);
     let result = encode(&RoutedResult { rows, count, notices, sequences, has_written, error });

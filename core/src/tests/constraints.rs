@@ -272,7 +272,7 @@ fn no_inherit_is_refused() {
 }
 
 #[test]
-fn one_replica_set_defers_any_number_of_foreign_key_checks() {
+fn one_replica_set_defers_more_checks_than_one_turn_can_run() {
     let tables = "create table parent (id int primary key);
         create table child (id int primary key references parent initially deferred)";
     super::distributed::replica_sets(1).expect(
@@ -282,6 +282,53 @@ fn one_replica_set_defers_any_number_of_foreign_key_checks() {
             (tables, "CREATE"),
             ("begin; insert into child select generate_series(1, 21000)", "INSERT 0 21000"),
             ("insert into parent select id from child; commit", "COMMIT"),
+        ],
+    );
+}
+
+const DEFERRED_KEY: &str = "create table parent (id int primary key);
+    create table child (id serial primary key, parent int references parent initially deferred)";
+
+#[test]
+fn a_deferred_violation_continues_on_the_row_that_it_has_waited_for() {
+    let (mut world, [first, second]) = two_clients(DEFERRED_KEY);
+    let rows = "insert into parent values (1), (2); insert into child values (1, 1)";
+    world.expect(first.0, first.1, &[(rows, "INSERT 0 1")]);
+    for ((at, conn), (holder_at, holder)) in [(first, second), (second, first)] {
+        world.expect(
+            holder_at,
+            holder,
+            &[("begin; update child set parent = 3 - parent", "UPDATE 1")],
+        );
+        world.query(at, conn, "begin; update child set parent = parent + 8 where id = 1");
+        world.run(Duration::from_millis(50));
+        world.expect(holder_at, holder, &[("commit", "COMMIT")]);
+        world.run(Duration::from_millis(200));
+        assert!(world.received(at, conn, "UPDATE 1"), "{:?}", world.response(at, conn));
+        world.expect(at, conn, &[("commit", "23503")]);
+    }
+}
+
+#[test]
+fn a_delegated_function_checks_its_deferred_keys_on_the_leader() {
+    let (mut world, [_, (at, conn)]) = two_clients(DEFERRED_KEY);
+    let function =
+        "create function add_pair(wanted int, added int) returns text language plpgsql as
+        $$ declare result int; begin
+            insert into child (parent) values (wanted) returning id into result;
+            insert into parent values (added);
+            return 'id ' || result;
+        end $$";
+    world.expect(
+        at,
+        conn,
+        &[
+            (function, "CREATE"),
+            ("select add_pair(10, 10)", "id 1"),
+            ("select add_pair(11, 11)", "id 2"),
+            ("select add_pair(12, 12)", "id 3"),
+            ("select add_pair(13, 14)", "23503"),
+            ("select 'rows ' || count(*) from child", "rows 3"),
         ],
     );
 }

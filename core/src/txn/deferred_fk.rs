@@ -26,7 +26,7 @@ use crate::state::InstanceHandle;
 use crate::wait::{self, next_turn};
 
 /// The number of rows that are checked per turn.
-const ROWS_PER_TURN: usize = 1_000;
+const ROWS_PER_TURN: usize = 256;
 
 /// Executes `SET CONSTRAINTS`. An empty `names` means `ALL`.
 ///
@@ -140,10 +140,11 @@ pub async fn check_if(
 
 impl RemoteExecutor<'_> {
     async fn check_deferred_keys(&self, checks: &[DeferredFkCheck]) -> SqlResult<()> {
-        let cache = RemoteRowCache::new(&self.instance.borrow(), self.transaction);
         let host = FiberHost { instance: self.instance, interrupt: self.interrupt, hooks: None };
         for chunk in checks.chunks(ROWS_PER_TURN) {
             self.interrupt.check()?;
+            // A cache keeps whole rows, so it must not outlive its chunk.
+            let cache = RemoteRowCache::new(&self.instance.borrow(), self.transaction);
             let (internal, memory) = {
                 let state = self.instance.borrow();
                 (state.internal_context(), state.statement_memory(&state.budgets.instance))
