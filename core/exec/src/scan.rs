@@ -58,6 +58,7 @@ pub struct TableScanExec<'p> {
     size: BatchSize,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most scans read a range, and have one state")]
 enum ScanState<'p> {
     New,
     Keys {

@@ -240,6 +240,10 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.with_store(&[], |reader| read(Some(reader)))
     }
 
+    fn parts(&self, _: &ScanRequest<'_>) -> usize {
+        1
+    }
+
     fn is_remote(&self) -> bool {
         false
     }

@@ -383,14 +383,14 @@ const CONSTRAINT_RACES: [&str; 7] = [
      b: delete from h where id = $1 => ...
      a: commit => COMMIT
      b => DELETE 1",
-    // The parent of a deferred key appears after the child, and is being deleted at COMMIT. On
-    // several replica sets, a serializable transaction has read that the parent is missing.
+    // The parent of a deferred key appears after the child, and is being deleted at COMMIT. A
+    // serializable transaction has read that the parent is missing, and so does not wait.
     "b: insert into child values ($2, null, $3) => INSERT 0 1
      c: insert into h values ($3, 30) => INSERT 0 1
      a: delete from h where id = $3 => DELETE 1
-     b: commit => ... | ... | 40001
+     b: commit => ... | 23503 | 40001
      a: commit => COMMIT
-     b => 23503 | 23503 | -
+     b => 23503 | - | -
      c: select 'n', count(*) from child => n0",
     "a: insert into u values ($1, 7) => INSERT 0 1
      b: insert into u values ($2, 7) => ...
