@@ -161,6 +161,8 @@ mod tests {
             workload.add(&tables, sql, calls);
         }
         let expected = "-- The best distribution key is public.org.id.
+-- Warning: only 100 executions have been recorded. A table may look read-only
+-- or local by chance. Run the application for longer before you apply this.
 
 ALTER TABLE public.org DISTRIBUTED BY (id);
 ALTER TABLE public.log SET (tier = 'hot');
