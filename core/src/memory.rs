@@ -124,7 +124,12 @@ impl State {
     /// this check, so it also fails as [`State::check_redundancy`] does.
     pub fn admit(&mut self, wanted: MemoryRequest) -> SqlResult<()> {
         self.check_redundancy()?;
-        self.memory_use().admit(wanted).inspect_err(|_| {
+        let mut current = self.memory_use();
+        if wanted.demand == MemoryDemand::Delete {
+            // Even a full instance prepares statements, which must not take the room for deletes.
+            current.held -= self.budgets.plans.bytes().min(WORKING_BYTES_MIN) as u64;
+        }
+        current.admit(wanted).inspect_err(|_| {
             self.memory_sample.pressure_until = self.now.mono + PRESSURE_DURATION;
             self.revoke_for(wanted);
         })

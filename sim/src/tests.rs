@@ -192,6 +192,8 @@ fn database_rejects_writes_at_the_memory_limit_and_recovers() {
         // With the default number of buckets, nearly every new row needs a new tree.
         plan.limits.remove(&Limit::Buckets);
         plan.limits.insert(Limit::MemoryBytes, 60 << 10);
+        // A run with a tight limit need not complete most of its transactions.
+        plan.features.insert(TightLimit);
         let verdict = run(&plan);
         assert_eq!(verdict.failure, None, "seed {}", plan.seed);
         let entries = &verdict.history.entries;
@@ -205,7 +207,7 @@ fn database_rejects_writes_at_the_memory_limit_and_recovers() {
         };
         let is_added = |e: &Entry| e.op.rows_added() > 0 && matches!(e.outcome, Outcome::Ok(_));
         let more = entries.iter().find(|e| is_refused(e) && !e.op.needs_memory());
-        assert_eq!(more.map(|e| e.op), None, "seed {}: wrongly rejected for memory", plan.seed);
+        assert!(more.is_none(), "seed {}: wrongly rejected for memory: {more:?}", plan.seed);
         let deleted = after(0, &is_refused).and_then(|at| after(at, &is_deleted));
         let added = deleted.and_then(|at| after(at, &is_added));
         recovered += u32::from(added.is_some());
