@@ -142,7 +142,8 @@ enum Resort {
     Emit(SortedRows),
 }
 
-/// The [hash tables](HashJoin::keeps_table) that the executions of one subplan pass on to each other.
+/// The [hash tables](HashJoin::keeps_table) that the executions of one subplan pass on to each
+/// other.
 #[derive(Default)]
 pub struct KeptTables {
     /// The tables by the address of their plan node. Nothing depends on the order of the addresses.
@@ -220,8 +221,8 @@ impl<'p> HashJoinExec<'p> {
         }
     }
 
-    /// Creates the operator for the `pending` rows of a running `left` input and all that follow them. It
-    /// keeps their `order`.
+    /// Creates the operator for the `pending` rows of a running `left` input and all that follow
+    /// them. It keeps their `order`.
     pub fn resume(
         plan: &'p HashJoin,
         left: ExecNode<'p>,

@@ -42,7 +42,8 @@ pub const BATCH_ROWS: usize = 1_024;
 /// The size in bytes at which a batch ends early. A single value can be as large as 16 MiB.
 pub const BATCH_BYTES: usize = 4 << 20;
 
-/// The minimum size of a batch that costs a further round trip, or whose rows others may have locked.
+/// The minimum size of a batch that costs a further round trip, or whose rows others may have
+/// locked.
 pub const COSTLY_BATCH_ROWS_MIN: usize = 16;
 
 /// The sizes of the successive batches for a consumer that may stop early.
@@ -83,8 +84,8 @@ impl BatchSize {
         self.rows
     }
 
-    /// Moves on to the next batch. After the first, usually only a few rows are missing, so the doubling
-    /// starts from a smaller size, unless each batch costs a round trip.
+    /// Moves on to the next batch. After the first, usually only a few rows are missing, so the
+    /// doubling starts from a smaller size, unless each batch costs a round trip.
     pub fn advance(&mut self, context: &ExecContext<'_>) {
         let rows = match std::mem::take(&mut self.is_first) {
             _ if context.reader.is_remote() => (self.rows * 2).max(COSTLY_BATCH_ROWS_MIN),
@@ -121,13 +122,13 @@ pub trait Operator {
     /// probably stop after `count` rows, so that scans start with batches of that size.
     fn start_small(&mut self, _count: usize) {}
 
-    /// Requires the operator, before any other call, to return its rows in an order that its plan [can
-    /// provide](Physical::ordered_prefix). `order` is the corresponding [order of its
+    /// Requires the operator, before any other call, to return its rows in an order that its plan
+    /// [can provide](Physical::ordered_prefix). `order` is the corresponding [order of its
     /// input](Physical::input_order).
     fn require_order(&mut self, _order: &[SortKey]) {}
 
-    /// Tells the operator, before the first call of [`Operator::next`], that it may omit all but its
-    /// first `wanted` rows. This does not pass through operators that remove rows.
+    /// Tells the operator, before the first call of [`Operator::next`], that it may omit all but
+    /// its first `wanted` rows. This does not pass through operators that remove rows.
     fn keep_first(&mut self, _wanted: usize) {}
 
     /// Asks the operator, before the first call of [`Operator::next`], to omit its first `count` rows
@@ -208,7 +209,8 @@ impl<'p> ExecNode<'p> {
         self.operator.start_small(count);
     }
 
-    /// Requires the rows in `order`, which the plan must be [able to provide](Physical::ordered_prefix).
+    /// Requires the rows in `order`, which the plan must be [able to
+    /// provide](Physical::ordered_prefix).
     pub fn require_order(&mut self, order: &[SortKey]) {
         self.operator.require_order(&self.plan.input_order(order));
     }

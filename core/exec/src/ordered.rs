@@ -17,8 +17,8 @@ use crate::ExecContext;
 use crate::memory::row_bytes;
 use crate::operator::{BATCH_BYTES, BatchSize, Operator, Row};
 
-/// The number of inputs up to which the batches of a merge are not charged to the statement's memory,
-/// like those that are on their way between any operators.
+/// The number of inputs up to which the batches of a merge are not charged to the statement's
+/// memory, like those that are on their way between any operators.
 const UNCHARGED_INPUTS_MAX: usize = 16;
 
 /// One key of an order.
@@ -86,7 +86,8 @@ impl Runs {
     }
 }
 
-/// A merge of inputs that are sorted in one order. Among equal rows, those of earlier inputs come first.
+/// A merge of inputs that are sorted in one order. Among equal rows, those of earlier inputs come
+/// first.
 pub struct Merge<'p> {
     columns: Rc<[OrderColumn]>,
     inputs: Vec<MergeInput<'p>>,

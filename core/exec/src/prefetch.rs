@@ -106,7 +106,8 @@ pub fn announce_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'
     announce(context, |context| read_scan(&lookup, params, context));
 }
 
-/// A scan that looks up keys by equality, with the order and number of the rows that are read from it.
+/// A scan that looks up keys by equality, with the order and number of the rows that are read from
+/// it.
 struct Lookup<'p> {
     plan: &'p TableScan,
     order: Vec<SortKey>,

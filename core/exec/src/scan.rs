@@ -248,8 +248,8 @@ impl<'p> TableScanExec<'p> {
         TableScanExec { state, order, size, ..TableScanExec::new(self.plan, false) }
     }
 
-    /// Starts an ordered scan. The ranges with one prefix follow each other in the required order. Those
-    /// with different prefixes, and the rows of different replica sets, are merged.
+    /// Starts an ordered scan. The ranges with one prefix follow each other in the required order.
+    /// Those with different prefixes, and the rows of different replica sets, are merged.
     fn start_in_order(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         self.start(context)?;
         let (ScanState::Range { request, prefix, position, others }, Some((order, _))) =

@@ -3,8 +3,8 @@
 //! If the input provides all keys, its rows pass through. If it provides the leading ones, they are
 //! sorted one [run](crate::ordered::Runs) at a time.
 //!
-//! A top-N sort has a *cutoff* once it has N rows. The first key of an unsorted input is compared with
-//! the cutoff in vectorized form, and only the rows that can be among the top N are built.
+//! A top-N sort has a *cutoff* once it has N rows. The first key of an unsorted input is compared
+//! with the cutoff in vectorized form, and only the rows that can be among the top N are built.
 
 use std::borrow::Cow;
 use std::task::{Poll, ready};

@@ -146,8 +146,8 @@ pub trait Reader {
         false
     }
 
-    /// Returns the number of replica sets that have rows for `request`. A scan reads one after another
-    /// unless it selects a [part](ScanPosition::part), so only each part is in key order.
+    /// Returns the number of replica sets that have rows for `request`. A scan reads one after
+    /// another unless it selects a [part](ScanPosition::part), so only each part is in key order.
     fn parts(&self, _request: &ScanRequest<'_>) -> usize {
         1
     }

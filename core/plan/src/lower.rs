@@ -238,7 +238,8 @@ fn is_repeatable_scan(plan: &Physical) -> bool {
     }
 }
 
-/// Lowers a subplan that runs repeatedly, with other `arguments` or another working table each time.
+/// Lowers a subplan that runs repeatedly, with other `arguments` or another working table each
+/// time.
 fn lower_repeated(plan: Logical, arguments: &[CorrelatedParam]) -> Box<Physical> {
     let mut plan = Box::new(lower(plan));
     keep_hash_tables(&mut plan, arguments, true);
@@ -284,7 +285,8 @@ pub fn reads_arguments(expr: &Expr, arguments: &[CorrelatedParam]) -> bool {
     is_found
 }
 
-/// Returns the hash join that is equivalent to `join`, if that looks up rows of one table by equality.
+/// Returns the hash join that is equivalent to `join`, if that looks up rows of one table by
+/// equality.
 fn hash_fallback(join: &Join) -> Option<HashFallback> {
     let Logical::Scan(scan @ Scan { choice: Some(choice), .. }) = &*join.right else { return None };
     let (lookups, width) = (choice.lookups_max?, join.left.width());

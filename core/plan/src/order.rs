@@ -1,8 +1,8 @@
 //! Sort order as a property of physical plans.
 //!
-//! An *order* is a list of sort keys that are plain columns. A sort asks how many of its leading keys
-//! its input can provide, and then requires that order of it. The requirement travels down to the
-//! scans, which read their keys forward or backward:
+//! An *order* is a list of sort keys that are plain columns. A sort asks how many of its leading
+//! keys its input can provide, and then requires that order of it. The requirement travels down to
+//! the scans, which read their keys forward or backward:
 //!
 //! ```text
 //!   Sort by author, count               sorts the rows of one author at a time
@@ -12,8 +12,8 @@
 //!         └─ Scan post_2026
 //! ```
 //!
-//! A sort stays in the plan even if it has nothing left to do, because distributed planning may put a
-//! motion below it, which provides no order.
+//! A sort stays in the plan even if it has nothing left to do, because distributed planning may put
+//! a motion below it, which provides no order.
 
 use basalt_expr::Expr;
 use basalt_types::SqlType;
@@ -45,8 +45,8 @@ fn within(order: &[SortKey], width: usize) -> Vec<SortKey> {
 }
 
 impl Physical {
-    /// Returns the leading part of `order` that this node preserves, as an order of its first input,
-    /// or of both inputs of an `Append`. A scan keeps the positions of its output.
+    /// Returns the leading part of `order` that this node preserves, as an order of its first
+    /// input, or of both inputs of an `Append`. A scan keeps the positions of its output.
     pub fn input_order(&self, order: &[SortKey]) -> Vec<SortKey> {
         match self {
             Physical::Scan(_) | Physical::Append { .. } | Physical::Distinct { .. } => {
@@ -144,8 +144,8 @@ impl Physical {
 }
 
 impl HashAggregate {
-    /// Returns the order of the input in which groups can be completed one after another for a consumer
-    /// that wants no order itself. It is empty unless the optimizer has planned for that.
+    /// Returns the order of the input in which groups can be completed one after another for a
+    /// consumer that wants no order itself. It is empty unless the optimizer has planned for that.
     pub fn natural_order(&self) -> Vec<SortKey> {
         if self.sets.is_some() || !self.input.has_ordered_scan() {
             return Vec::new();

@@ -514,7 +514,8 @@ impl Physical {
         }
     }
 
-    /// Returns the scans that can provide the order of this plan's rows, and stop when its consumer does.
+    /// Returns the scans that can provide the order of this plan's rows, and stop when its consumer
+    /// does.
     pub fn driving_scans(&mut self) -> Vec<&mut TableScan> {
         match self {
             Physical::Scan(scan) => vec![scan],

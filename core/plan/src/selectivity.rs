@@ -105,8 +105,8 @@ impl TableProfile {
         }
     }
 
-    /// Returns the factor by which more rows of `table` satisfy `conditions` than if their columns were
-    /// independent. Only equalities on the columns that `is_counted` accepts are considered.
+    /// Returns the factor by which more rows of `table` satisfy `conditions` than if their columns
+    /// were independent. Only equalities on the columns that `is_counted` accepts are considered.
     pub fn dependence(
         &self,
         table: &TableDef,

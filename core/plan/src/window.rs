@@ -91,8 +91,8 @@ impl Windows {
         partition.chain(self.order.iter().cloned()).collect()
     }
 
-    /// Returns `n` if `condition` is of the form `rank() <= n`, so that it is false for all rows after the
-    /// first for which it is. The results of the calls start at column `width`.
+    /// Returns `n` if `condition` is of the form `rank() <= n`, so that it is false for all rows
+    /// after the first for which it is. The results of the calls start at column `width`.
     pub fn rank_limit<'e>(&self, condition: &'e Expr, width: usize) -> Option<&'e Expr> {
         use WindowFunction::{DenseRank, Rank, RowNumber};
         let Expr::Compare { op: CompareOp::Le | CompareOp::Lt, left, right } = condition else {
@@ -105,8 +105,8 @@ impl Windows {
         (grows && is_fixed && self.partition.is_empty()).then_some(right)
     }
 
-    /// Returns the number of rows after a row's peers on which its results depend, or `None` if they
-    /// may depend on the whole partition.
+    /// Returns the number of rows after a row's peers on which its results depend, or `None` if
+    /// they may depend on the whole partition.
     pub fn lookahead(&self) -> Option<usize> {
         self.calls.iter().try_fold(0, |most, call| Some(call.lookahead()?.max(most)))
     }

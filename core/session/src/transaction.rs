@@ -681,8 +681,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Drops the deferred checks that `is_obsolete` accepts, among those of the statements after the
-    /// first `done`.
+    /// Drops the deferred checks that `is_obsolete` accepts, among those of the statements after
+    /// the first `done`.
     fn drop_checks(&self, done: u64, is_obsolete: impl Fn(&DeferredFkCheck) -> bool) {
         let Some(memory) = self.deferred_memory.get() else { return };
         let mut checks = self.deferred_checks.borrow_mut();

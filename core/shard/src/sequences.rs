@@ -88,15 +88,16 @@ struct CachedSequence {
 #[derive(Clone, Copy, Debug)]
 pub struct AllocatedRange {
     pub sequence: TableId,
-    /// The state of the sequence before the first value, and the use that had left it in that state.
+    /// The state of the sequence before the first value, and the use that had left it in that
+    /// state.
     previous: SequenceValue,
     previous_use: u64,
     last_use: u64,
 }
 
 impl AllocatedRange {
-    /// Appends the `later` range of the same sequence, or keeps only that range if there was another
-    /// use between the two.
+    /// Appends the `later` range of the same sequence, or keeps only that range if there was
+    /// another use between the two.
     pub fn extend(&mut self, later: AllocatedRange) {
         assert_eq!(self.sequence, later.sequence);
         if later.previous_use == self.last_use {
@@ -220,8 +221,8 @@ impl Sequences {
         Ok(open)
     }
 
-    /// Makes the values of `range` available again, unless its sequence has been used since. None of
-    /// them may have been stored or revealed. The logged bound still covers all reserved values.
+    /// Makes the values of `range` available again, unless its sequence has been used since. None
+    /// of them may have been stored or revealed. The logged bound still covers all reserved values.
     pub fn give_back(&mut self, range: AllocatedRange) {
         if let Some(open) = self.open.get_mut(&range.sequence)
             && open.last_use == range.last_use

@@ -21,7 +21,8 @@ use crate::wait;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which `ANALYZE` waits for other instances. A slower one finishes by itself.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of columns whose statistics are sent to other instances. Each has at most about 13 kB.
+/// The number of columns whose statistics are sent to other instances. Each has at most about 13
+/// kB.
 const PUBLISHED_COLUMNS_MAX: usize = 128;
 
 /// Starts to sample the tables whose statistics are missing or outdated, unless that is in
@@ -61,8 +62,9 @@ pub async fn analyze_locally(instance: &InstanceHandle, tables: &[TableId]) {
     }
 }
 
-/// Sends the statistics of `table` to the online instances that have none of its rows, if this instance
-/// leads the first replica set that does. Skips the `silent` ones, and adds those that do not respond.
+/// Sends the statistics of `table` to the online instances that have none of its rows, if this
+/// instance leads the first replica set that does. Skips the `silent` ones, and adds those that do
+/// not respond.
 async fn publish(
     instance: &InstanceHandle,
     table: TableId,
@@ -88,7 +90,8 @@ async fn publish(
     Some(())
 }
 
-/// Stores the `statistics` that another instance has sent, unless this one can sample `table` itself.
+/// Stores the `statistics` that another instance has sent, unless this one can sample `table`
+/// itself.
 pub fn receive(state: &mut State, table: TableId, statistics: Arc<TableStatistics>) {
     if let Some(shard) = &state.shard
         && let Some(def) = shard.store.table(table)

@@ -40,7 +40,8 @@ impl Statement<'_> {
         self.context.transaction.as_ref().is_some_and(|own| own.defers_keys_to_copy(self.prepared))
     }
 
-    /// Returns whether the statement may leave a foreign key violated until its transaction commits.
+    /// Returns whether the statement may leave a foreign key violated until its transaction
+    /// commits.
     pub fn may_defer_keys(&self) -> bool {
         self.context.transaction.is_some() && self.prepared.may_defer_keys()
     }

@@ -1,9 +1,9 @@
 //! Deferred foreign key checks.
 //!
 //! A leader checks every foreign key at the end of its statement, and knows nothing of
-//! `SET CONSTRAINTS`. A key that holds then needs no later check, because its parent is locked. If a
-//! key of a statement with deferrable keys is violated, the statement runs again on the coordinator,
-//! which keeps the violating rows with the session's transaction.
+//! `SET CONSTRAINTS`. A key that holds then needs no later check, because its parent is locked. If
+//! a key of a statement with deferrable keys is violated, the statement runs again on the
+//! coordinator, which keeps the violating rows with the session's transaction.
 //!
 //! A row's parent may be on any replica set. Before the commit, the coordinator therefore looks up
 //! and locks the parents like a final distributed statement of the transaction.

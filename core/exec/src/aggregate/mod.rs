@@ -9,7 +9,8 @@
 //! that do not fit in memory are spilled to disk.
 //!
 //! If the input is sorted by some of the keys, the groups are instead built and emitted one
-//! [run](crate::ordered::Runs) at a time, so that they keep that order and the consumer can stop early.
+//! [run](crate::ordered::Runs) at a time, so that they keep that order and the consumer can stop
+//! early.
 
 mod group_ids;
 mod groups;

@@ -9,8 +9,8 @@
 //!      └──────────────────────────────────────────────────────┘
 //! ```
 //!
-//! If the consumer may stop early and the calls look only a few rows ahead, the first rows of a long
-//! partition are computed from a *prefix* of it, which grows fourfold each time.
+//! If the consumer may stop early and the calls look only a few rows ahead, the first rows of a
+//! long partition are computed from a *prefix* of it, which grows fourfold each time.
 
 mod frame;
 mod moving_aggregate;

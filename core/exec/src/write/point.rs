@@ -1,10 +1,10 @@
 //! Point writes: an `INSERT` of one row, an `UPDATE`, `DELETE` or locking `SELECT` by primary key,
 //! or the write of one row that a trigger has seen.
 //!
-//! Such a statement needs no operators and no write set, unless it removes a secondary unique key or
-//! a referenced key. Its row passes through the same [rules](RowRules), [unique keys](UniqueKey) and
-//! [foreign keys](ForeignKey) as in the rest of the pipeline. An update of fixed-width columns that
-//! no constraint reads changes them in the stored encoding.
+//! Such a statement needs no operators and no write set, unless it removes a secondary unique key
+//! or a referenced key. Its row passes through the same [rules](RowRules), [unique keys](UniqueKey)
+//! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update of fixed-width columns
+//! that no constraint reads changes them in the stored encoding.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::context::NoRow;
@@ -287,8 +287,8 @@ impl<'p> PointWrite<'p> {
         Ok(outcome)
     }
 
-    /// Returns the write of a complete new `row`, followed by those of its global indexes. Fails with
-    /// 23505 if one of its unique keys exists.
+    /// Returns the write of a complete new `row`, followed by those of its global indexes. Fails
+    /// with 23505 if one of its unique keys exists.
     fn add_row(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<Vec<RowWrite>> {
         let location = self.rules.locate(row)?;
         let write = self.encode(&location, context, |out| self.rules.layout.encode(row, out))?;
@@ -305,8 +305,8 @@ impl<'p> PointWrite<'p> {
         Ok(writes)
     }
 
-    /// Checks the new `row` against the unique index at `position`. Returns the write of its entry if
-    /// the index is global, because storage maintains only the local ones.
+    /// Checks the new `row` against the unique index at `position`. Returns the write of its entry
+    /// if the index is global, because storage maintains only the local ones.
     fn add_index_entry(
         &self,
         position: usize,

@@ -103,8 +103,8 @@ impl Planner<'_> {
         output
     }
 
-    /// Has the coordinator merge the ordered scans below `plan`, if it would otherwise read all rows to
-    /// meet a smaller `demand`, or would sort about as many rows as they have.
+    /// Has the coordinator merge the ordered scans below `plan`, if it would otherwise read all
+    /// rows to meet a smaller `demand`, or would sort about as many rows as they have.
     fn page_for_order(&self, plan: &mut Physical, demand: &Demand) {
         let may_stop = !matches!(demand, Demand::All);
         let needs_order = match plan {

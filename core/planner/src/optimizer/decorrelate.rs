@@ -468,7 +468,8 @@ fn can_fail(expr: &Expr) -> bool {
         ["lower", "upper", "textcat", "numeric_add", "numeric_sub", "numeric_mul"];
     let itself = match expr {
         Expr::Call { function, .. } => {
-            // Arithmetic on constants and parameters alone does not depend on the rows that are read.
+            // Arithmetic on constants and parameters alone does not depend on the rows that are
+            // read.
             let is_arithmetic = ["pl", "mi", "mul"].iter().any(|end| function.name.ends_with(end));
             !(SAFE.contains(&function.name) || is_arithmetic && !expr.reads_columns())
         }

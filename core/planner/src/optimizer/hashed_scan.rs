@@ -6,14 +6,15 @@
 //!                                                         └── Scan t  a > 0
 //! ```
 //!
-//! The first execution builds the join's hash table, and the others reuse it. Unlike decorrelation, this
-//! evaluates the rest of the subquery only for the rows that an outer row selects.
+//! The first execution builds the join's hash table, and the others reuse it. Unlike decorrelation,
+//! this evaluates the rest of the subquery only for the rows that an outer row selects.
 
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan};
 use basalt_plan::{Logical, is_hashable, reads_arguments};
 
-/// Returns the two sides of `condition` if it equates a key of the row with a value from `arguments`.
+/// Returns the two sides of `condition` if it equates a key of the row with a value from
+/// `arguments`.
 fn key_and_value<'e>(
     condition: &'e Expr,
     arguments: &[CorrelatedParam],

@@ -323,8 +323,8 @@ impl Graph {
         set.is_power_of_two().then(|| (at, &self.inputs[at].role))
     }
 
-    /// Returns the part of the cost of hashing `set`, which has this `estimate`, that falls on other
-    /// executions of the join.
+    /// Returns the part of the cost of hashing `set`, which has this `estimate`, that falls on
+    /// other executions of the join.
     fn shared_build_cost(&self, set: InputSet, estimate: Estimate) -> f64 {
         let executions = self.only(set).map_or(1.0, |(at, _)| self.inputs[at].executions);
         (estimate.total + estimate.rows * cost::HASH_ROW) * (1.0 - 1.0 / executions)

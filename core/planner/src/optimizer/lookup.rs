@@ -44,8 +44,8 @@ impl Lookup {
         if kind.is_left_only() { self.first_match_cost } else { self.cost }
     }
 
-    /// Lets a join of this `kind` become a hash join once its lookups have cost as much as one. That
-    /// bounds the harm of too low an estimate of its outer rows.
+    /// Lets a join of this `kind` become a hash join once its lookups have cost as much as one.
+    /// That bounds the harm of too low an estimate of its outer rows.
     pub fn limit_lookups(&mut self, kind: JoinKind, search: &Search<'_>) {
         let per_lookup = cost::RESTART + self.cost_in(kind);
         let settings = search.estimator.catalog.planner_settings();

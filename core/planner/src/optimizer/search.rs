@@ -63,7 +63,8 @@ pub struct Goal {
     pub fraction: f64,
     /// The cost per row of sorting the rows if they do not arrive in that order.
     sort_row: f64,
-    /// Whether the consumer is a `LIMIT`, after projections at most, which makes a sort a top-N sort.
+    /// Whether the consumer is a `LIMIT`, after projections at most, which makes a sort a top-N
+    /// sort.
     is_limit: bool,
 }
 
@@ -352,7 +353,8 @@ impl Search<'_> {
         Some(hashed)
     }
 
-    /// Returns the goal for the `input` of a filter, which stops early if `conditions` limit a rank.
+    /// Returns the goal for the `input` of a filter, which stops early if `conditions` limit a
+    /// rank.
     fn filter_goal(&self, input: &Logical, conditions: &[Expr], goal: &Goal) -> Option<Goal> {
         let mut below = goal.for_input(Some)?;
         if let Logical::Window { input, windows } = input

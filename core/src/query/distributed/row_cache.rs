@@ -272,7 +272,8 @@ impl RemoteRowCache {
     }
 
     /// Queues the read of a page, whose table must have the definition `version`. At the start of a
-    /// scan, queues the first pages of all its replica sets. `rows` is as in [`ScanPosition::page_rows`].
+    /// scan, queues the first pages of all its replica sets. `rows` is as in
+    /// [`ScanPosition::page_rows`].
     pub fn queue_page(
         &self,
         version: CatalogVersion,
