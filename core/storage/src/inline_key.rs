@@ -79,6 +79,18 @@ impl Key {
         }
     }
 
+    /// Compares this key bytewise with `other`.
+    #[inline]
+    pub fn cmp_search(&self, other: &SearchKey<'_>) -> Ordering {
+        match &self.0 {
+            Repr::Inline { len, bytes } => {
+                let order = as_numbers(bytes).cmp(&other.numbers);
+                order.then(usize::from(*len).cmp(&other.bytes.len()))
+            }
+            Repr::Heap(bytes) => (**bytes).cmp(other.bytes),
+        }
+    }
+
     /// Returns the bytes allocated on the heap, which is 0 for an inline key.
     #[inline]
     pub fn heap_bytes(&self) -> u64 {
@@ -86,6 +98,22 @@ impl Key {
             Repr::Inline { .. } => 0,
             Repr::Heap(bytes) => allocation_bytes(bytes.len()),
         }
+    }
+}
+
+/// A borrowed key in a form that makes repeated comparisons with inline keys cheap.
+pub struct SearchKey<'a> {
+    bytes: &'a [u8],
+    /// The first [`INLINE_BYTES`] bytes, as for an inline key.
+    numbers: (u128, u64),
+}
+
+impl SearchKey<'_> {
+    #[inline]
+    pub fn new(bytes: &[u8]) -> SearchKey<'_> {
+        let (mut start, len) = ([0; INLINE_BYTES], bytes.len().min(INLINE_BYTES));
+        start[..len].copy_from_slice(&bytes[..len]);
+        SearchKey { bytes, numbers: as_numbers(&start) }
     }
 }
 

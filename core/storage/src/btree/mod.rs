@@ -22,7 +22,7 @@ mod tests;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use leaf::{LEAF_BYTES, LEAF_BYTES_MAX, Leaf};
-use leaf_index::{LeafIndex, Leaves};
+use leaf_index::{LeafIndex, LeafPosition, Leaves};
 pub use record::{PutAction, Record};
 
 use super::version::{AsOf, VersionRef};
@@ -37,6 +37,14 @@ pub struct PackedTree {
     len: usize,
     /// The bytes allocated for the leaves and their separator keys.
     bytes: u64,
+}
+
+/// The result of a search for a key, which is valid until the tree changes.
+#[derive(Clone, Copy)]
+struct Location {
+    leaf: LeafPosition,
+    /// `Ok` with the key's position in the leaf, or `Err` with its insertion point.
+    entry: Result<usize, usize>,
 }
 
 impl PackedTree {
@@ -78,8 +86,7 @@ impl PackedTree {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<Record<'_>> {
-        let (_, leaf) = self.leaves.leaf_of(key)?;
-        Some(leaf.record(leaf.find(key).ok()?))
+        self.record_at(self.locate(key)?)
     }
 
     /// Inserts `version` at `key`. If the key exists, calls `merge` with the existing record to
@@ -90,8 +97,19 @@ impl PackedTree {
         version: VersionRef<'_>,
         merge: impl FnOnce(Record<'_>) -> PutAction,
     ) {
+        self.put_at(self.locate(key), key, version, merge);
+    }
+
+    /// Like [`PackedTree::put`], given the `location` of `key`.
+    fn put_at(
+        &mut self,
+        location: Option<Location>,
+        key: &[u8],
+        version: VersionRef<'_>,
+        merge: impl FnOnce(Record<'_>) -> PutAction,
+    ) {
         let fresh = Record { version, has_older: false };
-        let Some((leaf, found)) = self.find_mut(key) else { return self.insert(key, fresh) };
+        let Some((leaf, found)) = self.leaf_mut(location) else { return self.insert(key, fresh) };
         match found {
             Err(at) if leaf.size_with(key, fresh) <= LEAF_BYTES => {
                 let before = leaf.heap_bytes();
@@ -122,7 +140,7 @@ impl PackedTree {
     fn insert(&mut self, key: &[u8], record: Record<'_>) {
         self.len += 1;
         loop {
-            let Some((leaf, found)) = self.find_mut(key) else {
+            let Some((leaf, found)) = self.leaf_mut(self.locate(key)) else {
                 return self.add_leaf(Key::new(&[]), Leaf::new(key, key.len(), record));
             };
             let at = found.expect_err("an inserted key is not in the tree yet");
@@ -200,12 +218,12 @@ impl PackedTree {
     /// Converts the intent (provisional row) at `key` to a committed version with the timestamp and
     /// log index `commit`.
     pub fn resolve(&mut self, key: &[u8], commit: AsOf) {
-        self.change(key, |leaf, at| leaf.resolve(at, commit));
+        self.change(self.locate(key), |leaf, at| leaf.resolve(at, commit));
     }
 
     /// Records whether `key` has older versions outside the tree.
     pub fn set_has_older(&mut self, key: &[u8], has_older: bool) {
-        self.change(key, |leaf, at| leaf.set_has_older(at, has_older));
+        self.change(self.locate(key), |leaf, at| leaf.set_has_older(at, has_older));
     }
 
     /// Records that `key` has no older versions any more, if `is_obsolete` accepts its record.
@@ -216,7 +234,7 @@ impl PackedTree {
         is_obsolete: impl FnOnce(Record<'_>) -> bool,
     ) -> bool {
         let mut is_forgotten = false;
-        self.change(key, |leaf, at| {
+        self.change(self.locate(key), |leaf, at| {
             is_forgotten = is_obsolete(leaf.record(at));
             if is_forgotten {
                 leaf.set_has_older(at, false);
@@ -225,10 +243,10 @@ impl PackedTree {
         is_forgotten
     }
 
-    /// Modifies the entry at `key` in place, and splits its leaf if the entry's growth overfills
-    /// it.
-    fn change(&mut self, key: &[u8], change: impl FnOnce(&mut Leaf, usize)) {
-        let Some((leaf, Ok(at))) = self.find_mut(key) else { return };
+    /// Modifies the entry at `location` in place, if there is one, and splits its leaf if the
+    /// entry's growth overfills it.
+    fn change(&mut self, location: Option<Location>, change: impl FnOnce(&mut Leaf, usize)) {
+        let Some((leaf, Ok(at))) = self.leaf_mut(location) else { return };
         let before = leaf.heap_bytes();
         change(leaf, at);
         let is_full = leaf.len() > 1 && leaf.size() > LEAF_BYTES_MAX;
@@ -241,7 +259,12 @@ impl PackedTree {
     }
 
     pub fn remove(&mut self, key: &[u8]) {
-        let Some((leaf, Ok(at))) = self.find_mut(key) else { return };
+        self.remove_at(self.locate(key), key);
+    }
+
+    /// Like [`PackedTree::remove`], given the `location` of `key`.
+    fn remove_at(&mut self, location: Option<Location>, key: &[u8]) {
+        let Some((leaf, Ok(at))) = self.leaf_mut(location) else { return };
         let before = leaf.heap_bytes();
         leaf.remove(at);
         let (after, is_empty) = (leaf.heap_bytes(), leaf.is_empty());
@@ -286,14 +309,7 @@ impl PackedTree {
             return Range::default();
         }
         let (start, end) = range;
-        let first = match start {
-            Unbounded => Unbounded,
-            Included(key) | Excluded(key) => {
-                let first = self.leaves.leaf_of(key);
-                first.map_or(Unbounded, |(first, _)| Included(first.as_slice()))
-            }
-        };
-        let mut leaves = self.leaves.range((first, end));
+        let mut leaves = self.leaves.covering(range);
         let mut front = leaves.next().map(|(_, leaf)| LeafCursor::new(leaf)).unwrap_or_default();
         let mut back =
             leaves.next_back().map(|(_, leaf)| LeafCursor::new(leaf)).unwrap_or_default();
@@ -302,12 +318,24 @@ impl PackedTree {
         Range { leaves, front, back }
     }
 
-    /// Returns the leaf whose range contains `key`, together with `Ok` and the key's position in
-    /// that leaf, or `Err` and its insertion point. Returns `None` if the tree is empty.
-    fn find_mut(&mut self, key: &[u8]) -> Option<(&mut Leaf, Result<usize, usize>)> {
-        let leaf = self.leaves.leaf_of_mut(key)?;
-        let found = leaf.find(key);
-        Some((leaf, found))
+    /// Searches for `key`. Returns `None` if the tree is empty.
+    fn locate(&self, key: &[u8]) -> Option<Location> {
+        let leaf = self.leaves.position_of(key)?;
+        Some(Location { leaf, entry: self.leaves.leaf_at(leaf).find(key) })
+    }
+
+    #[inline]
+    fn record_at(&self, location: Location) -> Option<Record<'_>> {
+        Some(self.leaves.leaf_at(location.leaf).record(location.entry.ok()?))
+    }
+
+    /// Returns the leaf of `location`, with the [position](Location::entry) in it.
+    #[inline]
+    fn leaf_mut(
+        &mut self,
+        location: Option<Location>,
+    ) -> Option<(&mut Leaf, Result<usize, usize>)> {
+        location.map(|Location { leaf, entry }| (self.leaves.leaf_at_mut(leaf), entry))
     }
 
     fn add_leaf(&mut self, first: Key, leaf: Leaf) {

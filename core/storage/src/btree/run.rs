@@ -9,10 +9,10 @@
 //! as compact as a bulk load would.
 
 use std::cmp::Ordering;
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Included, Unbounded};
 
 use super::leaf::{LEAF_BYTES, LEAF_BYTES_MAX, Leaf};
-use super::{PackedTree, PutAction, Record};
+use super::{Location, PackedTree, PutAction, Record};
 use crate::inline_key::{Key, KeyRef};
 use crate::version::{AsOf, VersionRef};
 
@@ -56,34 +56,38 @@ impl PackedTree {
     pub fn change_run(&mut self, keys: &[&[u8]], decide: Decide<'_, '_>) {
         let mut done = 0;
         while let Some(key) = keys.get(done) {
-            let (first, entries) = match self.leaves.leaf_of(key) {
-                Some((first, leaf)) => (first.clone(), leaf.len()),
-                None => (Key::new(&[]), 0),
-            };
-            let next = self.leaves.range((Excluded(first.as_slice()), Unbounded)).next();
+            let mut leaves = self.leaves.covering((Included(key), Unbounded));
+            let (own, next) = (leaves.next(), leaves.next());
             let is_in_leaf = |key: &&[u8]| next.is_none_or(|(next, _)| *key < next.as_slice());
             let in_leaf = &keys[done..done + keys[done..].partition_point(is_in_leaf)];
-            if in_leaf.len() * ENTRIES_PER_KEY_MAX >= entries {
+            if in_leaf.len() * ENTRIES_PER_KEY_MAX >= own.map_or(0, |(_, leaf)| leaf.len()) {
+                let first = own.map_or(Key::new(&[]), |(first, _)| first.clone());
                 self.rebuild_leaf(first, in_leaf, &mut |at, found| decide(done + at, found));
             } else {
                 for (at, key) in in_leaf.iter().enumerate() {
-                    let change = decide(done + at, self.get(key));
-                    self.change_key(key, change);
+                    let location = self.locate(key);
+                    let change = decide(done + at, location.and_then(|at| self.record_at(at)));
+                    self.change_key(location, key, change);
                 }
             }
             done += in_leaf.len();
         }
     }
 
-    fn change_key(&mut self, key: &[u8], change: KeyChange<'_>) {
+    /// Applies `change` to `key`, which has this `location`.
+    fn change_key(&mut self, location: Option<Location>, key: &[u8], change: KeyChange<'_>) {
         match change {
             KeyChange::Keep => {}
             KeyChange::Put(Record { version, has_older }) => {
-                self.put(key, version, |_| PutAction::Replace { has_older });
+                self.put_at(location, key, version, |_| PutAction::Replace { has_older });
             }
-            KeyChange::Resolve(commit) => self.resolve(key, commit),
-            KeyChange::ForgetOlder => self.set_has_older(key, false),
-            KeyChange::Remove => self.remove(key),
+            KeyChange::Resolve(commit) => {
+                self.change(location, |leaf, at| leaf.resolve(at, commit))
+            }
+            KeyChange::ForgetOlder => {
+                self.change(location, |leaf, at| leaf.set_has_older(at, false))
+            }
+            KeyChange::Remove => self.remove_at(location, key),
         }
     }
 
