@@ -47,11 +47,19 @@ pub fn coerce_key(value: Datum, ty: SqlType) -> KeyCoercion {
 
 /// Encodes the primary key of a row. Fails with 54000 if it is too long.
 pub fn primary_key(table: &TableDef, row: &[Datum]) -> SqlResult<Vec<u8>> {
+    primary_key_by(table, |column| &row[usize::from(column)])
+}
+
+/// Like [`primary_key`], for the row in which each column has this `value`.
+pub fn primary_key_by<'v>(
+    table: &TableDef,
+    value: impl Fn(ColumnIndex) -> &'v Datum,
+) -> SqlResult<Vec<u8>> {
     // The capacity suffices for a UUID, which is the type of a hidden key, and its marker byte.
     let mut key = Vec::with_capacity(24 * table.primary_key.len());
     for column in &table.primary_key {
-        let at = usize::from(*column);
-        memcomparable::encode(table.columns[at].ty, &row[at], KeyOrder::ASCENDING, &mut key)?;
+        let ty = table.columns[usize::from(*column)].ty;
+        memcomparable::encode(ty, value(*column), KeyOrder::ASCENDING, &mut key)?;
     }
     check_length(&key)?;
     Ok(key)

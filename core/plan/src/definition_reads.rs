@@ -114,7 +114,9 @@ fn keeps_partitions(old: &TableDef, new: &TableDef) -> bool {
 type Results = BTreeMap<DefinitionKey, Definition>;
 
 /// The number of statements whose results a transaction refers to before it merges them.
-const PARTS_MAX: usize = 16;
+const PARTS_MAX: usize = 64;
+/// The number of parts for which the first statement reserves space.
+const PARTS_RESERVED: usize = 8;
 
 /// A set of lookups with their results in the committed catalog. Uncommitted changes are left out,
 /// because they cannot conflict with their own transaction.
@@ -154,7 +156,7 @@ impl DefinitionReads {
     #[inline]
     pub fn absorb(&mut self, later: &DefinitionReads) {
         if self.parts.capacity() == 0 {
-            self.parts = Vec::with_capacity(PARTS_MAX);
+            self.parts = Vec::with_capacity(PARTS_RESERVED);
         }
         for part in &later.parts {
             if !self.parts.iter().any(|known| Arc::ptr_eq(known, part)) {

@@ -291,16 +291,27 @@ impl<'a> StoreReader<'a> {
     /// Returns the row that the statement sees at `key`, in a replica that owns `bucket`.
     fn look_up(
         &self,
-        ShardReplica { store, load, .. }: &'a ShardReplica,
+        shard: &'a ShardReplica,
         table: &TableDef,
         bucket: BucketId,
         key: &[u8],
+    ) -> SqlResult<Option<Bytes>> {
+        self.look_up_with(shard, table, (bucket, key), Bytes::copy_from_slice)
+    }
+
+    /// Like [`StoreReader::look_up`], but returns the result of `copy` for a row that is in memory.
+    fn look_up_with(
+        &self,
+        ShardReplica { store, load, .. }: &'a ShardReplica,
+        table: &TableDef,
+        (bucket, key): (BucketId, &[u8]),
+        copy: fn(&[u8]) -> Bytes,
     ) -> SqlResult<Option<Bytes>> {
         load.record_lookup(table, bucket);
         if let Some(own) = &self.overlay
             && let Some(row) = own.row(table.id, bucket, key)
         {
-            return Ok(row.map(Bytes::copy_from_slice));
+            return Ok(row.map(copy));
         }
         if store.is_cold(table.id) {
             return self.get_cold(store, table.id, bucket, key);
@@ -308,7 +319,7 @@ impl<'a> StoreReader<'a> {
         let Some(seen) = store.get(table.id, bucket, key, self.snapshot_ts) else {
             return Ok(None);
         };
-        Ok(self.observe_row(&seen).map(Bytes::copy_from_slice))
+        Ok(self.observe_row(&seen).map(copy))
     }
 
     /// Returns the timestamp at which the writes of the transaction itself are read.
@@ -383,7 +394,7 @@ impl Reader for StoreReader<'_> {
         if let Some(own) = &self.overlay {
             own.reads.borrow_mut().add_presence(table.id, bucket, key);
         }
-        Ok(self.look_up(shard, table, bucket, key)?.is_some())
+        Ok(self.look_up_with(shard, table, (bucket, key), |_| Bytes::new())?.is_some())
     }
 
     fn is_written_after(

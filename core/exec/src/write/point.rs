@@ -3,8 +3,8 @@
 //!
 //! Such a statement needs no operators and no write set, unless it removes a secondary unique key
 //! or a referenced key. Its row passes through the same [rules](RowRules), [unique keys](UniqueKey)
-//! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update of fixed-width columns
-//! that no constraint reads changes them in the stored encoding.
+//! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update that no constraint other
+//! than `NOT NULL` restricts copies the unchanged columns in their stored encoding.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::context::NoRow;
@@ -17,12 +17,13 @@ use basalt_plan::{
     Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
 };
 use basalt_types::bucket::BucketHasher;
+use basalt_types::row::assembler::RowAssembler;
 use basalt_types::schema::{Distribution, TableDef};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
 use super::foreign_keys::parents::{ForeignKey, are_equal};
-use super::row_rules::{RowLocation, RowRules};
+use super::row_rules::{NewValue, RowLocation, RowRules};
 use super::unique_key::UniqueKey;
 use super::write_set::{Change, WriteSets};
 use crate::key_encoding::{KeyCoercion, check_length, coerce_key};
@@ -429,11 +430,7 @@ impl<'p> PointWrite<'p> {
         for (column, value) in &plan.assignments {
             values.push((usize::from(*column), value.eval(&old, &context.eval)?));
         }
-        let is_in_place = rules.checks.is_empty()
-            && self.foreign_keys.is_none()
-            && values.iter().all(|(column, value)| old.can_overwrite(*column, value));
-        if is_in_place {
-            let write = self.encode(location, context, |out| old.encode_with(&values, out))?;
+        if let Some(write) = self.encode_update(location, old, &values, context)? {
             if let (Some(_), Some(new)) = (self.returning, &write.row) {
                 let new = RowRef::new(rules.layout, new)?;
                 self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink)?;
@@ -449,6 +446,37 @@ impl<'p> PointWrite<'p> {
         let mut outcome = outcome(CommandTag::Update(1), vec![write]);
         self.lock_parents(old.as_deref(), &new, &mut outcome, context)?;
         Ok(outcome)
+    }
+
+    /// Returns the write that gives the `old` row new `values` in some columns, or `None` if the
+    /// whole row must be decoded for its constraints.
+    fn encode_update(
+        &self,
+        location: &RowLocation,
+        old: RowRef<'_>,
+        values: &[(usize, Datum)],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RowWrite>> {
+        let assigned = |column: usize| values.iter().rfind(|(at, _)| *at == column);
+        let keys = self.foreign_keys.map_or(&[][..], |plan| &plan.keys);
+        let mut referencing = keys.iter().flat_map(|key| &key.columns);
+        if !self.rules.checks.is_empty()
+            || referencing.any(|column| assigned(usize::from(*column)).is_some())
+        {
+            return Ok(None);
+        }
+        if values.iter().all(|(column, value)| old.can_overwrite(*column, value)) {
+            return self.encode(location, context, |out| old.encode_with(values, out)).map(Some);
+        }
+        let value = |column| match assigned(column) {
+            Some((_, value)) => NewValue::Computed(value),
+            None => NewValue::Stored(column),
+        };
+        let row = &mut RowAssembler::for_copy_of(old);
+        if !self.rules.assemble(old, value, row)? {
+            return Ok(None);
+        }
+        self.encode(location, context, |out| row.encode(self.rules.layout, out)).map(Some)
     }
 
     /// Reports that `error`, if it depends on the data, is final only once the row of `write` could

@@ -14,7 +14,7 @@ use basalt_types::trigger::TriggerEvent;
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 
 use super::StatementWrites;
-use super::row_rules::RowRules;
+use super::row_rules::{NewValue, RowRules};
 use super::table_writer::TableWriter;
 use super::write_set::Change;
 use crate::operator::Row;
@@ -235,20 +235,15 @@ impl DerivedRow {
         rules: RowRules<'_>,
         encoded: &mut Vec<u8>,
     ) -> SqlResult<bool> {
-        let (table, assembler) = (rules.table, &mut self.assembler);
-        assembler.clear();
-        for (at, column) in table.columns.iter().enumerate() {
-            match self.copies[at] {
-                Some(from) if source.has_bytes(from) => assembler.push_stored(source.raw(from)?),
-                Some(from) => assembler.push(column.ty, &source.datum(from)?)?,
-                None => assembler.push(column.ty, &self.values[at])?,
-            }
-            if !column.nullable && assembler.is_null(at) {
-                return Ok(false);
-            }
+        let value = |at: usize| match self.copies[at] {
+            Some(from) => NewValue::Stored(from),
+            None => NewValue::Computed(&self.values[at]),
+        };
+        if !rules.assemble(source, value, &mut self.assembler)? {
+            return Ok(false);
         }
         encoded.clear();
-        assembler.encode(rules.layout, encoded)?;
+        self.assembler.encode(rules.layout, encoded)?;
         Ok(true)
     }
 }

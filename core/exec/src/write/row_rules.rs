@@ -4,15 +4,23 @@
 use basalt_base::{BucketId, SqlResult};
 use basalt_expr::{Expr, domain_violation};
 use basalt_plan::{CheckKind, RowCheckStep};
+use basalt_types::row::assembler::RowAssembler;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef};
 
-use crate::key_encoding::{bucket, primary_key};
+use crate::key_encoding::{bucket, primary_key_by};
 use crate::operator::Row;
 use crate::{ExecContext, constraint_errors};
 
 /// The location of a row: its bucket and encoded primary key.
 pub type RowLocation = (BucketId, Vec<u8>);
+
+/// The origin of one value of a new row.
+pub enum NewValue<'v> {
+    /// The column at this position of an encoded row.
+    Stored(usize),
+    Computed(&'v Datum),
+}
 
 /// A table, with the checks that one statement applies to its new rows.
 #[derive(Clone, Copy)]
@@ -29,8 +37,39 @@ impl<'p> RowRules<'p> {
 
     /// Computes the bucket and encoded primary key of a row.
     pub fn locate(&self, row: &[Datum]) -> SqlResult<RowLocation> {
-        let bucket = bucket(self.table, |column| &row[usize::from(column)])?;
-        Ok((bucket, primary_key(self.table, row)?))
+        self.locate_by(|column| &row[usize::from(column)])
+    }
+
+    /// Like [`RowRules::locate`], for the row in which each column has this `value`.
+    pub fn locate_by<'v>(
+        &self,
+        value: impl Fn(ColumnIndex) -> &'v Datum,
+    ) -> SqlResult<RowLocation> {
+        Ok((bucket(self.table, &value)?, primary_key_by(self.table, value)?))
+    }
+
+    /// Fills `assembler` with the `value` of each column, without decoding those that are stored in
+    /// `source`. Returns false instead if a value violates a `NOT NULL` constraint.
+    pub fn assemble<'v>(
+        &self,
+        source: RowRef<'_>,
+        value: impl Fn(usize) -> NewValue<'v>,
+        assembler: &mut RowAssembler,
+    ) -> SqlResult<bool> {
+        assembler.clear();
+        for (at, column) in self.table.columns.iter().enumerate() {
+            match value(at) {
+                NewValue::Stored(from) if source.has_bytes(from) => {
+                    assembler.push_stored(source.raw(from)?);
+                }
+                NewValue::Stored(from) => assembler.push(column.ty, &source.datum(from)?)?,
+                NewValue::Computed(value) => assembler.push(column.ty, value)?,
+            }
+            if !column.nullable && assembler.is_null(at) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Gives a statement's first new `row` a hidden key whose bucket the reader prefers if

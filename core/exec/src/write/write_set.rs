@@ -106,12 +106,26 @@ impl<'p> WriteSets<'p> {
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        let unchanged = WriteSet::new(rules);
+        let Some(entry) = UniqueKey::new(rules, key).locate(row)? else { return Ok(false) };
+        self.lock_parent_at(rules, key, entry, context)
+    }
+
+    /// Like [`WriteSets::lock_parent`], for the row that has this `entry` in `key`.
+    pub fn lock_parent_at(
+        &mut self,
+        rules: RowRules<'p>,
+        key: Arbiter,
+        entry: RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
         let set = self.tables.iter().find(|set| set.rules.table.id == rules.table.id);
-        let set = set.unwrap_or(&unchanged);
         let is_indexed = key != Arbiter::PrimaryKey && rules.table.has_global_indexes();
-        let Some((bucket, key)) = set.find(key, row, context)? else { return Ok(false) };
-        if set.rows.get(bucket, &key).is_none() {
+        let found = match set {
+            Some(set) => set.find_entry(key, entry, context)?,
+            None => UniqueKey::new(rules, key).find_stored(entry, context)?,
+        };
+        let Some((bucket, key)) = found else { return Ok(false) };
+        if set.is_none_or(|set| set.rows.get(bucket, &key).is_none()) {
             // An index entry can point to another replica set, which has the row's locks. Reading
             // the row makes a statement that runs on one replica set notice that.
             if is_indexed && !context.reader.is_remote() {
@@ -270,8 +284,18 @@ impl<'p> WriteSet<'p> {
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<RowLocation>> {
+        let Some(entry) = UniqueKey::new(self.rules, arbiter).locate(row)? else { return Ok(None) };
+        self.find_entry(arbiter, entry, context)
+    }
+
+    /// Returns the location of the current row that has this `entry` in the key `arbiter`, if any.
+    fn find_entry(
+        &self,
+        arbiter: Arbiter,
+        entry: RowLocation,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RowLocation>> {
         let unique = UniqueKey::new(self.rules, arbiter);
-        let Some(entry) = unique.locate(row)? else { return Ok(None) };
         match self.changes(arbiter).and_then(|changes| changes.get(entry.0, &entry.1)) {
             Some(change) => {
                 change.value.as_ref().map(|value| unique.target(entry, value)).transpose()

@@ -3,7 +3,10 @@
 
 use basalt_base::SqlResult;
 
-use super::{ColumnSlot, END_BYTES, HEADER_BYTES, RowLayout, check_readable, end_width, row_end};
+use super::{
+    ColumnSlot, END_BYTES, FIXED_BYTES_MAX, HEADER_BYTES, RowLayout, RowRef, check_readable,
+    end_width, row_end,
+};
 use crate::{Datum, SqlType, binary_format};
 
 /// The values of one row, in column order. The buffers are reused for the next row.
@@ -15,6 +18,12 @@ pub struct RowAssembler {
 }
 
 impl RowAssembler {
+    /// Creates an assembler with room for a row that is slightly larger than `row`.
+    pub fn for_copy_of(row: RowRef<'_>) -> RowAssembler {
+        let bytes = Vec::with_capacity(row.bytes.len() + 2 * FIXED_BYTES_MAX);
+        RowAssembler { bytes, values: Vec::with_capacity(row.len()) }
+    }
+
     /// Discards the values, to start another row.
     #[inline]
     pub fn clear(&mut self) {

@@ -170,7 +170,7 @@ impl<'p> KeyTaskExec<'p> {
                     }
                     None if key.constraint.rechecks_moved_children() => {}
                     // The row may have moved without being checked again.
-                    None => match key.types.parent_key(values, &context.eval)? {
+                    None => match key.types().parent_key(values, &context.eval)? {
                         Some((encoded, values))
                             if matches!(writes.prepared.plan, Plan::Step(_)) =>
                         {
@@ -216,7 +216,7 @@ impl<'p> KeyTaskExec<'p> {
             // A key that the child's column types cannot represent has no children.
             if constraint.finds_by_key
                 && let Some(params) =
-                    key.types.counterpart(Side::Parent, &removed.values, &context.eval)?
+                    key.types().counterpart(Side::Parent, &removed.values, &context.eval)?
             {
                 if let Physical::Scan(scan) = &constraint.children {
                     prefetch::announce_scan(scan, &params, context);

@@ -1,10 +1,11 @@
 //! The lookup of a child row's parent, at the end of a statement or at commit.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
-use basalt_plan::ColumnsRead;
 use basalt_plan::foreign_key::{FkConstraint, ForeignKeyPlan, ReferencedPartitions};
+use basalt_plan::{Arbiter, ColumnsRead};
 use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 
@@ -18,16 +19,31 @@ use crate::{ConstraintLocks, ExecContext, constraint_errors, prefetch};
 pub struct ForeignKey<'p> {
     plan: &'p ForeignKeyPlan,
     pub constraint: &'p FkConstraint,
-    pub types: KeyTypes,
+    types: OnceCell<KeyTypes>,
 }
 
 impl<'p> ForeignKey<'p> {
     /// Returns the foreign key at `position` in `plan`.
     pub fn new(plan: &'p ForeignKeyPlan, position: usize) -> ForeignKey<'p> {
-        let key = &plan.keys[position];
-        let (child, parent) = (&plan.tables[key.child].table, &plan.tables[key.parent].table);
-        let types = KeyTypes::new(child, &key.columns, parent, &key.referenced);
-        ForeignKey { plan, constraint: key, types }
+        ForeignKey { plan, constraint: &plan.keys[position], types: OnceCell::new() }
+    }
+
+    pub fn types(&self) -> &KeyTypes {
+        let FkConstraint { columns, referenced, .. } = self.constraint;
+        let (child, parent) = (self.child().table, self.parent().table);
+        self.types.get_or_init(|| KeyTypes::new(child, columns, parent, referenced))
+    }
+
+    /// Returns whether the referencing values, without any conversion, form the primary key of a
+    /// parent that is not partitioned.
+    fn holds_primary_key(&self) -> bool {
+        let (key, child, parent) = (self.constraint, self.child().table, self.parent().table);
+        let mut pairs = key.columns.iter().zip(&key.referenced);
+        key.arbiter == Arbiter::PrimaryKey
+            && key.partitions.is_none()
+            && pairs.all(|(own, other)| {
+                child.columns[usize::from(*own)].ty == parent.columns[usize::from(*other)].ty
+            })
     }
 
     pub fn child(&self) -> RowRules<'p> {
@@ -54,7 +70,7 @@ impl<'p> ForeignKey<'p> {
         child: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Vec<u8>>> {
-        self.types.encode(Side::Child, &self.values_of(child), &context.eval)
+        self.types().encode(Side::Child, &self.values_of(child), &context.eval)
     }
 
     /// Returns whether a child whose referencing columns hold `values` satisfies the key after the
@@ -71,7 +87,13 @@ impl<'p> ForeignKey<'p> {
         if nulls > 0 {
             return Ok(!key.match_full || nulls == values.len());
         }
-        let Some(values) = self.types.counterpart(Side::Child, values, &context.eval)? else {
+        if self.holds_primary_key() {
+            let position = |column| key.referenced.iter().position(|other| *other == column);
+            let value = |column| position(column).map_or(&Datum::Null, |at| &values[at]);
+            let entry = self.parent().locate_by(value)?;
+            return sets.lock_parent_at(self.parent(), key.arbiter, entry, context);
+        }
+        let Some(values) = self.types().counterpart(Side::Child, values, &context.eval)? else {
             return Ok(false);
         };
         let row = row_with(self.parent(), &key.referenced, values);

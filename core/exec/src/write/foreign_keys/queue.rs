@@ -105,7 +105,8 @@ impl KeyQueue {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let missing = self.keys.len()..plan.keys.len();
-        self.keys.extend(missing.map(|key| KeyState::new(ForeignKey::new(plan, key).types)));
+        self.keys
+            .extend(missing.map(|key| KeyState::new(ForeignKey::new(plan, key).types().clone())));
         let rules = RowRules::new(&plan.tables[table].table, &plan.tables[table].layout, &[]);
         for (key, state) in plan.keys.iter().zip(&mut self.keys) {
             if key.is_disabled_on(rules.table) {

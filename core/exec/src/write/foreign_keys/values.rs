@@ -28,6 +28,7 @@ struct ColumnTypes {
 }
 
 /// The column types of a foreign key, in key order.
+#[derive(Clone)]
 pub struct KeyTypes(Vec<ColumnTypes>);
 
 impl KeyTypes {
