@@ -227,6 +227,12 @@ impl<'a> KeyRef<'a> {
         self.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count()
     }
 
+    /// Returns the byte at position `at`, or 0 if the key is shorter.
+    #[inline]
+    pub fn byte(self, at: usize) -> u8 {
+        *self.shared.get(at).or_else(|| self.rest.get(at - self.shared.len())).unwrap_or(&0)
+    }
+
     pub fn bytes(self) -> impl Iterator<Item = u8> + use<'a> {
         self.shared.iter().chain(self.rest).copied()
     }
@@ -265,7 +271,11 @@ impl PartialOrd for KeyRef<'_> {
 }
 
 impl PartialEq for KeyRef<'_> {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
+        if self.shared.is_empty() && other.shared.is_empty() {
+            return compare(self.rest, other.rest).is_eq();
+        }
         self.len() == other.len() && self.cmp(other).is_eq()
     }
 }

@@ -87,7 +87,16 @@ impl Store {
 
     /// Compares the unique keys of the row version `new` of `write` with those of the newest committed
     /// version. If that is a cold row that is not cached, assumes that all keys change.
+    #[inline]
     pub fn unique_key_changes_of(&self, write: &RowWrite, new: &[u8]) -> UniqueKeyChanges {
+        let indexes = self.tables.get(&write.table).map_or(&[][..], |table| table.indexes());
+        match indexes.iter().any(|index| index.def().unique) {
+            true => self.compare_unique_keys(write, new),
+            false => UniqueKeyChanges::default(),
+        }
+    }
+
+    fn compare_unique_keys(&self, write: &RowWrite, new: &[u8]) -> UniqueKeyChanges {
         let RowWrite { table, bucket, ref key, .. } = *write;
         let old = OnceCell::new();
         let read = || old.get_or_init(|| self.cached_row(table, bucket, key, Timestamp::MAX));

@@ -128,8 +128,17 @@ impl Datum {
         match self {
             Datum::Text(text) => text.len(),
             Datum::Bytea(bytes) => bytes.len(),
-            Datum::Array(elements) => elements.iter().map(|element| 1 + element.data_bytes()).sum(),
             Datum::Record(record) => record.data_bytes(),
+            Datum::Array(_) | Datum::Ranges(_) => self.element_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// The recursive part of [`Datum::data_bytes`], which would keep the rest from being inlined.
+    #[inline(never)]
+    fn element_bytes(&self) -> usize {
+        match self {
+            Datum::Array(elements) => elements.iter().map(|element| 1 + element.data_bytes()).sum(),
             Datum::Ranges(ranges) => ranges.iter().map(Bounds::data_bytes).sum(),
             _ => 0,
         }

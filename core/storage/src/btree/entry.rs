@@ -51,10 +51,12 @@ pub struct EntryHeader {
     /// For an entry that is stored as a bare row without a header, the 1-based position of its
     /// commit timestamp and log index in the leaf's stamp table. Otherwise 0.
     pub bare_stamp_number: u8,
-    head: Varints,
+    /// The fields other than the key suffix.
+    fields: Varints,
+    /// The position of the key suffix among the `fields`.
+    key_at: u8,
     /// The length of the key suffix in the header, or 0 if the row contains the suffix.
     key_bytes: usize,
-    written: Varints,
 }
 
 impl EntryHeader {
@@ -62,6 +64,7 @@ impl EntryHeader {
     /// `has_key`. `number` is the 1-based position of the record's stamp (commit timestamp and log
     /// index) in the leaf's stamp table, or 0 if it is absent, in which case it is encoded as a
     /// delta from `first`, the leaf's first stamp.
+    #[inline]
     pub fn new(
         rest: KeyRef<'_>,
         has_key: bool,
@@ -69,33 +72,31 @@ impl EntryHeader {
         number: u8,
         first: AsOf,
     ) -> EntryHeader {
-        let empty = Varints::default();
+        let mut fields = Varints::default();
         if number > 0 && has_key && record.is_all_visible() {
-            return EntryHeader {
-                bare_stamp_number: number,
-                head: empty,
-                key_bytes: 0,
-                written: empty,
-            };
+            return EntryHeader { bare_stamp_number: number, fields, key_at: 0, key_bytes: 0 };
         }
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(record.version.row.is_some(), HAS_ROW)
             | flag(record.has_older, HAS_OLDER)
             | flag(record.version.is_intent(), IS_INTENT)
             | flag(has_key, HAS_KEY);
-        let head = empty.byte(flags | number);
-        EntryHeader {
-            bare_stamp_number: 0,
-            head: if has_key { head } else { head.varint(rest.len() as u64) },
-            key_bytes: if has_key { 0 } else { rest.len() },
-            written: if number > 0 { empty } else { encode_deltas(record.version, first) },
+        fields.byte(flags | number);
+        let key_bytes = if has_key { 0 } else { rest.len() };
+        if !has_key {
+            fields.varint(key_bytes as u64);
         }
+        let key_at = fields.len;
+        if number == 0 {
+            encode_deltas(record.version, first, &mut fields);
+        }
+        EntryHeader { bare_stamp_number: 0, fields, key_at, key_bytes }
     }
 
     /// Returns the length of the header in bytes.
     #[inline]
     pub fn len(&self) -> usize {
-        self.head.len() + self.key_bytes + self.written.len()
+        usize::from(self.fields.len) + self.key_bytes
     }
 
     /// Appends the header to `out`. `rest` is the key suffix.
@@ -104,37 +105,41 @@ impl EntryHeader {
         if self.bare_stamp_number != 0 {
             return;
         }
-        out.extend_from_slice(self.head.as_slice());
+        let (before, after) = self.fields.as_slice().split_at(usize::from(self.key_at));
+        out.extend_from_slice(before);
         rest.truncated(self.key_bytes).append_to(out);
-        out.extend_from_slice(self.written.as_slice());
+        out.extend_from_slice(after);
     }
 
     /// Writes the header to the start of `out`. `rest` is the key suffix.
     #[inline]
     pub fn write(&self, rest: &[u8], out: &mut [u8]) {
-        let (head, out) = out.split_at_mut(self.head.len());
-        head.copy_from_slice(self.head.as_slice());
-        let (key, out) = out.split_at_mut(self.key_bytes);
-        key.copy_from_slice(&rest[..self.key_bytes]);
-        out[..self.written.len()].copy_from_slice(self.written.as_slice());
+        let (fields, out) = (self.fields.as_slice(), &mut out[..self.len()]);
+        if self.key_bytes == 0 {
+            return out.copy_from_slice(fields);
+        }
+        let key_at = usize::from(self.key_at);
+        let key_end = key_at + self.key_bytes;
+        out[..key_at].copy_from_slice(&fields[..key_at]);
+        out[key_at..key_end].copy_from_slice(rest);
+        out[key_end..].copy_from_slice(&fields[key_at..]);
     }
 }
 
-/// Encodes a version's timestamp and log index as varint deltas from `first`, the leaf's base
-/// timestamp and log index. An intent (provisional row) has no timestamp, so only its log index is
-/// encoded.
-fn encode_deltas(version: VersionRef<'_>, first: AsOf) -> Varints {
-    let mut written = Varints::default();
+/// Appends a version's timestamp and log index to `out` as varint deltas from `first`, the leaf's
+/// base timestamp and log index. An intent (provisional row) has no timestamp, so only its log index
+/// is encoded.
+#[inline]
+fn encode_deltas(version: VersionRef<'_>, first: AsOf, out: &mut Varints) {
     if !version.is_intent() {
         let since = version.ts.0.wrapping_sub(first.ts.0).cast_signed();
         let counter = since & ((1 << COUNTER_BITS) - 1);
-        let micros = zigzag(since >> COUNTER_BITS) << 1;
-        written = match counter {
-            0 => written.varint(micros),
-            _ => written.varint(micros | 1).varint(counter.cast_unsigned()),
-        };
+        out.varint(zigzag(since >> COUNTER_BITS) << 1 | u64::from(counter != 0));
+        if counter != 0 {
+            out.varint(counter.cast_unsigned());
+        }
     }
-    written.varint(zigzag(version.log_index.0.wrapping_sub(first.log_index.0).cast_signed()))
+    out.varint(zigzag(version.log_index.0.wrapping_sub(first.log_index.0).cast_signed()));
 }
 
 /// Decodes an entry's commit timestamp and log index, which are stored at offset `at` as deltas
@@ -171,36 +176,33 @@ fn unzigzag(number: u64) -> u64 {
     number >> 1 ^ (number & 1).wrapping_neg()
 }
 
-/// A stack buffer for the varints of an entry header, which take at most 8, 2 and 10 bytes.
-#[derive(Clone, Copy, Default)]
+/// A stack buffer for the flags and varints of an entry header, which take at most 1, 10, 8, 2 and
+/// 10 bytes.
+#[derive(Default)]
 struct Varints {
-    bytes: [u8; 20],
+    bytes: [u8; 31],
     len: u8,
 }
 
 impl Varints {
     #[inline(always)]
-    fn byte(mut self, byte: u8) -> Varints {
-        self.bytes[self.len()] = byte;
+    fn byte(&mut self, byte: u8) {
+        self.bytes[usize::from(self.len)] = byte;
         self.len += 1;
-        self
     }
 
     #[inline(always)]
-    fn varint(mut self, mut value: u64) -> Varints {
+    fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
-            self = self.byte(value as u8 | 0x80);
+            self.byte(value as u8 | 0x80);
             value >>= 7;
         }
-        self.byte(value as u8)
+        self.byte(value as u8);
     }
 
-    fn len(&self) -> usize {
-        usize::from(self.len)
-    }
-
+    #[inline]
     fn as_slice(&self) -> &[u8] {
-        &self.bytes[..self.len()]
+        &self.bytes[..usize::from(self.len)]
     }
 }
 

@@ -199,11 +199,21 @@ impl Leaf {
             Ordering::Equal => {}
         }
         let head = abbreviated_key(rest.into());
-        let (mut low, mut high) = (0, self.len());
+        // The slots are in descending key order, so those before the result are not less than `key`.
+        let slots = self.slots();
+        let not_less = slots.partition_point(|slot| u32::from_le_bytes(*slot) >> HEAD_BITS >= head);
+        let has_head = |slot: &[u8; SLOT]| u32::from_le_bytes(*slot) >> HEAD_BITS == head;
+        let mut low = slots.len() - not_less;
+        let mut high = match &slots[..not_less] {
+            [.., next, _] if has_head(next) => {
+                slots.len() - slots[..not_less].partition_point(|slot| !has_head(slot))
+            }
+            [.., first] if has_head(first) => low + 1,
+            _ => low,
+        };
         while low < high {
             let middle = low.midpoint(high);
-            let order = (self.slot(middle) >> HEAD_BITS).cmp(&head);
-            match order.then_with(|| compare(self.rest(middle), rest)) {
+            match compare(self.rest(middle), rest) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Greater => high = middle,
                 Ordering::Equal => return Ok(middle),
@@ -704,6 +714,12 @@ impl Leaf {
         stamp_number(self.slot(at))
     }
 
+    /// Returns the slots, the last entry's first.
+    #[inline]
+    fn slots(&self) -> &[[u8; SLOT]] {
+        self.bytes[self.bytes.len() - SLOT * self.len()..].as_chunks().0
+    }
+
     fn slot(&self, at: usize) -> u32 {
         let slots = self.bytes.as_rchunks().1;
         u32::from_le_bytes(slots[slots.len() - 1 - at])
@@ -874,9 +890,9 @@ fn stamp_number(slot: u32) -> u8 {
 }
 
 /// Returns the abbreviated key: the first 15 bits of the key suffix, which preserve the key order.
+#[inline]
 fn abbreviated_key(rest: KeyRef<'_>) -> u32 {
-    let mut bytes = rest.bytes().map(u32::from);
-    (bytes.next().unwrap_or(0) << 8 | bytes.next().unwrap_or(0)) >> (HEAD_BITS - 16)
+    u32::from(u16::from_be_bytes([rest.byte(0), rest.byte(1)])) >> (HEAD_BITS - 16)
 }
 
 fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
