@@ -151,12 +151,12 @@ impl Lock {
 
     /// Grants the lock to a compatible requester. Returns `false` if it already held the lock in
     /// that mode or a stronger one.
+    #[inline]
     fn grant(&mut self, grant: Grant) -> bool {
-        if grant.mode == RowLock::Instant || self.mode_of(grant.id) >= Some(grant.mode) {
-            return false;
-        }
         match self.first {
+            _ if grant.mode == RowLock::Instant => return false,
             None => self.first = Some(grant),
+            Some(_) if self.mode_of(grant.id) >= Some(grant.mode) => return false,
             Some(_) => self.others.push(grant),
         }
         true
@@ -426,7 +426,7 @@ impl RowLocks {
         locker: Locker,
     ) -> Option<LockRequest> {
         let held_before = self.held_by(locker.id);
-        let blocked = self.grant_all(requests, locker, false)?;
+        let blocked = self.grant_all(requests, locker)?;
         // A new lock can have overtaken a waiter that holds the blocked row. Nothing relies on the
         // new locks yet, so that waiter goes first.
         if self.held_by(locker.id) > held_before && self.would_deadlock(&blocked, locker.id) {
@@ -444,39 +444,49 @@ impl RowLocks {
 
     /// Like [`RowLocks::acquire`], for the lock of a row that `locker` has written.
     pub fn acquire_written(&mut self, request: LockRequest, locker: Locker) {
-        let conflict = self.grant_all([request], locker, true);
+        self.finish_release(locker.id);
+        let conflict = self.grant(request, locker, true);
         assert!(conflict.is_none(), "a written row is locked by another transaction");
     }
 
+    /// Grants `requests` in order, up to the first that conflicts, and returns that one.
     fn grant_all(
         &mut self,
         requests: impl IntoIterator<Item = LockRequest>,
         locker: Locker,
-        are_written: bool,
     ) -> Option<LockRequest> {
         self.finish_release(locker.id);
-        for mut request in requests {
-            if request.mode == RowLock::Instant && self.rows.get(&request.key).is_none() {
-                continue;
+        requests.into_iter().find_map(|mut request| match request.mode {
+            RowLock::Instant if self.rows.get(&request.key).is_none() => None,
+            RowLock::Exclusion => {
+                self.excluding_lock(&request.key, Some(locker.id)).or_else(|| {
+                    self.escalate(&mut request.key, locker.id);
+                    self.grant(request, locker, true)
+                })
             }
-            let is_exclusion = request.mode == RowLock::Exclusion;
-            if is_exclusion {
-                if let Some(blocked) = self.excluding_lock(&request.key, Some(locker.id)) {
-                    return Some(blocked);
-                }
-                self.escalate(&mut request.key, locker.id);
-            }
-            self.work.add(WorkKind::Lock, 1);
-            let lock = self.rows.get_or_insert(&request.key);
-            // Equal values of an exclusion constraint need not conflict, as with `<>`.
-            if !is_exclusion && !lock.is_available(Some(locker.id), request.mode) {
-                return Some(request);
-            }
-            lock.is_written |= are_written || is_exclusion;
-            if lock.grant(Grant { id: locker.id, mode: request.mode }) {
-                let reserve = || Vec::with_capacity(LOCKS_RESERVED);
-                self.held.get_or_insert_with(locker.id, reserve).push((locker.statement, request));
-            }
+            _ => self.grant(request, locker, false),
+        })
+    }
+
+    /// Grants `request`, or returns it if it conflicts with another holder of the same key.
+    #[inline]
+    fn grant(
+        &mut self,
+        request: LockRequest,
+        locker: Locker,
+        is_written: bool,
+    ) -> Option<LockRequest> {
+        self.work.add(WorkKind::Lock, 1);
+        let (lock, mode) = (self.rows.get_or_insert(&request.key), request.mode);
+        // Equal values of an exclusion constraint need not conflict, as with `<>`.
+        let may_conflict = lock.first.is_some() && mode != RowLock::Exclusion;
+        if may_conflict && !lock.is_available(Some(locker.id), mode) {
+            return Some(request);
+        }
+        lock.is_written |= is_written;
+        if lock.grant(Grant { id: locker.id, mode }) {
+            let reserve = || Vec::with_capacity(LOCKS_RESERVED);
+            self.held.get_or_insert_with(locker.id, reserve).push((locker.statement, request));
         }
         None
     }
