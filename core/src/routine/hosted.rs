@@ -328,9 +328,8 @@ impl SqlHost<'_> {
                 statement.access.tables().any(|id| id == writes.table.table.id)
             })
         };
-        let (due, kept): (Vec<_>, _) =
-            std::mem::take(&mut self.frames.pending).into_iter().partition(is_seen);
-        self.frames.pending = kept;
+        let mut due = std::mem::take(&mut self.frames.pending);
+        self.frames.pending.extend(due.extract_if(.., |pending| !is_seen(pending)));
         for (hosted, writes) in due {
             let step = writes.into_statement(&hosted, self.frames.has_nested_writes);
             self.run_internal(&step, &[], &mut NullSink)?;

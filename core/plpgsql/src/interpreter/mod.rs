@@ -184,14 +184,12 @@ impl<'a> Interpreter<'a> {
     fn set_parameters(&mut self, call: &FunctionCall<'_>) -> SqlResult<()> {
         let program = self.program;
         self.collation = call.types.iter().find_map(|ty| ty.collation());
-        let output_types: Vec<SqlType> = match (program.outputs.len(), call.result) {
-            (2.., SqlType::Composite(row)) => {
-                row.def().fields.iter().map(|field| field.ty).collect()
-            }
-            (_, SqlType::Void) => Vec::new(),
-            (_, ty) => vec![ty],
+        let output_type = |at: usize| match (program.outputs.len(), call.result) {
+            (2.., SqlType::Composite(row)) => row.def().fields.get(at).map(|field| field.ty),
+            (_, SqlType::Void) => None,
+            (_, ty) => (at == 0).then_some(ty),
         };
-        let outputs = program.outputs.iter().zip(output_types);
+        let outputs = program.outputs.iter().zip((0..).map_while(output_type));
         for (slot, ty) in outputs.chain(program.result.iter().zip([call.result])) {
             (self.types[*slot], self.values[*slot]) = (ty.into(), Value::null(ty));
         }

@@ -75,10 +75,19 @@ impl Interpreter<'_> {
     pub(super) fn bind(&mut self, sql: &Sql, rows_needed: Option<u64>) -> SqlResult<Bound> {
         let cached = sql.plan.borrow().clone();
         let (mut params, mut is_same) = (Vec::with_capacity(sql.references.len()), true);
+        let planned = cached.as_ref().map_or(&[][..], |plan| &plan.types);
         for (at, reference) in sql.references.iter().enumerate() {
-            let (ty, datum) = self.referenced(reference).unzip();
-            is_same &= cached.as_ref().is_some_and(|plan| is_identical(plan.types[at], ty));
-            params.extend(datum);
+            let ty = match (&self.values[reference.slot], &reference.field) {
+                (Value::Plain(ty, datum), None) => {
+                    params.push(datum.clone());
+                    Some(*ty)
+                }
+                _ => self.referenced(reference).map(|(ty, datum)| {
+                    params.push(datum);
+                    ty
+                }),
+            };
+            is_same &= planned.get(at).is_some_and(|planned| is_identical(*planned, ty));
         }
         // A generated query has no source, and may use `$1` for its own purposes.
         let text = if sql.source.is_empty() { "" } else { &sql.text };
@@ -103,6 +112,7 @@ impl Interpreter<'_> {
     }
 
     /// Returns the transition tables that `text` may mention, and appends their parameters.
+    #[inline]
     fn add_transition_tables(
         &self,
         text: &str,
