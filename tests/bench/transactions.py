@@ -8,6 +8,7 @@
 | counts   | instructions and allocations of one instance, and the instructions of PostgreSQL  |
 | cpu      | CPU time with 32 clients and latency with one, compared with PostgreSQL           |
 | clusters | CPU time on three replica sets and on 16 instances, relative to one instance      |
+| readers  | the rate of writers on three replica sets while readers declare `READ ONLY`       |
 | messages | messages, sequential round trips and log entries on three simulated replica sets  |
 
 Callgrind counts the instructions of Basalt's whole process with 32 clients, and those of one
@@ -17,6 +18,7 @@ Needs cargo, valgrind, pgbench, postgres, initdb and psql on PATH.
 """
 
 import argparse
+import concurrent.futures
 import contextlib
 import os
 import pathlib
@@ -107,14 +109,18 @@ def load(url):
         db.execute("ANALYZE")
 
 
+def report_of(url, script, *flags):
+    """Runs pgbench on the text `script`, and returns its report."""
+    with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
+        file.write(VARIABLES + script)
+        file.flush()
+        return run("pgbench", "-n", "-M", "prepared", "-f", file.name, *flags, url, timeout=600)
+
+
 def pgbench(url, workload, clients, transactions):
     """Runs `transactions` in total, and returns their mean latency in milliseconds."""
-    with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
-        script.write(VARIABLES + workload.script)
-        script.flush()
-        flags = ["-n", "-M", "prepared", "--max-tries", "100", "-f", script.name]
-        flags += ["-c", str(clients), "-t", str(transactions // clients)]
-        report = run("pgbench", *flags, url, timeout=600)
+    flags = ["--max-tries", "100", "-c", str(clients), "-t", str(transactions // clients)]
+    report = report_of(url, workload.script, *flags)
     return float(re.search(r"latency average = ([\d.]+)", report)[1])
 
 
@@ -252,6 +258,32 @@ def show_clusters(args):
                 print(f"| {of.name} | {cells} |", flush=True)
 
 
+def writers_beside(url, reader, *reader_flags):
+    """Returns the commits per second of eight writers, and the reader's successes and failures."""
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        reading = pool.submit(report_of, url, reader, "-T", "5", *reader_flags)
+        written = report_of(url, UPDATE, "-T", "5", "-c", "8", "--max-tries", "100")
+    counts = re.search(r"processed: (\d+).*?failed transactions: (\d+)", reading.result(), re.S)
+    return float(re.search(r"tps = ([\d.]+)", written)[1]), int(counts[1]), int(counts[2])
+
+
+def show_readers(args):
+    with Cluster(3, factor=1, binary=args.binary, placement="sharded") as cluster:
+        url = cluster.nodes[0].url()
+        load(url)
+
+        def rate(begin):
+            return writers_beside(url, f"{begin};\n{READ}END;", "-c", "8", "--rate", "500")[0]
+
+        plain, read_only = medians(args.rounds, ["BEGIN", "BEGIN READ ONLY"], rate)
+        total = "SELECT sum(balance) FROM account;\n"
+        sums = f"BEGIN ISOLATION LEVEL REPEATABLE READ;\n{total}{total}END;"
+        _, succeeded, failed = writers_beside(url, sums, "-c", "2")
+    print("| Commits per second beside BEGIN | Beside BEGIN READ ONLY | Share lost |")
+    print(f"| {plain:.0f} | {read_only:.0f} | {cell(1 - read_only / plain, 0.15)} |")
+    print(f"Sums at REPEATABLE READ: {succeeded} succeeded, {cell(failed, 0, 0)} failed")
+
+
 def show_messages(_):
     command = ["cargo", "test", "-p", "basalt-core", "--lib", "transaction_budgets"]
     report = run(*command, "--", "--nocapture", cwd=ROOT, timeout=3600)
@@ -265,6 +297,7 @@ PARTS = {
     "counts": show_counts,
     "cpu": show_cpu,
     "clusters": show_clusters,
+    "readers": show_readers,
     "messages": show_messages,
 }
 
