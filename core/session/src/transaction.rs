@@ -4,6 +4,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use basalt_base::{
     ConstraintId, GroupId, SnapshotRef, SqlResult, TableId, Timestamp, TransactionId,
@@ -21,7 +22,17 @@ use crate::context::SessionContext;
 use crate::follower_reads::TransactionFollowers;
 use crate::horizon::{Horizon, ReadReport};
 use crate::routines::DeferredTriggers;
+use crate::settings::Settings;
 use crate::statement_snapshot::{SnapshotExtent, SnapshotSlots, StatementSnapshot};
+
+/// The session that has deferred foreign key checks.
+#[derive(Debug)]
+struct CheckOwner {
+    /// The memory of the checks.
+    memory: Memory,
+    pid: i32,
+    settings: Rc<RefCell<Settings>>,
+}
 
 /// A deferred foreign key that was violated when a schema change discarded its pending checks.
 #[derive(Clone, Debug)]
@@ -90,8 +101,8 @@ pub struct Transaction {
     /// Foreign key checks deferred to commit, each with the number of the statement that deferred
     /// it, in the order of those numbers.
     deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
-    /// The memory of `deferred_checks`, once there have been any.
-    deferred_memory: OnceCell<Box<Memory>>,
+    /// The owner of `deferred_checks`, once there have been any.
+    deferred_owner: OnceCell<Box<CheckOwner>>,
     /// The foreign keys to validate at commit, each with the number of the statement that added it.
     violated_keys: RefCell<Vec<(u64, ViolatedKey)>>,
     /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
@@ -200,7 +211,7 @@ impl Transaction {
             participants: RefCell::default(),
             contacted: RefCell::default(),
             deferred_checks: RefCell::default(),
-            deferred_memory: OnceCell::new(),
+            deferred_owner: OnceCell::new(),
             violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
             is_copying: Cell::new(false),
@@ -661,21 +672,24 @@ impl Transaction {
         self.reads.set(ReadConsistency::Unverified);
     }
 
-    /// Defers foreign key checks of the current statement until commit. `memory` creates the
-    /// account to which all checks of the transaction are charged.
+    /// Defers foreign key checks of the current statement of the session `context` until commit.
+    /// `memory` creates the account to which all checks of the transaction are charged.
     ///
     /// # Errors
     /// `53200` if the checks exceed a memory budget.
     pub fn defer(
         &self,
         checks: Vec<DeferredFkCheck>,
+        context: &SessionContext,
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
         if checks.is_empty() {
             return Ok(());
         }
         let bytes = checks.iter().map(DeferredFkCheck::bytes).sum();
-        self.deferred_memory.get_or_init(|| Box::new(memory())).reserve(bytes)?;
+        let (pid, settings) = (context.values.backend_pid, context.settings.clone());
+        let owner = || Box::new(CheckOwner { memory: memory(), pid, settings });
+        self.deferred_owner.get_or_init(owner).memory.reserve(bytes)?;
         let number = self.completed_statements.get() + 1;
         self.deferred_checks.borrow_mut().extend(checks.into_iter().map(|check| (number, check)));
         Ok(())
@@ -684,16 +698,24 @@ impl Transaction {
     /// Drops the deferred checks that `is_obsolete` accepts, among those of the statements after
     /// the first `done`.
     fn drop_checks(&self, done: u64, is_obsolete: impl Fn(&DeferredFkCheck) -> bool) {
-        let Some(memory) = self.deferred_memory.get() else { return };
+        let Some(owner) = self.deferred_owner.get() else { return };
         let mut checks = self.deferred_checks.borrow_mut();
         let first = checks.partition_point(|(number, _)| *number <= done);
         let dropped = checks.extract_if(first.., |(_, check)| is_obsolete(check));
-        memory.release(dropped.map(|(_, check)| check.bytes()).sum());
+        owner.memory.release(dropped.map(|(_, check)| check.bytes()).sum());
     }
 
-    /// Returns the foreign key checks deferred until commit.
-    pub fn deferred_checks(&self) -> Vec<DeferredFkCheck> {
-        self.deferred_checks.borrow().iter().map(|(_, check)| check.clone()).collect()
+    /// Returns up to `count` of the foreign key checks deferred until commit, after the first
+    /// `skipped`.
+    pub fn deferred_checks(&self, skipped: usize, count: usize) -> Vec<DeferredFkCheck> {
+        let checks = self.deferred_checks.borrow();
+        checks.iter().skip(skipped).take(count).map(|(_, check)| check.clone()).collect()
+    }
+
+    /// Returns the process ID and the current `lock_timeout` of the session whose checks are
+    /// deferred, or `None` if there have been none.
+    pub fn deferring_session(&self) -> Option<(i32, Option<Duration>)> {
+        self.deferred_owner.get().map(|owner| (owner.pid, owner.settings.borrow().timeouts().lock))
     }
 
     /// Requires all rows to satisfy `key` at commit, unless the current statement is rolled back.

@@ -10,7 +10,7 @@
 
 use crate::ddl::ring_view::RingView;
 use basalt_base::{DatabaseId, SqlError, SqlResult};
-use basalt_exec::{DeferredFkCheck, Slice};
+use basalt_exec::{DeferredFkCheck, ExecContext};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
@@ -18,9 +18,7 @@ use basalt_types::schema::TableDef;
 
 use super::coordinator;
 use crate::query::distributed::fetch::RemoteExecutor;
-use crate::query::distributed::reader::DistributedReader;
 use crate::query::distributed::row_cache::RemoteRowCache;
-use crate::query::fiber::FiberHost;
 use crate::rpc::message::WaitingSession;
 use crate::state::InstanceHandle;
 use crate::wait::{self, next_turn};
@@ -93,31 +91,16 @@ pub async fn check_if(
     is_selected: impl Fn(&DeferredFkCheck) -> bool,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let mut checks = transaction.deferred_checks();
-    checks.retain(is_selected);
-    if !checks.is_empty() && transaction.has_draft() {
-        let state = instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), Some(transaction))?;
-        let draft = transaction.draft.borrow();
-        let is_superseded = |table: &TableDef| {
-            draft.as_ref().is_some_and(|draft| draft.relations().contains_key(&table.id))
-                && ring.catalog.by_id(table.id).is_none_or(|now| now.version != table.version)
-        };
-        checks.retain(|check| !check.tables().any(is_superseded));
-    }
-    if checks.is_empty() {
-        return Ok(());
-    }
+    let Some((pid, timeout)) = transaction.deferring_session() else { return Ok(()) };
+    let due = DueChecks { instance, transaction, is_selected: &is_selected };
+    let Some((first, _)) = due.next_chunk(0).await? else { return Ok(()) };
     basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
-    let deadline = instance.borrow().leader_wait_deadline();
-    let waiter = WaitingSession { pid: 0, timeout_ms: None };
-    let mut access = TableAccess::default();
-    checks.iter().for_each(|pending| pending.add_columns_to(&mut access.relations.columns_read));
-    let executor = RemoteExecutor { instance, transaction, access: &access, waiter, interrupt };
+    let (deadline, waiter) =
+        (instance.borrow().leader_wait_deadline(), WaitingSession::new(pid, timeout));
     transaction.begin_statement();
     loop {
         transaction.next_attempt();
-        let mut checked = executor.check_deferred_keys(&checks).await;
+        let mut checked = due.check_from(first, waiter, interrupt).await;
         if transaction.is_read_committed() && coordinator::depends_on_reads(&checked) {
             let valid = coordinator::validate_participants(instance, transaction, interrupt).await;
             checked = valid.and(checked);
@@ -138,31 +121,80 @@ pub async fn check_if(
     }
 }
 
-impl RemoteExecutor<'_> {
-    async fn check_deferred_keys(&self, checks: &[DeferredFkCheck]) -> SqlResult<()> {
-        let host = FiberHost { instance: self.instance, interrupt: self.interrupt, hooks: None };
-        for chunk in checks.chunks(ROWS_PER_TURN) {
-            self.interrupt.check()?;
-            // A cache keeps whole rows, so it must not outlive its chunk.
-            let cache = RemoteRowCache::new(&self.instance.borrow(), self.transaction);
-            let (internal, memory) = {
-                let state = self.instance.borrow();
-                (state.internal_context(), state.statement_memory(&state.budgets.instance))
-            };
-            let checked = host.run_unlimited(|fiber| {
-                let reader =
-                    DistributedReader { fiber, executor: self, cache: &cache, statement: None };
-                internal.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
-                    DeferredFkCheck::check_all(chunk, context)
-                })
-            });
-            match checked.await? {
-                Ok(parents) => {
-                    self.send_in_order(self.divide(&cache, parents, Vec::new()).await?).await?
-                }
-                Err(error) => return Err(self.confirm_error(&cache, error).await),
+/// The deferred checks of a transaction that must run now.
+struct DueChecks<'a> {
+    instance: &'a InstanceHandle,
+    transaction: &'a Transaction,
+    is_selected: &'a dyn Fn(&DeferredFkCheck) -> bool,
+}
+
+impl DueChecks<'_> {
+    /// Finds the first chunk of [`ROWS_PER_TURN`] deferred checks, from the position `start`, in
+    /// which any is due. Returns its position and those checks, or `None` if none is left.
+    async fn next_chunk(
+        &self,
+        mut start: usize,
+    ) -> SqlResult<Option<(usize, Vec<DeferredFkCheck>)>> {
+        loop {
+            let mut checks = self.transaction.deferred_checks(start, ROWS_PER_TURN);
+            if checks.is_empty() {
+                return Ok(None);
             }
-            next_turn(self.instance).await;
+            checks.retain(self.is_selected);
+            self.drop_superseded(&mut checks)?;
+            if !checks.is_empty() {
+                return Ok(Some((start, checks)));
+            }
+            start += ROWS_PER_TURN;
+            self.instance.borrow().charge_rows(ROWS_PER_TURN);
+            wait::yield_if_slice_spent(self.instance).await;
+        }
+    }
+
+    /// Removes the `checks` that were planned for a table that the transaction has since changed.
+    fn drop_superseded(&self, checks: &mut Vec<DeferredFkCheck>) -> SqlResult<()> {
+        if checks.is_empty() || !self.transaction.has_draft() {
+            return Ok(());
+        }
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.ring.as_ref(), Some(self.transaction))?;
+        let draft = self.transaction.draft.borrow();
+        let is_superseded = |table: &TableDef| {
+            draft.as_ref().is_some_and(|draft| draft.relations().contains_key(&table.id))
+                && ring.catalog.by_id(table.id).is_none_or(|now| now.version != table.version)
+        };
+        checks.retain(|check| !check.tables().any(is_superseded));
+        Ok(())
+    }
+
+    /// Runs the checks from the position `start`, one chunk per turn.
+    async fn check_from(
+        &self,
+        mut start: usize,
+        waiter: WaitingSession,
+        interrupt: &Interrupt,
+    ) -> SqlResult<()> {
+        let DueChecks { instance, transaction, .. } = *self;
+        while let Some((position, checks)) = self.next_chunk(start).await? {
+            interrupt.check()?;
+            let mut access = TableAccess::default();
+            checks
+                .iter()
+                .for_each(|check| check.add_columns_to(&mut access.relations.columns_read));
+            let executor =
+                RemoteExecutor { instance, transaction, access: &access, waiter, interrupt };
+            // A cache keeps whole rows, so it must not outlive its chunk.
+            let cache = RemoteRowCache::new(&instance.borrow(), transaction);
+            let check = |context: &ExecContext<'_>| DeferredFkCheck::check_all(&checks, context);
+            match executor.run_internal(&cache, check).await? {
+                Ok(parents) => {
+                    let shares = executor.divide(&cache, parents, Vec::new()).await?;
+                    executor.send_in_order(shares).await?;
+                }
+                Err(error) => return Err(executor.confirm_error(&cache, error).await),
+            }
+            start = position + ROWS_PER_TURN;
+            next_turn(instance).await;
         }
         Ok(())
     }

@@ -291,10 +291,14 @@ pub struct WaitingSession {
 
 impl WaitingSession {
     pub fn from_context(context: &SessionContext) -> WaitingSession {
-        let timeout = context.settings.borrow().timeouts().lock;
+        WaitingSession::new(context.values.backend_pid, context.settings.borrow().timeouts().lock)
+    }
+
+    /// Describes the session `pid`, whose `lock_timeout` is `timeout`.
+    pub fn new(pid: i32, timeout: Option<std::time::Duration>) -> WaitingSession {
         let timeout_ms =
             timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
-        WaitingSession { pid: context.values.backend_pid, timeout_ms }
+        WaitingSession { pid, timeout_ms }
     }
 }
 

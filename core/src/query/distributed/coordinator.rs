@@ -525,8 +525,8 @@ async fn attempt(
     }
     executor.apply_held_writes(&cache).await?;
     free_in_background(instance, cache);
-    transaction
-        .defer(deferred_checks, || instance.borrow().statement_memory(&statement.context.memory))?;
+    let memory = || instance.borrow().statement_memory(&statement.context.memory);
+    transaction.defer(deferred_checks, statement.context, memory)?;
     Ok(Some(outcome))
 }
 

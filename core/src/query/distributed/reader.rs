@@ -3,7 +3,9 @@
 use basalt_base::{BucketId, SqlError, SqlResult, Timestamp};
 use basalt_cluster::activity;
 use basalt_exec::motion::{Coordinator, Gathered, MotionSender, Stage};
-use basalt_exec::{KeyProbe, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink};
+use basalt_exec::{
+    ExecContext, KeyProbe, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
+};
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::Traffic;
 use basalt_plan::physical::MotionKind;
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use super::fetch::RemoteExecutor;
 use super::row_cache::{PageKey, RemoteRowCache, RowKey, Urgency};
 use super::stages::{StageRunner, receivers};
-use crate::query::fiber::StatementFiber;
+use crate::query::fiber::{FiberHost, StatementFiber};
 use crate::query::statement::Statement;
 use crate::txn::message::RowLocator;
 
@@ -28,6 +30,29 @@ pub struct DistributedReader<'a> {
     pub cache: &'a RemoteRowCache,
     /// The statement and its timestamp, or `None` for reads outside any statement.
     pub statement: Option<(Statement<'a>, i64)>,
+}
+
+impl RemoteExecutor<'_> {
+    /// Runs `body`, which belongs to no statement, on a fiber. Its reads go through `cache`.
+    ///
+    /// # Errors
+    /// As [`FiberHost::run_unlimited`].
+    pub async fn run_internal<T>(
+        &self,
+        cache: &RemoteRowCache,
+        body: impl FnOnce(&ExecContext<'_>) -> T,
+    ) -> SqlResult<T> {
+        let host = FiberHost { instance: self.instance, interrupt: self.interrupt, hooks: None };
+        let (internal, memory) = {
+            let state = self.instance.borrow();
+            (state.internal_context(), state.statement_memory(&state.budgets.instance))
+        };
+        let output = host.run_unlimited(|fiber| {
+            let reader = DistributedReader { fiber, executor: self, cache, statement: None };
+            internal.with_reader(&reader, &memory, &Slice::unlimited(), body)
+        });
+        output.await
+    }
 }
 
 impl DistributedReader<'_> {
