@@ -67,6 +67,13 @@ const SHORTAGE_PERCENT: u64 = 75;
 const LARGE_SESSION_DIVISOR: u64 = 32;
 const LARGE_SESSION_BYTES_MIN: u64 = 1 << 20;
 
+/// Returns the estimated peak memory of parsing and planning `sql`, in bytes.
+pub fn planning_bytes(sql: &str) -> usize {
+    let is_blank = |token: &str| token.trim_ascii().is_empty();
+    let token_bytes = |token| if is_blank(token) { BLANK_TOKEN_BYTES } else { TOKEN_BYTES };
+    basalt_parser::split::lexemes(sql).map(token_bytes).sum()
+}
+
 impl State {
     /// Returns the accounted memory of rows, logs and sessions, in bytes. Uncommitted writes
     /// count twice, because they are also buffered for the disk and the followers.
@@ -188,27 +195,30 @@ impl State {
             .admit(MemoryRequest { bytes: SESSION_BYTES, demand: MemoryDemand::Delete })
     }
 
-    /// Checks that there is memory to parse and plan `sql`. The syntax tree is not accounted,
-    /// because it is freed within the same turn.
+    /// Checks that there is memory to parse and plan `sql` in one turn. The syntax tree is not
+    /// accounted, because it is freed within that turn.
     ///
     /// # Errors
     /// `53200`.
     #[inline]
     pub fn admit_text(&self, sql: &str) -> SqlResult<()> {
         let is_short = sql.len() <= WORKING_BYTES_MIN / TOKEN_BYTES;
-        if is_short { Ok(()) } else { self.admit_long_text(sql) }
+        if is_short { Ok(()) } else { self.admit_planning(planning_bytes(sql), None) }
     }
 
-    fn admit_long_text(&self, sql: &str) -> SqlResult<()> {
-        let is_blank = |token: &str| token.trim_ascii().is_empty();
-        let token_bytes = |token| if is_blank(token) { BLANK_TOKEN_BYTES } else { TOKEN_BYTES };
-        let needed: usize = basalt_parser::split::lexemes(sql).map(token_bytes).sum();
-        let available = self.memory_use().available(MemoryDemand::Delete);
-        if needed <= WORKING_BYTES_MIN || needed as u64 <= available {
+    /// Checks that the `needed` bytes for planning a statement are free. If planning takes several
+    /// turns, also reserves them in the session's `memory`.
+    ///
+    /// # Errors
+    /// `53200`.
+    pub fn admit_planning(&self, needed: usize, memory: Option<&Memory>) -> SqlResult<()> {
+        let fits = || needed as u64 <= self.memory_use().available(MemoryDemand::Delete);
+        if needed <= WORKING_BYTES_MIN
+            || fits() && memory.is_none_or(|memory| memory.reserve(needed).is_ok())
+        {
             return Ok(());
         }
-        let detail =
-            format!("Planning the statement needs about {needed} bytes, and {available} are free.");
+        let detail = format!("Planning the statement needs about {needed} bytes.");
         Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
             .with_detail(detail)
             .with_hint("Split the statement, pass its values as arrays, or load them with COPY."))

@@ -5,7 +5,8 @@
 //! process. When the budget is exhausted, an operator that scans rows, emits buffered rows or is in
 //! the middle of a batch returns [`Poll::Pending`]. Its ancestors propagate that and keep their
 //! state, and the next slice resumes from there. Expression evaluation has a separate budget of
-//! steps, which ends the slice after the current row.
+//! steps, which ends the slice after the current row. A row that takes much longer than that
+//! [yields](StepBudget::yielding) on the statement's fiber.
 //!
 //! ```text
 //!   Execution::advance ─► Sort ─► Filter ─► Scan     2 batches, then Pending, up to the top
@@ -30,7 +31,12 @@ const BYTES_PER_ROW: usize = 1_024;
 /// The number of expression evaluation steps per slice. This is also a few milliseconds of work.
 pub const SLICE_STEPS: u64 = 4_000_000;
 
-const _: () = assert!(SLICE_STEPS * 10 <= STEPS_MAX);
+/// The number of steps after which evaluation yields in the middle of a row.
+pub const TURN_STEPS: u64 = SLICE_ROWS as u64 * STEPS_PER_ROW;
+/// The share of [`TURN_STEPS`] for each row of a slice's budget.
+pub const STEPS_PER_ROW: u64 = 3_072;
+
+const _: () = assert!(SLICE_STEPS < TURN_STEPS && TURN_STEPS * 10 <= STEPS_MAX);
 
 /// The budget of rows and evaluation steps that a statement may use before it yields.
 #[derive(Debug)]
@@ -47,10 +53,21 @@ impl Slice {
     /// Creates a slice with a budget of `rows`. The batch that reaches the budget is still
     /// completed.
     pub fn new(rows: usize) -> Slice {
+        Slice::with_budget(rows, StepBudget::yielding)
+    }
+
+    /// Creates a slice for an execution that has no fiber. Its evaluation fails where it would
+    /// yield, and the [budget](Slice::work) is then exceeded.
+    pub fn for_one_turn(rows: usize) -> Slice {
+        Slice::with_budget(rows, StepBudget::for_one_turn)
+    }
+
+    #[inline]
+    fn with_budget(rows: usize, budget: impl FnOnce(u64) -> StepBudget) -> Slice {
         let rows = rows.max(1);
         let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
-        let (work, steps_exhausted) = (StepBudget::default(), Cell::default());
-        Slice { rows, remaining, batch, work, steps_exhausted }
+        let work = budget(rows.min(SLICE_ROWS) as u64 * STEPS_PER_ROW);
+        Slice { rows, remaining, batch, work, steps_exhausted: Cell::default() }
     }
 
     /// Creates a slice without a budget, for running a statement to completion.

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 use basalt_types::composite::CompositeType;
 use basalt_types::datetime::{self, DAY_MICROS, Interval, TimeTz, arithmetic};
 use basalt_types::inet::Inet;
@@ -417,7 +418,10 @@ fn convert_array(
     let (Some(source), Some(target)) = (from.element(), to.element()) else {
         return Err(cannot_cast(from, to));
     };
-    let array = array.map(|element| convert(element.clone(), source, target, context))?;
+    let array = array.map(|element| {
+        charge(100);
+        convert(element.clone(), source, target, context)
+    })?;
     if from.is_vector() == to.is_vector() || array.is_empty() {
         return Ok(Datum::Array(array));
     }

@@ -14,7 +14,7 @@ use super::functions::collated_case::CaseRules;
 use super::operator::{LikeForm, OperatorAction};
 use super::tree::{CompareOp, Expr, Truth};
 use super::{cast, functions, like};
-use crate::step_budget;
+use crate::step_budget::{self, TRACKED_BYTES_MIN};
 
 impl Expr {
     /// Evaluates the expression for one row. Errors are deterministic: the same row, parameters and
@@ -221,7 +221,8 @@ impl Pattern<'_> {
                 Some(collation) => CaseRules::of(collation).lower(text),
                 None => functions::lower(text),
             };
-            like::matches(&lower(text), &lower(pattern), self.escape, work)?
+            let (text, pattern) = work.track(|| Ok((lower(text), lower(pattern))))?;
+            like::matches(&text, &pattern, self.escape, work)?
         } else {
             like::matches(text, pattern, self.escape, work)?
         };
@@ -272,10 +273,15 @@ fn call(
 /// Casts `value`, charging the step budget. Fails if the input or result exceeds the maximum value
 /// size.
 fn convert(value: Datum, from: SqlType, to: SqlType, context: &EvalContext) -> SqlResult<Datum> {
-    context.budget.charge(step_budget::value_steps(&value))?;
+    let steps = step_budget::value_steps(&value);
+    context.budget.charge(steps)?;
     // An array can share one value among many elements, but its text form repeats that value.
     step_budget::check_size(&value)?;
-    let converted = cast::convert(value, from, to, &context.text())?;
+    let converted = if steps < TRACKED_BYTES_MIN {
+        cast::convert(value, from, to, &context.text())?
+    } else {
+        context.budget.track(|| cast::convert(value, from, to, &context.text()))?
+    };
     context.budget.charge(step_budget::value_steps(&converted))?;
     step_budget::check_size(&converted)?;
     Ok(converted)
@@ -292,9 +298,11 @@ pub fn apply(
     if function.strict && args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    context.budget.charge(args.iter().map(step_budget::value_steps).sum())?;
+    let steps = args.iter().map(step_budget::value_steps).sum();
+    context.budget.charge(steps)?;
     let value = match (function.body, context.catalog) {
-        (Body::Native(body), _) => body(args, context)?,
+        (Body::Native(body), _) if steps < TRACKED_BYTES_MIN => body(args, context)?,
+        (Body::Native(body), _) => context.budget.track(|| body(args, context))?,
         (Body::Catalog | Body::User(_), Some(catalog)) => catalog.call(function, args)?,
         (Body::User(_), None) => return Err(crate::user_function::not_hosted(function)),
         (Body::Catalog, None) => {

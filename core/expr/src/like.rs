@@ -17,6 +17,7 @@ use std::borrow::Borrow;
 use std::cell::OnceCell;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::Charging;
 
 use crate::step_budget::StepBudget;
 
@@ -39,7 +40,7 @@ pub fn escape_character(escape: &str) -> SqlResult<Option<char>> {
 pub fn with_default_escape(pattern: &str, escape: &str) -> SqlResult<String> {
     let escape = escape_character(escape)?;
     let (mut converted, mut is_escaped) = (String::with_capacity(pattern.len()), false);
-    for character in pattern.chars() {
+    for character in pattern.chars().charging(4) {
         let starts_escape = !is_escaped && Some(character) == escape;
         match character {
             _ if starts_escape => converted.push('\\'),

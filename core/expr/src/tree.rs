@@ -6,11 +6,15 @@
 
 use std::cmp::Ordering;
 
+use basalt_fiber::preemption::charge;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
 use super::function::{Function, SAME_ARRAY};
 use super::operator::OperatorAction;
+
+/// The [steps](basalt_fiber::preemption) that one pass of the planner takes for one node.
+const VISIT_STEPS: usize = 12;
 
 /// A comparison operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -377,6 +381,7 @@ impl Expr {
 
     /// Returns the direct operands in evaluation order.
     pub fn children(&self) -> Vec<&Expr> {
+        charge(VISIT_STEPS);
         match self {
             Expr::Constant { .. }
             | Expr::Column { .. }
@@ -416,6 +421,7 @@ impl Expr {
 
     /// Returns mutable references to the direct operands, in evaluation order.
     pub fn children_mut(&mut self) -> Vec<&mut Expr> {
+        charge(VISIT_STEPS);
         match self {
             Expr::Constant { .. }
             | Expr::Column { .. }

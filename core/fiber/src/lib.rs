@@ -18,10 +18,12 @@
 //! # Boundaries
 //!
 //! Futures are polled with a waker that does nothing, as the deterministic executor polls them: it
-//! wakes the task that was running when a completion was polled. This crate exists to isolate one
-//! `unsafe` call, and must not know about the database.
+//! wakes the task that was running when a completion was polled. This crate exists to isolate the
+//! `unsafe` code of fibers and of their [`preemption`], and must not know about the database.
 
 #![allow(unsafe_code, reason = "a fiber borrows from the stack of its creator")]
+
+pub mod preemption;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -32,6 +34,8 @@ use std::task::{Context, Poll, Waker};
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
+
+use preemption::without_hooks;
 
 /// The maximum number of unused stacks that a pool keeps mapped.
 const IDLE_STACKS_MAX: usize = 256;
@@ -80,12 +84,14 @@ impl Suspender<'_> {
     /// future is pending. Does not suspend if the future is ready at once.
     pub fn wait<F: Future>(self, future: F) -> F::Output {
         let mut future = pin!(future);
-        loop {
-            match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(output) => return output,
-                Poll::Pending => self.0.suspend(()),
+        without_hooks(|| {
+            loop {
+                match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                    Poll::Ready(output) => return output,
+                    Poll::Pending => self.0.suspend(()),
+                }
             }
-        }
+        })
     }
 }
 
@@ -124,7 +130,7 @@ impl<T> Future for Fiber<'_, T> {
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<T> {
         let coroutine = self.get_mut().coroutine.as_mut().expect("the fiber has not been dropped");
-        match coroutine.resume(()) {
+        match without_hooks(|| coroutine.resume(())) {
             CoroutineResult::Yield(()) => Poll::Pending,
             CoroutineResult::Return(output) => Poll::Ready(output),
         }
@@ -134,7 +140,7 @@ impl<T> Future for Fiber<'_, T> {
 impl<T> Drop for Fiber<'_, T> {
     fn drop(&mut self) {
         if let Some(mut coroutine) = self.coroutine.take() {
-            coroutine.force_unwind();
+            without_hooks(|| coroutine.force_unwind());
             self.pool.release(coroutine.into_stack());
         }
     }
@@ -145,6 +151,7 @@ mod tests {
     use std::future::{pending, poll_fn};
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
+    use super::preemption::*;
     use super::*;
 
     fn pool() -> Rc<StackPool> {
@@ -205,5 +212,34 @@ mod tests {
         }));
         assert_eq!(result.unwrap_err().downcast_ref::<&str>(), Some(&"on the fiber"));
         assert_eq!((Rc::strong_count(&local), pool.in_use()), (1, 0));
+    }
+
+    #[test]
+    fn hooks_of_a_suspended_fiber_are_hidden_from_other_code() {
+        let (pool, turns) = (pool(), Cell::new(0));
+        let mut fiber = Fiber::new(&pool, |suspender| {
+            assert!(!has_scheduler(), "the poller's hooks are not inherited");
+            let scheduler = |_| {
+                let mut is_woken = false;
+                suspender.wait(poll_fn(|_| match std::mem::replace(&mut is_woken, true) {
+                    true => Poll::Ready(()),
+                    false => Poll::Pending,
+                }));
+                turns.set(turns.get() + 1);
+                Ok(true)
+            };
+            let meter = |steps| yield_turn(steps).map(drop).map_err(drop);
+            with_scheduler(&scheduler, || metered(meter, || (0_u64..).charging(1).last()))
+        })
+        .unwrap();
+        for _ in 0..3 {
+            let poll = || Pin::new(&mut fiber).poll(&mut Context::from_waker(Waker::noop()));
+            assert!(with_scheduler(&|_| Ok(false), poll).is_pending());
+            assert!(!has_scheduler());
+            charge(1 << 20);
+        }
+        assert_eq!(turns.get(), 2);
+        drop(fiber);
+        assert!(!has_scheduler());
     }
 }

@@ -24,6 +24,7 @@
 
 use std::any::TypeId;
 
+use basalt_fiber::preemption::charge;
 use sqlparser::ast::{
     BinaryOperator, CastKind, ColumnOption, DataType, Expr, Function, FunctionArg,
     FunctionArgumentList, FunctionArguments, Ident, ObjectName, UnaryOperator,
@@ -44,6 +45,8 @@ pub struct BasaltDialect {
 
 static BASE: PostgreSqlDialect = PostgreSqlDialect {};
 
+/// The [steps](basalt_fiber::preemption) that sqlparser takes for one operand.
+const OPERAND_STEPS: usize = 400;
 /// The precedence of `COLLATE`, for which sqlparser exports no constant.
 const COLLATE: u8 = 120;
 /// The precedence of a keyword that is not an operator.
@@ -217,6 +220,7 @@ impl Dialect for BasaltDialect {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        charge(OPERAND_STEPS);
         if let Some(expr) = plain_operand(parser) {
             return Some(expr);
         }

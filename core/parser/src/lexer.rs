@@ -15,10 +15,11 @@
 use std::borrow::Cow;
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_fiber::preemption::{Charging, charge};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer};
 
-use super::{DIALECT, error};
+use super::{DIALECT, TOKEN_STEPS, error};
 use crate::span::Source;
 use crate::split::{Lexeme, lexeme};
 
@@ -33,10 +34,13 @@ pub fn tokens(source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
         Vec::with_capacity(source.text().len().min(PREALLOCATED_BYTES_MAX) / BYTES_PER_TOKEN);
     let text = delimit_operators(source.text());
     Tokenizer::new(&DIALECT, &text)
-        .tokenize_with_location_into_buf(&mut tokens)
+        .tokenize_with_location_into_buf_with_mapper(&mut tokens, |token| {
+            charge(10 * TOKEN_STEPS);
+            token
+        })
         .map_err(|e| error::from_tokenizer(source, &e))?;
     reject_misread_tokens(&tokens, source)?;
-    tokens.iter_mut().for_each(|token| replace(&mut token.token));
+    tokens.iter_mut().charging(TOKEN_STEPS).for_each(|token| replace(&mut token.token));
     demote_foreign_keywords(&mut tokens);
     Ok(expand_isnull(normalize_operators(tokens, source)))
 }
@@ -71,7 +75,7 @@ fn demote_foreign_keywords(tokens: &mut [TokenWithSpan]) {
 
 /// Rejects text that sqlparser accepts but tokenizes differently from PostgreSQL.
 fn reject_misread_tokens(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlResult<()> {
-    for (at, token) in tokens.iter().enumerate() {
+    for (at, token) in tokens.iter().enumerate().charging(TOKEN_STEPS) {
         match &token.token {
             // In PostgreSQL, `$1$` starts with a parameter.
             Token::DollarQuotedString(string)
@@ -138,6 +142,7 @@ fn delimit_operators(text: &str) -> Cow<'_, str> {
     let mut result = String::with_capacity(text.len());
     let (mut offset, mut follows_operator) = (0, false);
     while let Some((kind, end)) = lexeme(text, offset) {
+        charge(TOKEN_STEPS);
         let part = &text[offset..end];
         if follows_operator && matches!(kind, Lexeme::Blank) {
             result.extend(part.chars().map(|c| if c == '\n' { c } else { ' ' }));
@@ -170,11 +175,11 @@ fn normalize_operators(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<T
         pair[0].span.end == pair[1].span.start
             && pair.iter().all(|token| is_operator_token(&token.token))
     };
-    if !tokens.windows(2).any(are_adjacent) {
+    if !tokens.windows(2).charging(TOKEN_STEPS).any(are_adjacent) {
         return tokens;
     }
     let mut result: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
-    let mut tokens = tokens.into_iter().peekable();
+    let mut tokens = tokens.into_iter().charging(TOKEN_STEPS).peekable();
     while let Some(token) = tokens.next() {
         let mut end = is_operator_token(&token.token).then_some(token.span.end);
         let from = result.len();
@@ -219,7 +224,7 @@ fn isnull_indexes(tokens: &[TokenWithSpan]) -> Vec<usize> {
     let mut indexes = Vec::new();
     let mut may_be_name = false;
     let mut open = None;
-    for (index, token) in tokens.iter().enumerate() {
+    for (index, token) in tokens.iter().enumerate().charging(TOKEN_STEPS) {
         if matches!(token.token, Token::Whitespace(_)) {
             continue;
         }
@@ -312,6 +317,7 @@ fn is_operator_token(token: &Token) -> bool {
 
 /// Returns whether `token` is the unquoted keyword `expected`, ignoring case.
 pub fn is_word(token: &TokenWithSpan, expected: &str) -> bool {
+    charge(TOKEN_STEPS);
     matches!(&token.token, Token::Word(word)
         if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(expected))
 }

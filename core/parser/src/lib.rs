@@ -111,6 +111,7 @@ pub use trigger_ast::{CreateTriggerStmt, TriggerStmt, split_trigger_condition};
 pub use variables::{VariableConflict, Variables};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::{Charging, charge};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -138,6 +139,9 @@ const SYMMETRIC_TOKENS_MAX: u128 = 1 << 22;
 /// (`a JOIN b JOIN c ON … ON …`) are accepted.
 const NESTED_JOINS_MAX: usize = 8;
 
+/// The [steps](basalt_fiber::preemption) that one pass takes for one token.
+const TOKEN_STEPS: usize = 8;
+
 static DIALECT: BasaltDialect = BasaltDialect { nests_joins: true };
 static FLAT_JOIN_DIALECT: BasaltDialect = BasaltDialect { nests_joins: false };
 
@@ -161,11 +165,20 @@ pub fn parse_only(text: &str) -> SqlResult<Option<ParsedStatement>> {
     let mut spans = split_statements(text)?;
     let Some(span) = spans.next() else { return Ok(None) };
     let parsed = parse_statement_at(text, span)?;
-    if spans.next().is_some() {
-        let message = "cannot insert multiple commands into a prepared statement";
-        return Err(SqlError::new(SqlState::SyntaxError, message));
-    }
-    Ok(Some(parsed))
+    if spans.next().is_some() { Err(multiple_commands()) } else { Ok(Some(parsed)) }
+}
+
+/// Returns the byte range of the statement that [`parse_only`] would parse. Fails like that
+/// function if there are several, but does not check the syntax.
+pub fn split_only(text: &str) -> SqlResult<Option<std::ops::Range<usize>>> {
+    let mut spans = split_statements(text)?;
+    let first = spans.next().map(|span| span.range);
+    if spans.next().is_some() { Err(multiple_commands()) } else { Ok(first) }
+}
+
+fn multiple_commands() -> SqlError {
+    let message = "cannot insert multiple commands into a prepared statement";
+    SqlError::new(SqlState::SyntaxError, message)
 }
 
 /// Parses the statement at `span` in `text`. Error positions are relative to the whole text.
@@ -307,10 +320,13 @@ fn bounded_parser(tokens: &[TokenWithSpan]) -> SqlResult<Parser<'static>> {
     let dialect = if joins <= NESTED_JOINS_MAX { &DIALECT } else { &FLAT_JOIN_DIALECT };
     Ok(Parser::new(dialect)
         .with_recursion_limit(RECURSION_MAX)
-        .with_tokens_with_locations(tokens.to_vec()))
+        .with_tokens_with_locations(tokens.iter().charging(4 * TOKEN_STEPS).cloned().collect()))
 }
 
+/// Returns the keyword of `token`. Nearly every pass over the tokens calls this function or
+/// [`lexer::is_word`], which therefore charge its work.
 fn keyword_of(token: &Token) -> Keyword {
+    charge(TOKEN_STEPS);
     match token {
         Token::Word(word) => word.keyword,
         _ => Keyword::NoKeyword,
@@ -351,7 +367,7 @@ fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
 fn check_depth(tokens: &[TokenWithSpan]) -> SqlResult<()> {
     let mut levels = vec![NestingLevel::default()];
     let mut pending = 0;
-    for token in tokens {
+    for token in tokens.iter().charging(TOKEN_STEPS) {
         let nested = levels.len() > 1;
         let level = levels.last_mut().expect("one level is always open");
         match &token.token {

@@ -17,6 +17,7 @@
 
 use std::fmt::Write;
 
+use basalt_fiber::preemption::charge;
 use basalt_types::text_format::truncate_utf8;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -137,6 +138,7 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
     let (mut offset, mut follows_space) = (0, false);
     while let Some((kind, end)) = lexeme(text, offset) {
         let source = &text[std::mem::replace(&mut offset, end)..end];
+        charge(4 * crate::TOKEN_STEPS);
         let is_blank = matches!(kind, Lexeme::Blank);
         if !is_blank {
             let token =

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use basalt_fiber::preemption::Charging;
 use sqlparser::tokenizer::{Location, Span};
 
 /// A query text with indexes for converting sqlparser locations to positions and byte offsets.
@@ -25,7 +26,7 @@ impl<'a> Source<'a> {
         let mut lines = vec![(0, 0)];
         let mut checkpoints = Vec::with_capacity(text.len() / STEP + 1);
         let mut characters = 0;
-        for (at, character) in text.char_indices() {
+        for (at, character) in text.char_indices().charging(1) {
             if (characters as usize).is_multiple_of(STEP) {
                 checkpoints.push(at);
             }

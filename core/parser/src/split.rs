@@ -19,6 +19,8 @@
 
 use std::ops::Range;
 
+use basalt_fiber::preemption::charge;
+
 /// The location of one unparsed statement in a query text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatementSpan {
@@ -136,6 +138,7 @@ pub(super) fn lexeme(text: &str, offset: usize) -> Option<(Lexeme, usize)> {
 pub fn lexemes(text: &str) -> impl Iterator<Item = &str> {
     let mut offset = 0;
     std::iter::from_fn(move || {
+        charge(crate::TOKEN_STEPS);
         let (_, end) = lexeme(text, offset)?;
         text.get(std::mem::replace(&mut offset, end)..end)
     })

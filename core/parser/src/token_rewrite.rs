@@ -39,6 +39,7 @@
 //!
 //! `TABLE t` is rewritten separately, in [`super::table_query`].
 
+use basalt_fiber::preemption::Charging;
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, LockClause, OrderByExpr, Value,
 };
@@ -47,6 +48,8 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use super::keyword_of;
 use crate::Exclusion;
+
+use crate::TOKEN_STEPS;
 
 const DEFAULT_TABLESPACE: &str = "pg_default";
 /// The most tokens between `TYPE` and `COLLATE`.
@@ -117,9 +120,10 @@ pub fn is_only(name: &sqlparser::ast::ObjectName) -> bool {
 /// pass.
 fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
     let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
-    let visible: Vec<usize> = (0..tokens.len()).filter(|at| !is_blank(at)).collect();
+    let all = (0..tokens.len()).charging(2 * TOKEN_STEPS);
+    let visible: Vec<usize> = all.filter(|at| !is_blank(at)).collect();
     let mut text = TokenRewriter::new(visible.iter().map(|at| &tokens[*at].token).collect());
-    for at in 0..text.tokens.len() {
+    for at in (0..text.tokens.len()).charging(TOKEN_STEPS) {
         if at >= text.moved_to {
             text.rewrite_at(at);
         }
@@ -131,7 +135,7 @@ fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
     edits.sort_by_key(|edit| edit.at);
     let mut result = Vec::with_capacity(tokens.len() + 8);
     let mut edits = edits.into_iter().peekable();
-    for (nth, at) in visible.iter().enumerate() {
+    for (nth, at) in visible.iter().enumerate().charging(4 * TOKEN_STEPS) {
         let span = tokens[*at].span;
         let mut is_retained = true;
         while let Some(edit) = edits.next_if(|edit| edit.at == nth) {

@@ -113,6 +113,12 @@ impl<'a> Parameters<'a> {
         usize::from(self.count)
     }
 
+    /// Returns the encoded size of all values, in bytes.
+    #[inline]
+    pub fn size(self) -> usize {
+        self.bytes.len()
+    }
+
     /// Iterates over the values in order. `None` is NULL.
     pub fn iter(self) -> impl Iterator<Item = Option<&'a [u8]>> {
         let mut rest = Cursor { rest: self.bytes };

@@ -1,5 +1,6 @@
 //! Character classes and hashes that do not depend on a locale.
 
+use basalt_fiber::preemption::Charging;
 use unicode_normalization::char::is_combining_mark;
 
 /// Returns the lowercase form of `c`, which is always a single character.
@@ -11,7 +12,7 @@ pub fn lowercase_char(c: char) -> char {
 pub fn lowercase(text: &str) -> String {
     match text.is_ascii() {
         true => text.to_ascii_lowercase(),
-        false => text.chars().map(lowercase_char).collect(),
+        false => text.chars().charging(8).map(lowercase_char).collect(),
     }
 }
 

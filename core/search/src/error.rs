@@ -35,4 +35,9 @@ impl Error {
 pub trait Budget {
     /// Accounts for `steps` more steps, and fails if that exceeds the limit.
     fn charge(&self, steps: usize) -> Result<()>;
+
+    /// Accounts for `steps` whose results stay in memory, which may have a lower limit.
+    fn charge_retained(&self, steps: usize) -> Result<()> {
+        self.charge(steps)
+    }
 }

@@ -291,7 +291,7 @@ impl Highlighter<'_> {
                 Token { text, .. } if item.is_hit => out.extend([start.as_str(), text, stop]),
                 Token { text, .. } => out.push_str(text),
             }
-            self.budget.charge(4 * (out.len() - before))?;
+            self.budget.charge_retained(4 * (out.len() - before))?;
         }
         Ok(out)
     }

@@ -4,6 +4,8 @@
 //! bytewise: the number of pairs, and then each key and value after its length. All integers have 4
 //! bytes, and the length of NULL is -1.
 
+use basalt_fiber::preemption::{Charging, charge};
+
 use crate::error::{Error, Result};
 use crate::literal::Scanner;
 use crate::wire::WireReader;
@@ -13,10 +15,13 @@ pub type Pair<'a> = (&'a str, Option<&'a str>);
 
 /// Returns the stored form of `pairs`. Of several pairs with the same key, the first is kept.
 pub fn build(mut pairs: Vec<Pair<'_>>) -> Vec<u8> {
-    pairs.sort_by_key(|(key, _)| (key.len(), *key));
+    pairs.sort_by_key(|(key, _)| {
+        charge(5);
+        (key.len(), *key)
+    });
     pairs.dedup_by_key(|(key, _)| *key);
     let mut out = (pairs.len() as u32).to_be_bytes().to_vec();
-    for text in pairs.into_iter().flat_map(|(key, value)| [Some(key), value]) {
+    for text in pairs.into_iter().charging(20).flat_map(|(key, value)| [Some(key), value]) {
         out.extend(text.map_or(u32::MAX, |text| text.len() as u32).to_be_bytes());
         out.extend_from_slice(text.unwrap_or_default().as_bytes());
     }
@@ -29,7 +34,7 @@ pub fn build(mut pairs: Vec<Pair<'_>>) -> Vec<u8> {
 /// `08P01`, `22004` or `22P03` for malformed input.
 pub fn pairs(bytes: &[u8]) -> Result<Vec<Pair<'_>>> {
     let (mut reader, mut pairs) = (WireReader(bytes), Vec::new());
-    for _ in 0..reader.u32()? {
+    for _ in (0..reader.u32()?).charging(30) {
         let key = read_text(&mut reader)?.ok_or_else(null_key)?;
         pairs.push((key, read_text(&mut reader)?));
     }
@@ -48,6 +53,7 @@ pub fn null_key() -> Error {
 
 /// Returns the pair with `key` among the `pairs` of a stored value.
 pub fn find<'a>(pairs: &[Pair<'a>], key: &str) -> Option<Pair<'a>> {
+    charge(60);
     let at = pairs.binary_search_by(|(known, _)| (known.len(), *known).cmp(&(key.len(), key)));
     at.ok().map(|at| pairs[at])
 }
@@ -76,7 +82,7 @@ pub fn to_text(pairs: &[Pair<'_>]) -> String {
     let pair = |(key, value): &Pair<'_>| {
         format!("{}=>{}", quote(key), value.map_or_else(|| "NULL".to_owned(), quote))
     };
-    pairs.iter().map(pair).collect::<Vec<_>>().join(", ")
+    pairs.iter().charging(200).map(pair).collect::<Vec<_>>().join(", ")
 }
 
 /// Converts the text form to the stored form.

@@ -1,5 +1,7 @@
 //! The lexical syntax that the text forms of `tsvector` and `tsquery` share.
 
+use basalt_fiber::preemption::{Charging, charge};
+
 use crate::characters::is_space;
 use crate::error::{Error, Result};
 
@@ -24,6 +26,7 @@ impl<'a> Scanner<'a> {
     }
 
     pub fn advance(&mut self) -> Option<char> {
+        charge(10);
         let c = self.peek()?;
         self.rest = &self.rest[c.len_utf8()..];
         Some(c)
@@ -78,7 +81,7 @@ impl<'a> Scanner<'a> {
 /// Appends `lexeme` in quotes.
 pub fn write_lexeme(lexeme: &str, out: &mut String) {
     out.push('\'');
-    for c in lexeme.chars() {
+    for c in lexeme.chars().charging(10) {
         out.extend(std::iter::repeat_n(c, if matches!(c, '\'' | '\\') { 2 } else { 1 }));
     }
     out.push('\'');

@@ -3,6 +3,8 @@
 //! A word is a run of letters and digits. It is converted to lowercase and padded with two spaces
 //! in front and one behind, so `Cat` has the trigrams `"  c"`, `" ca"`, `"cat"` and `"at "`.
 
+use basalt_fiber::preemption::{Charging, charge};
+
 use crate::characters::{is_letter_or_digit, legacy_crc, lowercase_char};
 use crate::error::{Budget, Result};
 
@@ -16,7 +18,7 @@ const STEPS_PER_CHARACTER: usize = 30;
 fn extract(text: impl Iterator<Item = Option<char>>, out: &mut Vec<Trigram>) {
     // The two characters before the next one, as far as they are known.
     let mut window = [Some(' '); 2];
-    for c in text.chain([Some(' ')]) {
+    for c in text.chain([Some(' ')]).charging(10) {
         let c = c.map(|c| if is_letter_or_digit(c) { lowercase_char(c) } else { ' ' });
         if let ([Some(first), Some(second)], Some(third)) = (window, c)
             && (second, third) != (' ', ' ')
@@ -28,7 +30,10 @@ fn extract(text: impl Iterator<Item = Option<char>>, out: &mut Vec<Trigram>) {
 }
 
 fn sorted(mut trigrams: Vec<Trigram>) -> Vec<Trigram> {
-    trigrams.sort_unstable();
+    trigrams.sort_unstable_by(|a, b| {
+        charge(8);
+        a.cmp(b)
+    });
     trigrams.dedup();
     trigrams
 }
@@ -53,14 +58,14 @@ pub fn show(text: &str, budget: &dyn Budget) -> Result<Vec<String>> {
         let [a, b, c, _] = legacy_crc(text.as_bytes()).to_le_bytes();
         text.as_bytes().try_into().unwrap_or([a, b, c])
     };
-    let mut all: Vec<[u8; 3]> = trigrams(text).into_iter().map(compact).collect();
+    let mut all: Vec<[u8; 3]> = trigrams(text).into_iter().charging(50).map(compact).collect();
     all.sort_unstable_by_key(|bytes| bytes.map(u8::cast_signed));
     let display =
         |bytes: [u8; 3]| match bytes.iter().all(|b| b.is_ascii_alphanumeric() || *b == b' ') {
             true => bytes.map(char::from).iter().collect(),
             false => format!("0x{:02x}{:02x}{:02x}", bytes[0], bytes[1], bytes[2]),
         };
-    Ok(all.into_iter().map(display).collect())
+    Ok(all.into_iter().charging(50).map(display).collect())
 }
 
 /// The sizes of two sets of trigrams and of their intersection.
@@ -81,7 +86,8 @@ impl Overlap {
 pub fn similarity(first: &str, second: &str, budget: &dyn Budget) -> Result<f32> {
     budget.charge(STEPS_PER_CHARACTER * (first.len() + second.len()))?;
     let (first, second) = (trigrams(first), trigrams(second));
-    let common = first.iter().filter(|trigram| second.binary_search(trigram).is_ok()).count();
+    let common =
+        first.iter().charging(50).filter(|trigram| second.binary_search(trigram).is_ok()).count();
     Ok(Overlap { first: first.len(), second: second.len(), common }.similarity())
 }
 
@@ -104,8 +110,9 @@ pub fn word_similarity(
     budget.charge(2 * STEPS_PER_CHARACTER * (pattern.len() + text.len()))?;
     let (wanted, sequence, distinct) = (trigrams(pattern), in_order(text), trigrams(text));
     let id_of = |trigram| distinct.binary_search(trigram).unwrap_or(0);
-    let ids: Vec<usize> = sequence.iter().map(id_of).collect();
-    let is_wanted: Vec<bool> = distinct.iter().map(|t| wanted.binary_search(t).is_ok()).collect();
+    let ids: Vec<usize> = sequence.iter().charging(40).map(id_of).collect();
+    let is_wanted: Vec<bool> =
+        distinct.iter().charging(20).map(|t| wanted.binary_search(t).is_ok()).collect();
     let is_strict = extent == Extent::WholeWords;
     let Some(mut start) = ids.iter().position(|id| is_strict || is_wanted[*id]) else {
         return Ok(0.0);
@@ -113,7 +120,7 @@ pub fn word_similarity(
     // The last position of each trigram so far.
     let mut last_seen = vec![None; distinct.len()];
     let (mut run, mut best) = (Overlap { first: wanted.len(), second: 0, common: 0 }, 0_f32);
-    for (end, id) in ids.iter().copied().enumerate().skip(start) {
+    for (end, id) in ids.iter().copied().enumerate().skip(start).charging(4) {
         if last_seen[id].replace(end).is_none_or(|seen| seen < start) {
             run.second += 1;
             run.common += usize::from(is_wanted[id]);

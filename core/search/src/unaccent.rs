@@ -3,6 +3,7 @@
 //! A Latin or Greek letter is replaced by the base of its Unicode decomposition. Letters without a
 //! decomposition, ligatures and typographic punctuation are replaced by their usual ASCII spelling.
 
+use basalt_fiber::preemption::Charging;
 use unicode_normalization::char::{decompose_canonical, decompose_compatible};
 
 /// Returns the replacement of a character that Unicode does not decompose as wanted.
@@ -71,7 +72,7 @@ fn spelling(c: char) -> Option<&'static str> {
 /// Returns `text` without accents.
 pub fn unaccent(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
+    for c in text.chars().charging(15) {
         if let Some(replacement) = spelling(c) {
             out.push_str(replacement);
             continue;

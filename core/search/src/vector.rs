@@ -15,6 +15,8 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
+use basalt_fiber::preemption::{Charging, charge};
+
 use crate::characters::is_space;
 use crate::error::{Error, Result};
 use crate::literal::{Scanner, write_lexeme};
@@ -150,7 +152,7 @@ impl<'a> Vector<'a> {
 
     /// Returns the lexemes in ascending order.
     pub fn entries(self) -> impl Iterator<Item = Entry<'a>> {
-        (0..self.len()).map(move |index| self.entry(index))
+        (0..self.len()).charging(40).map(move |index| self.entry(index))
     }
 
     /// Returns the entry of `lexeme`, and with `is_prefix` those of all lexemes that begin with it.
@@ -180,7 +182,10 @@ impl<'a> Vector<'a> {
     /// Returns a vector of the lexemes for which `change` returns true, as it leaves them.
     pub fn filter_map(self, mut change: impl FnMut(&mut Lexeme<'a>) -> bool) -> Result<Vec<u8>> {
         let mut lexemes: Vec<Lexeme<'a>> = self.entries().map(Entry::to_lexeme).collect();
-        lexemes.retain_mut(|lexeme| change(lexeme));
+        lexemes.retain_mut(|lexeme| {
+            charge(50);
+            change(lexeme)
+        });
         build(lexemes)
     }
 
@@ -230,7 +235,10 @@ impl<'a> Vector<'a> {
 /// # Errors
 /// `54000` if a lexeme or the vector is too long.
 pub fn build(mut lexemes: Vec<Lexeme<'_>>) -> Result<Vec<u8>> {
-    lexemes.sort_by(|a, b| a.text.cmp(&b.text));
+    lexemes.sort_by(|a, b| {
+        charge(10);
+        a.text.cmp(&b.text)
+    });
     lexemes.dedup_by(|next, kept| {
         let is_same = next.text == kept.text;
         if is_same {
@@ -239,7 +247,7 @@ pub fn build(mut lexemes: Vec<Lexeme<'_>>) -> Result<Vec<u8>> {
         is_same
     });
     let (mut out, mut offsets, mut content) = (vec![0; HEADER_BYTES], Vec::new(), 0);
-    for Lexeme { text, positions } in &mut lexemes {
+    for Lexeme { text, positions } in lexemes.iter_mut().charging(50) {
         if text.len() > LEXEME_BYTES_MAX {
             let bytes = text.len();
             let message = format!("word is too long ({bytes} bytes, max {LEXEME_BYTES_MAX} bytes)");

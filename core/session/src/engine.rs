@@ -122,6 +122,32 @@ pub trait Engine: Authenticator + 'static {
         prepared: &Prepared,
     ) -> Option<String>;
 
+    /// Plans a [long text](crate::is_long_text) like [`Engine::prepare`], but lets other tasks run
+    /// meanwhile. Also fails if `interrupt` is raised.
+    fn prepare_long(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<Arc<Prepared>>> {
+        let _ = interrupt;
+        async move { self.prepare(context, sql, types) }
+    }
+
+    /// Calls `parse` to parse the long text `sql`, and lets other tasks run meanwhile. Also fails
+    /// if memory is short or `interrupt` is raised. For large parameter values, `sql` is empty.
+    fn parse_long(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        interrupt: &Interrupt,
+        parse: impl FnOnce() -> SqlResult<()>,
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (context, sql, interrupt);
+        async move { parse() }
+    }
+
     /// Waits until the local catalog includes every schema change that was committed before this
     /// call. Sessions call it before reporting `cause`, an error that a stale catalog could
     /// explain, and then prepare the statement again.
@@ -215,7 +241,8 @@ pub trait Engine: Authenticator + 'static {
         async {}
     }
 
-    /// Checks that there is memory to parse and plan the statement `sql`.
+    /// Checks that there is memory to parse and plan the statement `sql`. A long text is checked
+    /// only when its turn has come.
     ///
     /// # Errors
     /// Fails with SQLSTATE 53200 if there is not.

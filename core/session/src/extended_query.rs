@@ -19,6 +19,7 @@ use crate::deferred_rows::{
     DeferredRows, Demand, EagerWork, calls_per_row, deferred_functions, locks_per_row, with_limit,
 };
 use crate::engine::Tag;
+use crate::fairness::TEXT_BYTES_PER_TURN;
 use crate::insert_batch::BatchState;
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
@@ -73,18 +74,21 @@ impl<E: Engine> Session<E> {
         let columns = prepared.as_ref().and_then(|p| p.columns.as_ref()).map_or(0, Vec::len);
         check_counts(bind, types.len(), columns)?;
         let limit = self.client.sessions.limits.portals;
+        let large = match bind.parameters.size() > TEXT_BYTES_PER_TURN {
+            true => Some(Box::pin(self.decode_in_slices(bind, types)).await),
+            false => None,
+        };
         let now = self.text_context().now();
         let portal = self.portals.create(bind.portal, limit, self.engine.wall())?;
         let context = TextContext::new(&self.context.values.style, now);
         let encoding = self.client.encoding;
-        let filled = fill_parameters(
-            &mut portal.params,
-            bind.parameters,
-            bind.parameter_formats,
-            types,
-            &context,
-            encoding,
-        );
+        let Bind { parameters, parameter_formats: formats, .. } = *bind;
+        let filled = match large {
+            Some(decoded) => decoded.map(|params| portal.params = params),
+            None => {
+                fill_parameters(&mut portal.params, parameters, formats, types, &context, encoding)
+            }
+        };
         if let Err(error) = filled {
             self.portals.remove(bind.portal);
             return Err(error);
@@ -94,6 +98,22 @@ impl<E: Engine> Session<E> {
         self.client.begin_preamble();
         backend::bind_complete(&mut self.client.out.bytes);
         Ok(())
+    }
+
+    /// Decodes the large parameter values of `bind`, and lets other sessions run meanwhile.
+    async fn decode_in_slices(
+        &mut self,
+        bind: &Bind<'_>,
+        types: &[SqlType],
+    ) -> SqlResult<Vec<Datum>> {
+        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
+        let (session, encoding, mut params) =
+            (&self.context.clone(), self.client.encoding, Vec::new());
+        let context = &TextContext::new(&session.values.style, self.text_context().now());
+        let Bind { parameters, parameter_formats: formats, .. } = *bind;
+        let decode = || fill_parameters(&mut params, parameters, formats, types, context, encoding);
+        self.wait_for(engine.parse_long(session, "", &shared.interrupt, decode)).await?;
+        Ok(params)
     }
 
     pub(super) async fn describe(&mut self, target: Target<'_>) -> SqlResult<()> {

@@ -11,8 +11,8 @@
 //!   B: SELECT         … heartbeats …    B: SELECT
 //! ```
 //!
-//! Waiting sessions resume in FIFO order. As a limitation, a single statement is always parsed in
-//! one turn, however long it is.
+//! Waiting sessions resume in FIFO order. A statement that is [longer](is_long_text) than the quota
+//! is parsed and planned in time slices by the engine.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -24,10 +24,16 @@ use basalt_runtime::{Completion, Resolver, Spawner};
 const STATEMENTS_PER_TURN: u32 = 256;
 /// The number of bytes of SQL text that a session may parse per turn, which takes a few
 /// milliseconds.
-const TEXT_BYTES_PER_TURN: usize = 64 << 10;
+pub(super) const TEXT_BYTES_PER_TURN: usize = 64 << 10;
 /// The number of waiting sessions that resume per turn. Their quotas add up to a fraction of the
 /// election timeout.
 const SESSIONS_RESUMED_PER_TURN: usize = 4;
+
+/// Returns whether the statement `sql` is too long to be parsed and planned in one turn.
+#[inline]
+pub fn is_long_text(sql: &str) -> bool {
+    sql.len() > TEXT_BYTES_PER_TURN
+}
 
 /// An instance's turn counter and the queue of sessions waiting for a later turn.
 #[derive(Debug)]

@@ -117,7 +117,7 @@ pub use engine::{
     Call, CommandCompletion, Engine, FastPathResult, Interrupt, InterruptReason, LockReleaseScope,
     LockWait, Notice, Outcome, ReplicationCall, Tag, depends_on_schema,
 };
-pub use fairness::TurnQueue;
+pub use fairness::{TurnQueue, is_long_text};
 pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};

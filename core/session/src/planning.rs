@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_parser::StatementSpan;
 use basalt_plan::Prepared;
 use basalt_types::{Datum, SqlType};
 
 use super::engine::Engine;
+use crate::fairness::is_long_text;
 use crate::message_loop::Session;
 use crate::retry::RetryPolicy;
 use crate::{runner, statement_metadata, temporary_tables};
@@ -48,10 +50,43 @@ impl<E: Engine> Session<E> {
     /// Plans one statement, given the declared `types` of its leading parameters. If planning fails
     /// with an error that a stale catalog could explain, refreshes the catalog and tries again.
     pub(super) async fn plan(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
+        if is_long_text(sql) || basalt_runtime::buggify!("session: a text is planned in slices") {
+            return Box::pin(self.plan_long(sql, types)).await;
+        }
         let planned = self.plan_now(sql, types);
         let Some(doubt) = runner::catalog_doubt(&planned) else { return planned };
         self.refresh_catalog(&doubt).await?;
         self.plan_now(sql, types)
+    }
+
+    /// Plans a long text as [`Session::plan`] does. The statement timeout applies.
+    async fn plan_long(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
+        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
+        let mut is_refreshed = false;
+        loop {
+            self.refresh_context();
+            let context = &self.context.clone();
+            let planning = engine.prepare_long(context, sql, types, &shared.interrupt);
+            let planned = self.wait_for(planning).await;
+            let planned = planned.and_then(|plan| runner::describe(&*engine, context, plan));
+            let doubt = runner::catalog_doubt(&planned).filter(|_| !is_refreshed);
+            let Some(doubt) = doubt else { return planned };
+            self.refresh_catalog(&doubt).await?;
+            is_refreshed = true;
+        }
+    }
+
+    /// Checks the syntax of the statement that `piece` locates in the query string `sql`.
+    pub(super) async fn check_syntax(&mut self, sql: &str, piece: StatementSpan) -> SqlResult<()> {
+        let text = &sql[piece.range.clone()];
+        self.engine.admit_text(text)?;
+        let parse = || basalt_parser::parse_statement_at(sql, piece).map(drop);
+        if !is_long_text(text) {
+            return parse();
+        }
+        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
+        let context = &self.context.clone();
+        Box::pin(self.wait_for(engine.parse_long(context, text, &shared.interrupt, parse))).await
     }
 
     /// Returns whether `retry` lets a statement that has failed with `error` be planned again.
@@ -68,12 +103,18 @@ impl<E: Engine> Session<E> {
     /// Plans a statement against the local catalog, filling in the columns and parameters of
     /// utility statements.
     fn plan_now(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
+        self.refresh_context();
+        let prepared = self.engine.prepare(&self.context, sql, types)?;
+        runner::describe(&*self.engine, &self.context, prepared)
+    }
+
+    /// Brings the session's context up to date with its settings and the names of its roles.
+    #[inline]
+    fn refresh_context(&mut self) {
         if self.applied_settings_version != self.settings.borrow().version() {
             self.apply_settings();
         }
         self.refresh_user_names();
-        let prepared = self.engine.prepare(&self.context, sql, types)?;
-        runner::describe(&*self.engine, &self.context, prepared)
     }
 
     /// Returns the plan of the prepared statement `name`, replanning it if it is stale, or `None`

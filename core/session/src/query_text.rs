@@ -6,7 +6,9 @@
 use std::ops::Range;
 
 use basalt_base::SqlResult;
-use basalt_parser::{StatementSpan, StatementSplitter};
+use basalt_parser::StatementSplitter;
+
+use crate::fairness::is_long_text;
 
 /// The statements of a query string, in order.
 pub(super) enum QueryStatements<'a> {
@@ -30,13 +32,11 @@ pub(super) fn only_statement(sql: &str) -> SqlResult<Option<Range<usize>>> {
     if let Some(only) = single_statement_range(sql) {
         return Ok((!only.is_empty()).then_some(only));
     }
+    if is_long_text(sql) {
+        // Planning reports its syntax errors, without blocking the instance.
+        return basalt_parser::split_only(sql);
+    }
     Ok(basalt_parser::parse_only(sql)?.map(|parsed| parsed.range))
-}
-
-/// Checks the syntax of the statement that `piece` locates in the query string `sql`, and discards
-/// the parse tree.
-pub(super) fn check(sql: &str, piece: StatementSpan) -> SqlResult<()> {
-    basalt_parser::parse_statement_at(sql, piece).map(drop)
 }
 
 /// Returns the range of the statement if `sql` clearly has at most one. Returns `None` if a

@@ -50,8 +50,7 @@ impl<E: Engine> Session<E> {
         };
         for piece in pieces {
             self.yield_if_needed(piece.range.len()).await?;
-            self.engine.admit_text(&sql[piece.range.clone()])?;
-            query_text::check(sql, piece)?;
+            self.check_syntax(sql, piece).await?;
         }
         let mut pieces = pieces.peekable();
         if pieces.peek().is_none() {

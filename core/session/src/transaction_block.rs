@@ -246,6 +246,11 @@ impl<E: Engine> Session<E> {
         if self.transaction_status() != b'E' {
             return Ok(());
         }
+        // A statement that ends a block has few words, so a long one need not be parsed.
+        let mut words = basalt_parser::split::lexemes(sql).filter(|word| !word.trim().is_empty());
+        if crate::fairness::is_long_text(sql) && words.nth(1_000).is_some() {
+            return Err(in_failed_block());
+        }
         match basalt_parser::parse_cached(sql)?.as_deref() {
             Some(parsed) => match &parsed.stmt {
                 Stmt::Session(stmt) if is_transaction_exit(stmt) => Ok(()),

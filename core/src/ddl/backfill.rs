@@ -34,13 +34,14 @@ use super::owners::{Owners, Placement};
 use super::validation::read_separately;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
+use crate::query::fiber::FiberHost;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::routine::host::SqlHost;
 use crate::rpc::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
-use crate::state::State;
+use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
 use crate::wait;
 
@@ -93,7 +94,7 @@ pub async fn run(
                 |host: &mut SqlHost<'_>| host.convert_rows(call.prepared, &mut rewrite, rows);
             SqlHost::run(owners.instance, call.interrupt, call.context.clone(), convert).await
         } else {
-            owners.instance.borrow().convert_rows(call, time, &mut rewrite, rows)
+            convert_rows(owners.instance, call, time, &mut rewrite, rows).await
         };
         let writes = writes.inspect_err(|_| {
             basalt_runtime::sometimes!("schema: existing rows violate the change");
@@ -258,7 +259,7 @@ fn plan_rewrite(
 }
 
 /// Reads the page of `table` on `group` that follows the position `after`.
-async fn read_page(
+pub async fn read_page(
     owners: Owners<'_>,
     group: GroupId,
     table: &TableDef,
@@ -268,7 +269,7 @@ async fn read_page(
     let kind = LookupKind::Range { source, range, filter: None, after, first_rows: None };
     let lookups = vec![Lookup { table: table.id, version: table.version, kind }];
     let (transaction, columns) = (owners.transaction.progress(group), Default::default());
-    // The transaction has locked the table, so the read cannot wait for a table lock.
+    // The read waits for no table lock if the transaction has one, and otherwise for no session.
     let waiter = WaitingSession { pid: 0, timeout_ms: None };
     let request = ShardRequest::Read { transaction, waiter, columns, lookups };
     owners.transaction.record_request(group);
@@ -299,25 +300,28 @@ pub async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
     wait::join(by_group.iter().map(send)).await.into_iter().collect()
 }
 
-impl State {
-    /// Converts the encoded `rows` in the session of `call`, whose statement began at `time`.
-    fn convert_rows(
-        &self,
-        call: &Call<'_>,
-        time: i64,
-        rewrite: &mut TableRewrite,
-        rows: &[Bytes],
-    ) -> SqlResult<Vec<RowWrite>> {
-        let Call { prepared, params, context, .. } = *call;
-        let ring = self.ring_for(context)?;
-        let side_effects = &SideEffects::default();
-        let statement = Statement { prepared, params, context, side_effects, receipt: None };
-        let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
-        let (slice, memory) = (&Slice::unlimited(), &self.statement_memory(&context.memory));
-        let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
-        self.charge_rows(rows.len());
-        let calls = CallContext::new(CallMode::DryRun(self), statement);
-        let writes = calls.evaluate(time, slice, |eval| {
+/// Converts the encoded `rows` in the session of `call`, whose statement began at `time`.
+async fn convert_rows(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    time: i64,
+    rewrite: &mut TableRewrite,
+    rows: &[Bytes],
+) -> SqlResult<Vec<RowWrite>> {
+    let Call { prepared, params, context, interrupt, .. } = *call;
+    let (ring, memory) = {
+        let state = instance.borrow();
+        state.charge_rows(rows.len());
+        (state.shared_ring_for(context)?, &state.statement_memory(&context.memory))
+    };
+    let side_effects = &SideEffects::default();
+    let statement = Statement { prepared, params, context, side_effects, receipt: None };
+    let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
+    let slice = &Slice::unlimited();
+    let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
+    let calls = CallContext::new(CallMode::Pure(instance), statement);
+    let writes = FiberHost { instance, interrupt, hooks: None }.run(|_| {
+        calls.evaluate(time, slice, |eval| {
             let context = ExecContext {
                 reader,
                 eval,
@@ -330,12 +334,13 @@ impl State {
                 hosted: None,
             };
             rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
-        });
-        if calls.was_stopped.get() {
-            return Err(SqlError::unsupported("a function with side effects in a table rewrite"));
-        }
-        writes
+        })
+    });
+    let writes = writes.await?;
+    if calls.was_stopped.get() {
+        return Err(SqlError::unsupported("a function with side effects in a table rewrite"));
     }
+    writes
 }
 
 /// Returns the unique and foreign keys that existing rows have not been checked against, now that

@@ -29,13 +29,23 @@ impl<'a> RingView<'a> {
         database: DatabaseId,
         transaction: Option<&Transaction>,
     ) -> SqlResult<RingView<'a>> {
-        Ok(RingView::Database(match RingView::new(ring, transaction)? {
+        RingView::shared(ring, database, transaction).map(RingView::Database)
+    }
+
+    /// Returns the state of [`RingView::of`] in a form that can be kept across turns.
+    #[inline]
+    pub fn shared(
+        ring: Option<&RingReplica>,
+        database: DatabaseId,
+        transaction: Option<&Transaction>,
+    ) -> SqlResult<Rc<RingState>> {
+        Ok(match RingView::new(ring, transaction)? {
             RingView::Database(draft) => {
                 draft.catalog.database()?;
                 draft
             }
             RingView::Committed(_) => ring.ok_or_else(starting)?.in_existing_database(database)?,
-        }))
+        })
     }
 
     /// Returns the view of the draft of `transaction`, or the whole catalog if there is no draft.

@@ -307,14 +307,14 @@ impl State {
     }
 
     /// Calls `advance` with the snapshot of `attempt` and one time slice. Returns `Pending` instead
-    /// of its result if it has reached a wait.
+    /// of its result if it has reached a wait, or would have to yield.
     #[inline]
     fn without_waiting(
         &self,
         attempt: &mut StatementAttempt<'_>,
         advance: impl FnOnce(&StoreReader<'_>, EvalContext<'_>, &Slice) -> Poll<SqlResult<ExecOutcome>>,
     ) -> Poll<SqlResult<ExecOutcome>> {
-        let (slice, time) = (Slice::new(attempt.slice_rows), attempt.time);
+        let (slice, time) = (Slice::for_one_turn(attempt.slice_rows), attempt.time);
         let calls = CallContext::new(CallMode::FastPath(self), attempt.statement);
         let read = attempt.with_reader(self, &attempt.statement.setting_rows(), |reader| {
             let advanced = calls.evaluate(time, &slice, |eval| advance(reader, eval, &slice));
@@ -324,7 +324,7 @@ impl State {
         let (advanced, observed, error_locks) = read?;
         attempt.observed = attempt.observed.max(observed).max(calls.observed.get());
         attempt.error_locks = error_locks;
-        if calls.was_stopped.get() { Poll::Pending } else { advanced }
+        if calls.was_stopped.get() || slice.work().is_exceeded() { Poll::Pending } else { advanced }
     }
 
     /// Protects the row versions that `attempt` reads from garbage collection until the returned

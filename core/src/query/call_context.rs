@@ -13,7 +13,7 @@ use basalt_types::Datum;
 use super::fiber::StatementFiber;
 use super::planning::reads_ring_only;
 use super::statement::Statement;
-use crate::state::State;
+use crate::state::{InstanceHandle, State};
 use crate::txn::coordinator::validate_reads;
 
 /// The way a statement is being executed, which determines the side effects that it may have. A
@@ -24,6 +24,8 @@ pub enum CallMode<'a> {
     DryRun(&'a State),
     /// A local attempt within one turn. It stops at the first wait or irreversible effect.
     FastPath(&'a State),
+    /// Evaluation without side effects on a fiber, which can yield. It stops like a dry run.
+    Pure(&'a InstanceHandle),
     /// A local attempt on a fiber.
     Local(&'a StatementFiber<'a>),
     /// An attempt on the coordinator of a distributed statement, in this transaction.
@@ -57,6 +59,7 @@ impl<'a> CallContext<'a> {
     pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         match self.mode {
             CallMode::DryRun(state) | CallMode::FastPath(state) => read(state),
+            CallMode::Pure(instance) => read(&instance.borrow()),
             CallMode::Local(fiber) | CallMode::Distributed(fiber, _) => {
                 read(&fiber.host.instance.borrow())
             }
@@ -66,14 +69,18 @@ impl<'a> CallContext<'a> {
     /// Returns the fiber for a call that waits. Stops an execution that has none.
     pub fn fiber(&self) -> SqlResult<&'a StatementFiber<'a>> {
         match self.mode {
-            CallMode::DryRun(_) | CallMode::FastPath(_) => Err(self.stop()),
+            CallMode::DryRun(_) | CallMode::FastPath(_) | CallMode::Pure(_) => Err(self.stop()),
             CallMode::Local(fiber) | CallMode::Distributed(fiber, _) => Ok(fiber),
         }
     }
 
     /// Admits a call whose side effect can be rolled back. Stops a dry run.
     pub fn begin_reversible_call(&self) -> SqlResult<()> {
-        if matches!(self.mode, CallMode::DryRun(_)) { Err(self.stop()) } else { Ok(()) }
+        if matches!(self.mode, CallMode::DryRun(_) | CallMode::Pure(_)) {
+            Err(self.stop())
+        } else {
+            Ok(())
+        }
     }
 
     /// Admits a call whose side effect cannot be rolled back, and returns the fiber. The reads so

@@ -21,13 +21,31 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
 
-use crate::state::State;
+use crate::state::{InstanceHandle, State};
+
+/// A reference to the instance's state.
+#[derive(Clone, Copy)]
+pub enum StateRef<'a> {
+    Borrowed(&'a State),
+    /// A handle that is borrowed per call, so that its holder can yield.
+    Shared(&'a InstanceHandle),
+}
+
+impl StateRef<'_> {
+    /// Calls `read` with the state.
+    pub fn with<T>(self, read: impl FnOnce(&State) -> T) -> T {
+        match self {
+            StateRef::Borrowed(state) => read(state),
+            StateRef::Shared(instance) => read(&instance.borrow()),
+        }
+    }
+}
 
 /// The planner's view of the catalog at the ring's current applied index.
 pub struct CatalogView<'a> {
     pub ring: &'a RingState,
     /// The instance, whose replica provides the estimates.
-    pub state: &'a State,
+    pub state: StateRef<'a>,
     pub settings: PlannerSettings,
     pub values: KnownValues<'a>,
     pub is_distributed: bool,
@@ -191,9 +209,17 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn table_profile(&self, id: TableId) -> Option<TableProfile> {
-        let (store, analyze) = (&self.state.shard.as_ref()?.store, &self.state.analyze);
+        let instance;
+        let state = match self.state {
+            StateRef::Borrowed(state) => state,
+            StateRef::Shared(shared) => {
+                instance = shared.borrow();
+                &*instance
+            }
+        };
+        let (store, analyze) = (&state.shard.as_ref()?.store, &state.analyze);
         let statistics = analyze.tables.get(&id).cloned();
-        let Some(scale) = self.state.scale_of(self.ring.catalog.by_id(id)?) else {
+        let Some(scale) = state.scale_of(self.ring.catalog.by_id(id)?) else {
             return Some(TableProfile { rows: statistics.as_ref()?.rows, statistics });
         };
         let counted = || store.table_keys(id) as f64 * scale;
@@ -205,7 +231,7 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn statistics_version(&self, id: TableId) -> u64 {
-        self.state.statistics_version(id)
+        self.state.with(|state| state.statistics_version(id))
     }
 
     fn planner_settings(&self) -> PlannerSettings {

@@ -31,7 +31,7 @@ use super::attempt::StatementResult;
 use super::dispatch::Outcome::{PointDeclined, Routed};
 use super::dispatch::{Attempts, Placement, Step, next_step};
 use super::distributed::coordinator::is_read_only;
-use super::planning::{needs_host, reads_ring_only, refresh_catalog, stale_catalog_error};
+use super::planning::{needs_host, prepare_long, reads_ring_only, refresh_catalog};
 use super::route::Route;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
@@ -198,14 +198,29 @@ impl Engine for InstanceEngine {
     ) -> SqlResult<Arc<Prepared>> {
         let state = &mut *self.instance.borrow_mut();
         let prepared = state.prepare(context, sql, types);
-        let prepared = prepared
-            .and_then(|prepared| state.check_routine(context, &prepared).map(|()| prepared));
-        // With a stale catalog, any error other than a syntax error may be spurious.
-        prepared.map_err(|error| match error.state {
-            SqlState::SyntaxError => error,
-            _ if state.membership.caught_up => error,
-            _ => stale_catalog_error(&error),
-        })
+        state.finish_planning(context, prepared)
+    }
+
+    async fn prepare_long(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+        interrupt: &Interrupt,
+    ) -> SqlResult<Arc<Prepared>> {
+        let prepared = boxed(|| prepare_long(&self.instance, context, sql, types, interrupt)).await;
+        interrupt.check()?;
+        self.instance.borrow_mut().finish_planning(context, prepared)
+    }
+
+    async fn parse_long(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        interrupt: &Interrupt,
+        parse: impl FnOnce() -> SqlResult<()>,
+    ) -> SqlResult<()> {
+        super::long_text::run(&self.instance, context, sql, interrupt, parse).await
     }
 
     fn refresh_catalog<'a>(
@@ -350,7 +365,10 @@ impl Engine for InstanceEngine {
     }
 
     fn admit_text(&self, sql: &str) -> SqlResult<()> {
-        self.instance.borrow().admit_text(sql)
+        match basalt_session::is_long_text(sql) {
+            true => Ok(()),
+            false => self.instance.borrow().admit_text(sql),
+        }
     }
 
     fn reserve_statement(

@@ -8,15 +8,17 @@
 //!   Filter ─► eval ─► pg_advisory_lock ─► wait ··· other turns ··· ─► the next row
 //! ```
 //!
-//! Each time slice runs on a fiber of its own, so a statement holds no stack between slices.
+//! Each time slice runs on a fiber of its own, so a statement holds no stack between slices. An
+//! expression that outlasts the turn [yields](yield_turn) in the same way as it would wait.
 //!
 //! Other tasks borrow the instance's [`State`](crate::state::State), so code on a fiber borrows it
 //! per call and never across a wait. The compiler cannot see these waits. The rule is instead
 //! asserted wherever a wait is [possible](StatementFiber::possible_wait), even if none happens.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::{StopReason, with_scheduler};
 use basalt_fiber::{Fiber, Suspender};
 use basalt_session::Interrupt;
 
@@ -50,7 +52,7 @@ impl FiberHost<'_> {
     /// Runs `body` on a fiber and returns its result. Dropping the future unwinds `body`.
     ///
     /// # Errors
-    /// `53000` if [`FIBERS_MAX`] fibers exist or no stack can be allocated.
+    /// `53000` if [`FIBERS_MAX`] fibers exist, or as [`FiberHost::run_unlimited`].
     pub async fn run<T>(self, body: impl FnOnce(&StatementFiber<'_>) -> T) -> SqlResult<T> {
         if self.instance.borrow().query.stacks.in_use() >= FIBERS_MAX {
             let limit = format!("The limit is {FIBERS_MAX} per instance.");
@@ -63,16 +65,45 @@ impl FiberHost<'_> {
     /// which the other fibers may be waiting for.
     ///
     /// # Errors
-    /// `53000` if no stack can be allocated.
+    /// `53000` if no stack can be allocated, or the error that has stopped `body` at a yield.
     pub async fn run_unlimited<T>(
         self,
         body: impl FnOnce(&StatementFiber<'_>) -> T,
     ) -> SqlResult<T> {
         let fiber = Fiber::new(&self.instance.borrow().query.stacks, |suspender| {
-            body(&StatementFiber { host: self, suspender, was_forced: Cell::new(false) })
+            let fiber = StatementFiber { host: self, suspender, was_forced: Cell::new(false) };
+            // An operator may discard the error of an expression, but the statement must still end.
+            let failure = OnceCell::new();
+            let scheduler = |steps| {
+                yield_turn(self.instance, steps, || {
+                    let turn = next_turn(self.instance);
+                    let waited = fiber.wait(async {
+                        turn.await;
+                        Ok(())
+                    });
+                    waited.map_err(|error| failure.get_or_init(|| error).clone())
+                })
+            };
+            let output = with_scheduler(&scheduler, || body(&fiber));
+            failure.into_inner().map_or(Ok(output), Err)
         });
-        Ok(fiber.map_err(|error| too_many_fibers().with_detail(error.to_string()))?.await)
+        fiber.map_err(|error| too_many_fibers().with_detail(error.to_string()))?.await
     }
+}
+
+/// Implements a fiber's [scheduler](basalt_fiber::preemption::Scheduler): charges `steps` to the
+/// turn, and calls `wait` to suspend the fiber until a later one. Returns `false` instead while the
+/// instance's state is borrowed.
+pub fn yield_turn(
+    instance: &InstanceHandle,
+    steps: u64,
+    wait: impl FnOnce() -> SqlResult<()>,
+) -> Result<bool, StopReason> {
+    let Ok(state) = instance.try_borrow_mut() else { return Ok(false) };
+    basalt_runtime::sometimes!("statement: evaluation yields within a row");
+    state.charge_steps(steps);
+    drop(state);
+    wait().map(|()| true).map_err(|error| Box::new(error) as StopReason)
 }
 
 /// The handle through which a running statement waits.

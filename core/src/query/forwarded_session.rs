@@ -15,11 +15,13 @@ use basalt_session::{
 };
 use basalt_types::{Datum, binary_format};
 
+use super::planning::prepare_long;
 use crate::errors::starting;
 use crate::membership::readiness::wait_for_known_catalog;
 use crate::rpc::message::{ForwardedStatement, StatementTemplate};
 use crate::rpc::templates::{ResolvedTemplate, SentTemplates};
 use crate::state::{InstanceHandle, State};
+use crate::wait::boxed;
 
 /// Returns the template of `call`, with its handle in `sent` if it has one.
 pub fn template_of(
@@ -112,16 +114,24 @@ pub async fn resolve(
     // Report a retryable error, because a leader with a stale catalog will soon transfer
     // leadership.
     renewed.map_err(|_| SqlError::table_changed())?;
-    let state = &mut *instance.borrow_mut();
-    if let Some((resolved, prepared)) = remembered(state, forwarded) {
-        state.monitor.collector.metrics.plan_cache_hits += 1;
-        let context = session_context(state, forwarded, template, resolved)?;
-        return Ok(ResolvedStatement { context, prepared, params });
-    }
-    let resolved = resolve_session(state, template)?;
-    let context = session_context(state, forwarded, template, resolved.clone())?;
-    let prepared = plan(state, template, &context)?;
-    if let Some(place) = state.rpc.received_templates.resolved(forwarded)
+    let (resolved, context) = {
+        let state = &mut *instance.borrow_mut();
+        if let Some((resolved, prepared)) = remembered(state, forwarded) {
+            state.monitor.collector.metrics.plan_cache_hits += 1;
+            let context = session_context(state, forwarded, template, resolved)?;
+            return Ok(ResolvedStatement { context, prepared, params });
+        }
+        let resolved = resolve_session(state, template)?;
+        (resolved.clone(), session_context(state, forwarded, template, resolved)?)
+    };
+    let (sql, types) = (&template.sql, &template.parameter_types);
+    let planned = if basalt_session::is_long_text(sql) {
+        boxed(|| prepare_long(instance, &context, sql, types, interrupt)).await
+    } else {
+        instance.borrow_mut().prepare(&context, sql, types)
+    };
+    let prepared = check_plan(planned, template)?;
+    if let Some(place) = instance.borrow_mut().rpc.received_templates.resolved(forwarded)
         && !matches!(prepared.plan, Plan::Ddl(..) | Plan::Session(_))
     {
         *place = Some(ResolvedTemplate { plan: Arc::downgrade(&prepared), ..resolved });
@@ -212,13 +222,12 @@ fn session_context(
     })
 }
 
-/// Plans `template` in the session `context`, and checks that the plan agrees with the sender's.
-fn plan(
-    state: &mut State,
+/// Returns the plan that was `planned` for `template`, if it agrees with the sender's.
+fn check_plan(
+    planned: SqlResult<Arc<Prepared>>,
     template: &StatementTemplate,
-    context: &SessionContext,
 ) -> SqlResult<Arc<Prepared>> {
-    match state.prepare(context, &template.sql, &template.parameter_types) {
+    match planned {
         Ok(prepared) if prepared.access.relations.definitions == template.definitions => {
             let is_same = hash_result_types(&prepared) == template.result_types;
             is_same.then_some(prepared).ok_or_else(SqlError::other_release)

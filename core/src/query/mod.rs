@@ -18,7 +18,7 @@
 //!
 //! A statement that must wait does so on a [`fiber`], and continues where it stopped. It runs again
 //! only after a conflict, once its [`side_effects`] have been rolled back. A large query
-//! starts [`streaming`] its rows before it ends.
+//! starts [`streaming`] its rows before it ends. A [`long_text`] is planned in time slices.
 
 pub mod attempt;
 mod blind_update;
@@ -38,6 +38,7 @@ pub mod forwarded_session;
 pub mod local;
 pub mod local_slice;
 mod login;
+pub mod long_text;
 mod oversized;
 pub mod planning;
 pub mod point_query;

@@ -8,7 +8,7 @@ use basalt_cluster::ring::RingState;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_parser::{SessionStmt, Stmt};
 use basalt_plan::basis::Basis;
 use basalt_plan::definition_reads::DefinitionReads;
@@ -20,7 +20,8 @@ use basalt_planner::{prepare, with_canonical_literals};
 use basalt_session::{Interrupt, SessionContext};
 use basalt_types::{Datum, SqlType};
 
-use super::catalog_view::CatalogView;
+use super::catalog_view::{CatalogView, StateRef};
+use super::long_text;
 use crate::errors::stale_catalog;
 use crate::membership::readiness;
 use crate::state::{InstanceHandle, State};
@@ -63,7 +64,8 @@ impl State {
     ) -> Option<Arc<Prepared>> {
         let is_current =
             self.has_statistics_of(basis) && basis.settings == context.settings.borrow().planner();
-        if is_current && basis.guards.is_empty() {
+        // A long text is not cached, so it would be planned for each execution, and in one turn.
+        if is_current && basis.guards.is_empty() || basalt_session::is_long_text(&prepared.text) {
             return None;
         }
         // Planning the text again must not change its meaning.
@@ -127,9 +129,11 @@ impl State {
             }
             None => {
                 self.monitor.collector.metrics.plan_cache_misses += 1;
-                let plan = Arc::new(self.plan(context, &key, params)?);
-                let tables = plan.basis.0.iter().flat_map(|basis| &basis.tables);
-                self.analyze.wanted.extend(tables.map(|(table, _)| *table));
+                // The text may have been built by a routine, or forwarded by another instance.
+                self.admit_text(sql)?;
+                let state = StateRef::Borrowed(self);
+                let plan = Arc::new(plan(state, context, &key.text, types, params)?);
+                self.request_statistics(&plan);
                 // Do not cache DDL plans, because they can embed the session user and are rarely
                 // repeated.
                 if !matches!(plan.plan, Plan::Ddl(..)) && !is_draft_version(key.catalog_version) {
@@ -139,73 +143,41 @@ impl State {
             }
         };
         if is_restoring {
-            let ring = self.ring_for(context)?;
-            if !is_allowed_during_restore(&plan, &ring.catalog) {
-                ring.slots.check_not_restoring()?;
-            }
+            self.check_restore(context, &plan)?;
         }
         Ok(plan)
     }
 
-    /// Plans the statement that `key` identifies for `params`, and checks the user's privileges.
-    fn plan(
-        &self,
+    /// Returns the result `planned` for a session, after checking the body of a routine that it
+    /// creates.
+    #[inline]
+    pub fn finish_planning(
+        &mut self,
         context: &SessionContext,
-        key: &CacheKey,
-        params: &[Datum],
-    ) -> SqlResult<Prepared> {
-        let (ring, sql) = (self.ring_for(context)?, &*key.text);
-        // The text may have been built by a routine, or forwarded by another instance.
-        self.admit_text(sql)?;
-        let catalog = self.catalog_view(&ring, context, params);
-        let Some(parsed) = basalt_parser::parse_cached(sql)? else {
-            return Err(SqlError::internal("cannot plan an empty statement"));
-        };
-        let is_definition = matches!(parsed.stmt, Stmt::Ddl(_) | Stmt::Definition(..));
-        let written_path = is_definition.then(|| context.settings.borrow().search_path());
-        let began = context.transaction.as_ref().map(|transaction| transaction.began());
-        let transaction_time = began.unwrap_or(self.now.wall.since_2000());
-        let bind = BindContext {
-            definition: written_path
-                .as_deref()
-                .map(|search_path| DefinitionContext { transaction_time, search_path }),
-            catalog: &catalog,
-            search_path: &context.search_path,
-            user: context.user,
-            style: &context.values.style,
-            checks_function_bodies: context.settings.borrow().checks_function_bodies(),
-        };
-        let mut plan = prepare(&parsed.stmt, &parsed.source(sql), bind, key.params.clone())?;
-        ring.catalog.check_statement(context.user, &plan.access.relations.required)?;
-        plan.text = key.text.clone();
-        plan.query_id = basalt_parser::query_id(sql);
-        plan.access.forward = parsed.forward;
-        plan.access.is_replica_session = key.is_replica_session;
-        if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
-            let committed = self.committed_catalog(context.database)?;
-            plan.access.relations.definition_reads =
-                DefinitionReads::new(catalog.lookups.take(), &committed);
-        }
-        Ok(plan)
+        planned: SqlResult<Arc<Prepared>>,
+    ) -> SqlResult<Arc<Prepared>> {
+        let checked =
+            planned.and_then(|prepared| self.check_routine(context, &prepared).map(|()| prepared));
+        // With a stale catalog, any error other than a syntax error may be spurious.
+        checked.map_err(|error| match error.state {
+            SqlState::SyntaxError => error,
+            _ if self.membership.caught_up => error,
+            _ => stale_catalog_error(&error),
+        })
     }
 
-    /// Returns the planner's view of `ring` for the session `context` and the values `params`.
-    fn catalog_view<'a>(
-        &'a self,
-        ring: &'a RingState,
-        context: &'a SessionContext,
-        params: &'a [Datum],
-    ) -> CatalogView<'a> {
-        let settings = context.settings.borrow();
-        CatalogView {
-            ring,
-            state: self,
-            settings: settings.planner(),
-            values: KnownValues { params, now: self.now.wall.since_2000() },
-            is_distributed: self.sole_owner(context.database).is_none(),
-            is_replica_session: settings.is_replica_session(),
-            session_user: &context.values.session_user,
-            lookups: RefCell::default(),
+    /// Requests the statistics of the tables in the new `plan`.
+    fn request_statistics(&mut self, plan: &Prepared) {
+        let tables = plan.basis.0.iter().flat_map(|basis| &basis.tables);
+        self.analyze.wanted.extend(tables.map(|(table, _)| *table));
+    }
+
+    /// Fails if a restore is in progress, unless `plan` may run meanwhile.
+    fn check_restore(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
+        let ring = self.ring_for(context)?;
+        match is_allowed_during_restore(plan, &ring.catalog) {
+            true => Ok(()),
+            false => ring.slots.check_not_restoring(),
         }
     }
 
@@ -219,7 +191,7 @@ impl State {
         let parsed = basalt_parser::parse_cached(&prepared.text).ok()??;
         let bind = BindContext {
             definition: None,
-            catalog: &self.catalog_view(&ring, context, &[]),
+            catalog: &catalog_view(StateRef::Borrowed(self), &ring, context, &[]),
             search_path: &context.search_path,
             user: context.user,
             style: &prepared.style,
@@ -245,6 +217,87 @@ impl State {
             _ if reads_ring_only(prepared) => true,
             _ => self.is_shard_leader(),
         }
+    }
+}
+
+/// Plans a [long text](long_text) as [`State::prepare`] does, but in time slices and without the
+/// cache. The plan is for the catalog at the start, as if it had been prepared then.
+pub async fn prepare_long(
+    instance: &InstanceHandle,
+    context: &SessionContext,
+    sql: &str,
+    types: &[SqlType],
+    interrupt: &Interrupt,
+) -> SqlResult<Arc<Prepared>> {
+    instance.borrow_mut().monitor.collector.metrics.plan_cache_misses += 1;
+    let work = || plan(StateRef::Shared(instance), context, &sql.into(), types, &[]);
+    let prepared = long_text::run(instance, context, sql, interrupt, work).await?;
+    let state = &mut *instance.borrow_mut();
+    state.request_statistics(&prepared);
+    state.check_restore(context, &prepared)?;
+    Ok(Arc::new(prepared))
+}
+
+/// Plans `sql` for the declared parameter `types` and the values `params`, and checks the user's
+/// privileges.
+fn plan(
+    state: StateRef<'_>,
+    context: &SessionContext,
+    sql: &Arc<str>,
+    types: &[SqlType],
+    params: &[Datum],
+) -> SqlResult<Prepared> {
+    let ring = state.with(|state| state.shared_ring_for(context))?;
+    let committed = state.with(|state| state.committed_catalog(context.database));
+    let catalog = catalog_view(state, &ring, context, params);
+    let Some(parsed) = basalt_parser::parse_cached(sql)? else {
+        return Err(SqlError::internal("cannot plan an empty statement"));
+    };
+    let is_definition = matches!(parsed.stmt, Stmt::Ddl(_) | Stmt::Definition(..));
+    let written_path = is_definition.then(|| context.settings.borrow().search_path());
+    let began = context.transaction.as_ref().map(|transaction| transaction.began());
+    let transaction_time = began.unwrap_or(catalog.values.now);
+    let bind = BindContext {
+        definition: written_path
+            .as_deref()
+            .map(|search_path| DefinitionContext { transaction_time, search_path }),
+        catalog: &catalog,
+        search_path: &context.search_path,
+        user: context.user,
+        style: &context.values.style,
+        checks_function_bodies: context.settings.borrow().checks_function_bodies(),
+    };
+    let mut plan = prepare(&parsed.stmt, &parsed.source(sql), bind, types.to_vec())?;
+    ring.catalog.check_statement(context.user, &plan.access.relations.required)?;
+    plan.text = sql.clone();
+    plan.query_id = basalt_parser::query_id(sql);
+    plan.access.forward = parsed.forward;
+    plan.access.is_replica_session = catalog.is_replica_session;
+    if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
+        let committed = committed?;
+        plan.access.relations.definition_reads =
+            DefinitionReads::new(catalog.lookups.take(), &committed);
+    }
+    Ok(plan)
+}
+
+/// Returns the planner's view of `ring` for the session `context` and the values `params`.
+fn catalog_view<'a>(
+    state: StateRef<'a>,
+    ring: &'a RingState,
+    context: &'a SessionContext,
+    params: &'a [Datum],
+) -> CatalogView<'a> {
+    let settings = context.settings.borrow();
+    CatalogView {
+        ring,
+        state,
+        settings: settings.planner(),
+        values: KnownValues { params, now: state.with(|state| state.now.wall.since_2000()) },
+        is_distributed: state.with(|state| state.sole_owner(context.database).is_none()),
+        is_replica_session: settings.is_replica_session(),
+        session_user: &context.values.session_user,
+        lookups: RefCell::default(),
     }
 }
 

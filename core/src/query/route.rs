@@ -267,7 +267,7 @@ impl State {
         };
         let memory = Memory::new(self.config.limits.statement_memory, &statement.context.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
-        let slice = Slice::new(self.config.limits.slice_rows);
+        let slice = Slice::for_one_turn(self.config.limits.slice_rows);
         let time = self.now.wall.since_2000();
         if statement.prepared.access.effects.is_volatile {
             statement.side_effects.random.start_from(&self.query.resources.rng);

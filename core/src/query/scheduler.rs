@@ -1,12 +1,15 @@
 //! Cooperative scheduling of long-running statements in time slices.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::TableId;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_runtime::{Completion, Resolver, Spawner};
+
+/// A place in a queue. Dropping it wakes the tasks that wait for it.
+pub type Ticket = RefCell<Vec<Resolver<()>>>;
 
 /// The round-robin queue of tasks waiting for a time slice, and the exclusive table locks of long
 /// statements.
@@ -19,6 +22,8 @@ pub struct SliceScheduler {
     pub rows_last_turn: usize,
     /// The table sets that are locked against other writers. Each lock lasts as long as its guard.
     pub exclusive: Vec<Weak<BTreeSet<TableId>>>,
+    /// The tasks that parse a long text or wait to do so, in the order of arrival.
+    pub long_texts: VecDeque<Weak<Ticket>>,
 }
 
 impl SliceScheduler {

@@ -146,7 +146,7 @@ impl CallContext<'_> {
         let Statement { prepared, context, .. } = self.statement;
         self.with_state(|state| state.check_sequence_unchanged(context, id))?;
         // For a distributed statement, the owner of the sequence waits for its lock.
-        if matches!(self.mode, CallMode::DryRun(_) | CallMode::Distributed(..))
+        if matches!(self.mode, CallMode::DryRun(_) | CallMode::Pure(_) | CallMode::Distributed(..))
             || prepared.access.effects.advanced_sequences.contains(&id)
         {
             return Ok(false);
@@ -187,6 +187,7 @@ impl CallContext<'_> {
         let is_prefetched = effects.sequence_values.borrow().contains_key(&id);
         let prefetched = is_prefetched.then(|| effects.next_prefetched(id)).flatten();
         let value = match (self.mode, prefetched) {
+            (CallMode::Pure(_), _) => return Err(self.stop()),
             (CallMode::DryRun(_), Some(value)) => return Ok(value),
             (CallMode::DryRun(_), None) => {
                 self.missing_sequence.set(Some(id));

@@ -1,6 +1,9 @@
 //! A statement that is ready to execute, and the catalog that it runs against.
 
+use std::rc::Rc;
+
 use basalt_base::{SqlResult, TableId};
+use basalt_cluster::RingState;
 use basalt_cluster::statistics::STATEMENTS_MAX;
 use basalt_plan::Prepared;
 use basalt_session::{Interrupt, SessionContext};
@@ -111,5 +114,10 @@ impl State {
     /// `57P03` if the instance has no catalog yet, or `3D000` if the database was dropped.
     pub fn ring_for(&self, context: &SessionContext) -> SqlResult<RingView<'_>> {
         RingView::of(self.ring.as_ref(), context.database, context.transaction.as_deref())
+    }
+
+    /// Returns the state of [`State::ring_for`] in a form that can be kept across turns.
+    pub fn shared_ring_for(&self, context: &SessionContext) -> SqlResult<Rc<RingState>> {
+        RingView::shared(self.ring.as_ref(), context.database, context.transaction.as_deref())
     }
 }

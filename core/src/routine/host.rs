@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Host, NullSink, RowSink};
+use basalt_fiber::preemption::with_scheduler;
 use basalt_fiber::{Fiber, Suspender};
 use basalt_parser::SessionStmt;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
@@ -35,7 +36,7 @@ use basalt_types::{Datum, SqlType};
 use super::frames::Frames;
 use crate::errors::{not_retried, outcome_unknown};
 use crate::query::engine::InstanceEngine;
-use crate::query::fiber::FIBERS_MAX;
+use crate::query::fiber::{FIBERS_MAX, yield_turn};
 use crate::state::InstanceHandle;
 use crate::wait::{self, unless_interrupted};
 
@@ -99,7 +100,11 @@ impl SqlHost<'_> {
             return Err(exhausted());
         }
         let fiber = Fiber::new(&stacks, |suspender| {
-            body(&mut SqlHost {
+            let wait_for_turn = || {
+                suspender.wait(unless_interrupted(interrupt, wait::next_turn(instance)));
+                interrupt.check()
+            };
+            let host = &mut SqlHost {
                 instance,
                 interrupt,
                 context,
@@ -112,7 +117,8 @@ impl SqlHost<'_> {
                 doomed: None,
                 notifications_before: 0,
                 steps: 0,
-            })
+            };
+            with_scheduler(&|steps| yield_turn(instance, steps, wait_for_turn), || body(host))
         });
         fiber.map_err(|error| exhausted().with_detail(error.to_string()))?.await
     }
@@ -647,7 +653,14 @@ fn has_side_effects(transaction: &Transaction) -> bool {
 
 impl Host for SqlHost<'_> {
     fn prepare(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        let mut planned = self.engine.prepare(&self.context, sql, types);
+        let plan = |host: &SqlHost<'_>| {
+            let SqlHost { engine, context, interrupt, .. } = host;
+            match basalt_session::is_long_text(sql) {
+                true => host.block_on(engine.prepare_long(context, sql, types, interrupt)),
+                false => engine.prepare(context, sql, types),
+            }
+        };
+        let mut planned = plan(self);
         if let Some(doubt) = runner::catalog_doubt(&planned) {
             let refreshed = self.block_on(self.engine.refresh_catalog(&doubt, self.interrupt));
             refreshed.inspect_err(|error| {
@@ -655,7 +668,7 @@ impl Host for SqlHost<'_> {
                 self.doomed =
                     self.frames.trace.as_ref().map(|_| error.clone()).or(self.doomed.take());
             })?;
-            planned = self.engine.prepare(&self.context, sql, types);
+            planned = plan(self);
         }
         let prepared =
             planned.inspect_err(|error| self.engine.planning_failed(&self.context, sql, error))?;

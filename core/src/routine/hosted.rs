@@ -34,7 +34,6 @@ use crate::membership::readiness::wait_for_known_catalog;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
-use crate::state::State;
 use crate::wait;
 
 /// The interval at which a statement checks whether its temporary files have caught up.
@@ -276,14 +275,11 @@ impl SqlHost<'_> {
         params: &[Datum],
         body: impl FnOnce(EvalContext<'_>) -> T,
     ) -> T {
-        let (state, context, side_effects) =
-            (self.instance.borrow(), &self.context, &SideEffects::default());
+        let (context, side_effects) = (&self.context, &SideEffects::default());
         let statement = Statement { prepared, params, context, side_effects, receipt: None };
-        let slice = Slice::new(state.config.limits.slice_rows);
-        let calls = CallContext::new(CallMode::FastPath(&state), statement);
-        let result = calls.evaluate(self.frames.statement_time, &slice, body);
-        charge_evaluation(&state, &slice);
-        result
+        let slice = Slice::new(self.instance.borrow().config.limits.slice_rows);
+        let calls = CallContext::new(CallMode::Pure(self.instance), statement);
+        calls.evaluate(self.frames.statement_time, &slice, body)
     }
 
     fn with_callbacks<T>(
@@ -311,7 +307,7 @@ impl SqlHost<'_> {
             case_operand: None,
         };
         let result = body(&callbacks, eval);
-        charge_evaluation(&instance.borrow(), &slice);
+        instance.borrow().charge_slice(&slice);
         result
     }
 
@@ -553,14 +549,6 @@ impl StatementHost for Callbacks<'_, '_> {
     fn wait_for_disk(&self) -> SqlResult<()> {
         let host = self.host.borrow();
         host.wait(wait::pause_for(host.instance, DISK_POLL_INTERVAL))
-    }
-}
-
-/// Charges the expressions that were evaluated in `slice` to the turn, which a costly one ends.
-fn charge_evaluation(state: &State, slice: &Slice) {
-    state.charge_slice(slice);
-    if slice.check_steps() {
-        state.query.scheduler.rows_this_turn.update(|rows| rows + state.config.limits.slice_rows);
     }
 }
 

@@ -67,6 +67,7 @@ mod optimizer;
 mod other_dialects;
 mod partitions;
 mod placement;
+mod preemption;
 mod privilege_scripts;
 mod privileges;
 mod quorum_loss;

@@ -4,11 +4,11 @@ use super::table_admission::wait_for_tables;
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
-use basalt_exec::time_slice::SLICE_ROWS;
+use basalt_exec::time_slice::{SLICE_ROWS, SLICE_STEPS};
 use basalt_exec::{KeyProbe, Reader, ScanPosition, ScanRequest, key_encoding};
-use basalt_expr::Expr;
 use basalt_expr::context::with_detached_context;
-use basalt_expr::step_budget::STEPS_MAX;
+use basalt_expr::step_budget::StepBudget;
+use basalt_expr::{EvalContext, Expr};
 use basalt_plan::{ColumnsRead, RowLock, layout_of};
 use basalt_session::Interrupt;
 use basalt_session::horizon::ReadReport;
@@ -349,13 +349,12 @@ fn scan_page(
 }
 
 /// Removes the rows that do not satisfy `filter`. A row whose evaluation fails is kept, because the
-/// coordinator evaluates the filter again and reports the error.
+/// coordinator evaluates the filter again and reports the error. It can also yield, so the rows
+/// that would outlast the turn are left to it.
 fn apply_filter(rows: &mut Vec<Bytes>, layout: &RowLayout, filter: &Expr) {
-    let passes = |row: &Bytes| {
-        with_detached_context(STEPS_MAX, |context| {
-            let row = RowRef::new(layout, row)?;
-            filter.eval_condition(&row, context)
-        })
-    };
-    rows.retain(|row| passes(row).unwrap_or(true));
+    with_detached_context(0, |context| {
+        let context = &EvalContext { budget: &StepBudget::for_one_turn(SLICE_STEPS), ..*context };
+        let passes = |row: &Bytes| filter.eval_condition(&RowRef::new(layout, row)?, context);
+        rows.retain(|row| passes(row).unwrap_or(true));
+    });
 }

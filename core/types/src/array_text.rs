@@ -7,6 +7,7 @@
 //! Source: PostgreSQL manual, section 8.15.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::{Charging, charge};
 
 use super::array::{ArrayDims, DIMENSIONS_MAX, check_element_count, too_many_dimensions};
 
@@ -66,6 +67,7 @@ fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(ArrayDims, &'t str)> {
 /// Appends the already formatted text of an array element to `out`, quoted if necessary. Appends
 /// `NULL` if `element` is `None`.
 pub fn write_element(element: Option<&Vec<u8>>, out: &mut Vec<u8>) {
+    charge(50 + element.map_or(0, Vec::len));
     match element {
         None => out.extend_from_slice(b"NULL"),
         Some(bytes) if needs_quotes(bytes) => write_quoted(bytes, out),
@@ -85,7 +87,7 @@ fn needs_quotes(bytes: &[u8]) -> bool {
 
 fn write_quoted(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
-    for byte in bytes {
+    for byte in bytes.iter().charging(1) {
         if matches!(byte, b'"' | b'\\') {
             out.push(b'\\');
         }
@@ -143,6 +145,7 @@ impl Parser<'_> {
                 }
                 self.items(dimension + 1)?;
             } else {
+                charge(40);
                 let element = self.element()?;
                 self.elements.push(element);
                 check_element_count(self.elements.len())?;
@@ -179,7 +182,7 @@ impl Parser<'_> {
 
     fn quoted(&mut self) -> SqlResult<String> {
         let mut value = String::new();
-        let mut chars = self.rest.char_indices().skip(1);
+        let mut chars = self.rest.char_indices().skip(1).charging(2);
         while let Some((at, c)) = chars.next() {
             match c {
                 '"' => {
@@ -201,7 +204,7 @@ impl Parser<'_> {
         // Trailing whitespace is dropped unless it is escaped.
         let mut trimmed_len = 0;
         let mut escaped_any = false;
-        let mut chars = self.rest.char_indices();
+        let mut chars = self.rest.char_indices().charging(2);
         while let Some((at, c)) = chars.next() {
             match c {
                 ',' | '}' => {

@@ -11,6 +11,7 @@
 //! Rows store PostgreSQL's binary format: the number of bits, and then the bits, padded with zeros.
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_fiber::preemption::Charging;
 
 use crate::byte_codec::{ByteCodec, take_word, wrong_length};
 use crate::{Datum, SqlType};
@@ -22,7 +23,9 @@ pub const BITS_MAX: usize = limits::VALUE_BYTES_MAX;
 
 pub(crate) static CODEC: ByteCodec = ByteCodec {
     parse: |text| Ok(pack(&parse(text)?)),
-    format: |bytes| Ok(unpack(bytes).into_iter().map(|bit| if bit { '1' } else { '0' }).collect()),
+    format: |bytes| {
+        Ok(unpack(bytes).into_iter().charging(1).map(|bit| if bit { '1' } else { '0' }).collect())
+    },
     receive,
     send: |bytes, out| {
         let bits = unpack(bytes);
@@ -41,13 +44,16 @@ fn subtree_size(depth: usize) -> u8 {
 
 fn pack(bits: &[bool]) -> Vec<u8> {
     let step = |(depth, bit): (usize, &bool)| 1 + u8::from(*bit) * subtree_size(depth);
-    bits.chunks(GROUP_BITS).map(|group| group.iter().enumerate().map(step).sum()).collect()
+    bits.chunks(GROUP_BITS)
+        .charging(10)
+        .map(|group| group.iter().enumerate().map(step).sum())
+        .collect()
 }
 
 /// Returns the bits in the bytes of a value.
 pub fn unpack(bytes: &[u8]) -> Vec<bool> {
     let mut bits = Vec::with_capacity(bytes.len() * GROUP_BITS);
-    for mut rank in bytes.iter().copied() {
+    for mut rank in bytes.iter().copied().charging(10) {
         for depth in 0..GROUP_BITS {
             let Some(rest) = rank.checked_sub(1) else { break };
             let bit = rest >= subtree_size(depth);
@@ -81,7 +87,7 @@ fn parse(text: &str) -> SqlResult<Vec<bool>> {
     };
     check_length(digits.len() * width)?;
     let mut bits = Vec::with_capacity(digits.len() * width);
-    for c in digits.chars() {
+    for c in digits.chars().charging(3) {
         let digit = c.to_digit(1 << width).ok_or_else(|| {
             let message = format!("\"{c}\" is not a valid {name} digit");
             SqlError::new(SqlState::InvalidTextRepresentation, message)

@@ -13,6 +13,7 @@
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 
 use super::{Datum, Numeric, SqlType, compare as order, datetime};
 
@@ -67,6 +68,7 @@ impl BoundPoint<'_> {
 
 /// Compares two bound values. The representation of each subtype determines its order.
 fn compare_values(a: &Datum, b: &Datum) -> Ordering {
+    charge(10);
     order::compare(SqlType::Unknown, a, b)
 }
 

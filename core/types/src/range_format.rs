@@ -4,6 +4,7 @@
 //! multirange is the number of its ranges, and then the length and value of each.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 
 use crate::byte_codec::{take, take_word, too_short, wrong_length};
 use crate::range::{self, Bound, Bounds};
@@ -28,6 +29,7 @@ pub fn parse(ty: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Da
     }
     let mut ranges = Vec::new();
     for part in split_multirange(text)? {
+        charge(300);
         ranges.extend(parse_range(subtype(ty), part, context)?);
     }
     Ok(range::to_datum(range::normalize(ranges)))
@@ -48,6 +50,7 @@ fn split_multirange(text: &str) -> SqlResult<Vec<&str>> {
     let mut rest = rest.ok_or_else(|| malformed("Missing left brace."))?.trim_ascii_start();
     let mut parts = Vec::new();
     while !(parts.is_empty() && rest.starts_with('}')) {
+        charge(40);
         let length = match rest.chars().next().ok_or_else(too_short)? {
             '[' | '(' => range_length(rest).ok_or_else(too_short)?,
             _ if starts_with_empty(rest) => 5,
@@ -237,6 +240,7 @@ fn parse_bound(text: &str) -> Option<(Option<String>, &str)> {
 }
 
 fn quoted(text: &str) -> String {
+    charge(150 + text.len());
     let is_plain = |c: char| !"\"\\()[],".contains(c) && !c.is_ascii_whitespace();
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_fiber::preemption::Charging;
 
 use super::point::Point;
 use super::{
@@ -331,7 +332,7 @@ fn parse_bytea(text: &str) -> SqlResult<Vec<u8>> {
 
 fn parse_hex(digits: &str) -> SqlResult<Vec<u8>> {
     let mut out = Vec::with_capacity(digits.len() / 2);
-    let mut chars = digits.chars();
+    let mut chars = digits.chars().charging(2);
     let invalid = |message: String| SqlError::new(SqlState::InvalidParameterValue, message);
     let nibble = |c: char| {
         let digit = c.to_digit(16).map(|d| d as u8);
@@ -391,7 +392,7 @@ fn write_hex(bytes: &[u8], out: &mut Vec<u8>) {
 /// Appends the `escape` format of `bytea`: a backslash is doubled, and non-printable bytes become
 /// `\ooo`.
 fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
-    for byte in bytes {
+    for byte in bytes.iter().charging(10) {
         match byte {
             b'\\' => out.extend_from_slice(b"\\\\"),
             0x20..0x7f => out.push(*byte),
@@ -402,7 +403,7 @@ fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
 
 fn write_bytea(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\\x");
-    write_hex(bytes, out);
+    bytes.chunks(1_024).charging(2_048).for_each(|chunk| write_hex(chunk, out));
 }
 
 /// Parses a UUID: 32 hexadecimal digits, with optional hyphens after any group of four and optional
@@ -437,7 +438,7 @@ fn write_uuid(uuid: &[u8; 16], out: &mut Vec<u8>) {
 
 fn parse_array(element: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Datum> {
     let (lengths, parts) = array_text::split(text)?;
-    let values = parts.into_iter().map(|part| match part {
+    let values = parts.into_iter().charging(50).map(|part| match part {
         Some(text) => parse_plain(element, -1, &text, context),
         None => Ok(Datum::Null),
     });

@@ -6,6 +6,7 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::aggregate::Accumulator;
+use basalt_fiber::preemption::{Charging, charge};
 use basalt_plan::logical::AggregateCall;
 use basalt_plan::physical::{AggregatePhase, HashAggregate};
 use basalt_types::Datum;
@@ -247,8 +248,11 @@ impl AggregateState {
         if let Some(mut ordered) = self.ordered {
             let distinct = call.args.iter().filter(|_| call.distinct);
             let order = KeyComparator::new(&call.order).then(distinct.map(Expr::ty));
-            ordered.sort_by(|a, b| order.compare(&a.0, &b.0));
-            for (_, args) in ordered {
+            ordered.sort_by(|a, b| {
+                charge(20);
+                order.compare(&a.0, &b.0)
+            });
+            for (_, args) in ordered.into_iter().charging(50) {
                 self.accumulator.add(&args)?;
             }
         }

@@ -302,8 +302,8 @@ impl HashAggregateExec<'_> {
             Stage::Build(_) => Vec::new(),
             Stage::Emit(order, groups, reserved) => {
                 let next = order.take(BATCH_ROWS).filter_map(|number| groups[number].take());
-                let batch =
-                    next.map(|group| group.finish(plan)).collect::<SqlResult<Vec<Row>>>()?;
+                let finish = || next.map(|group| group.finish(plan)).collect();
+                let batch: Vec<Row> = context.eval.budget.track(finish)?;
                 reserved.release(batch.len(), context.memory);
                 context.slice.charge_rows(batch.len());
                 batch

@@ -186,7 +186,7 @@ impl GroupMerger {
     ) -> Poll<SqlResult<Vec<Row>>> {
         while self.ready.len() < BATCH_ROWS && self.ready_bytes < BATCH_BYTES {
             let Some(group) = ready!(self.poll_group(plan, context))? else { break };
-            let row = group.finish(plan)?;
+            let row = context.eval.budget.track(|| group.finish(plan))?;
             self.ready_bytes += row_bytes(&row);
             self.ready.push(row);
         }

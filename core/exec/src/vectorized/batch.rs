@@ -338,9 +338,9 @@ pub fn try_vectorized<T>(
     context: &ExecContext<'_>,
     work: impl FnOnce(&EvalContext<'_>) -> SqlResult<T>,
 ) -> Option<T> {
-    let steps = StepBudget::new(SLICE_STEPS);
+    let steps = StepBudget::for_one_turn(SLICE_STEPS);
     let found = work(&EvalContext { budget: &steps, ..context.eval }).ok()?;
-    context.eval.budget.charge(steps.spent()).ok()?;
+    context.eval.budget.record(steps.spent());
     context.slice.check_steps();
     Some(found)
 }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_fiber::preemption::{Charging, charge};
 use basalt_types::array::{ArrayDims, check_element_count, too_many_elements};
 use basalt_types::{Array, Datum, FormatSettings, SqlType, compare, text_format};
 
@@ -291,6 +292,7 @@ fn array_cat(left: &Datum, right: &Datum) -> SqlResult<Datum> {
 
 /// Returns whether two elements of the same type are equal under IS NOT DISTINCT FROM.
 fn is_not_distinct(a: &Datum, b: &Datum) -> bool {
+    charge(10);
     match (a.is_null(), b.is_null()) {
         (false, false) => compare::equal(SqlType::Unknown, a, b),
         (a, b) => a && b,
@@ -370,6 +372,7 @@ impl PartialOrd for OrderedElement<'_> {
 
 impl Ord for OrderedElement<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
+        charge(10);
         compare::compare(SqlType::Unknown, self.0, other.0)
     }
 }
@@ -401,7 +404,7 @@ fn options(
         };
         part(name, value).map_or(Datum::Null, Datum::text)
     };
-    Ok(Datum::Array(elements(args, 0)?.iter().map(option).collect()))
+    Ok(Datum::Array(elements(args, 0)?.iter().charging(40).map(option).collect()))
 }
 
 fn series(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
@@ -457,6 +460,7 @@ fn to_text(args: &[Datum], style: &FormatSettings) -> SqlResult<Datum> {
     let mut length = 0;
     let parts = elements(args, 0)?
         .iter()
+        .charging(60)
         .filter_map(|value| match value {
             Datum::Null => null_string.map(str::to_owned),
             value => Some(text_format::to_string_in(TEXT, value, style)),
@@ -485,11 +489,11 @@ fn from_text(args: &[Datum]) -> SqlResult<Datum> {
     let parts: Vec<Datum> = match &args[1] {
         _ if s.is_empty() => Vec::new(),
         Datum::Null => {
-            let chars = s.chars().take(limit);
+            let chars = s.chars().take(limit).charging(60);
             chars.map(|c| element(c.encode_utf8(&mut [0; 4]))).collect()
         }
         _ if text(args, 1)?.is_empty() => vec![element(s)],
-        _ => s.split(text(args, 1)?).take(limit).map(element).collect(),
+        _ => s.split(text(args, 1)?).take(limit).charging(60).map(element).collect(),
     };
     check_element_count(parts.len())?;
     Ok(Datum::Array(parts.into()))

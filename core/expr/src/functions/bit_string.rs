@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::Charging;
 use basalt_types::bit_string::{to_datum, unpack};
 use basalt_types::{Datum, SqlType};
 
@@ -104,8 +105,9 @@ fn overlay(args: &[Datum], length: Option<i64>) -> SqlResult<Datum> {
 
 fn position(bits: &[bool], wanted: &[bool]) -> SqlResult<Datum> {
     // The search of strings takes linear time.
-    let text =
-        |bits: &[bool]| bits.iter().map(|bit| if *bit { '1' } else { '0' }).collect::<String>();
+    let text = |bits: &[bool]| {
+        bits.iter().charging(2).map(|bit| if *bit { '1' } else { '0' }).collect::<String>()
+    };
     let found = text(bits).find(&text(wanted)).filter(|_| !bits.is_empty());
     count(found.map_or(0, |at| at + 1))
 }

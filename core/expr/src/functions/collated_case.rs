@@ -3,6 +3,7 @@
 //! Type checking replaces a call of the default version with one of these. They are not in the
 //! function table, because they have the same names and argument types.
 
+use basalt_fiber::preemption::Charging;
 use basalt_types::collation::Collation;
 use basalt_types::{Datum, SqlType};
 
@@ -113,6 +114,6 @@ impl CaseRules {
             let tail: String = self.lower(word).chars().skip(head.chars().count()).collect();
             [self.upper(&word[..start]), first, tail].concat()
         };
-        text.split_inclusive(ends_word).map(capitalize).collect()
+        text.split_inclusive(ends_word).charging(300).map(capitalize).collect()
     }
 }

@@ -2,6 +2,7 @@
 //! conversion and digests.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::Charging;
 use basalt_types::{Datum, SqlType, binary_format, quote_identifier, quote_literal, text_format};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -91,7 +92,14 @@ pub(super) static ROWS: &[Function] = &[
 ];
 
 fn digest<D: Digest>(bytes: &[u8]) -> Datum {
-    Datum::Bytea(D::digest(bytes).to_vec().into())
+    Datum::Bytea(hash::<D>(bytes).into())
+}
+
+/// Returns the digest of `bytes`, with a preemption point after each kilobyte.
+pub(super) fn hash<D: Digest>(bytes: &[u8]) -> Vec<u8> {
+    let mut hasher = D::new();
+    bytes.chunks(1_024).charging(2_048).for_each(|chunk| hasher.update(chunk));
+    hasher.finalize().to_vec()
 }
 
 /// Returns the 0-based index `at` as a `usize`. Fails with 2202E unless it is in `0..length`.
@@ -104,7 +112,7 @@ fn checked_index(at: i64, length: usize) -> SqlResult<usize> {
 
 /// Returns the MD5 digest as 32 hexadecimal digits.
 fn md5(bytes: &[u8]) -> Datum {
-    let digest = <md5::Md5 as md5::Digest>::digest(bytes);
+    let digest = hash::<md5::Md5>(bytes);
     Datum::text(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
@@ -116,7 +124,7 @@ enum Encoding {
 
 impl Encoding {
     fn from_name(name: &str) -> SqlResult<Encoding> {
-        let letters = name.chars().filter(char::is_ascii_alphanumeric);
+        let letters = name.chars().charging(4).filter(char::is_ascii_alphanumeric);
         match letters.collect::<String>().to_ascii_lowercase().as_str() {
             "utf8" | "unicode" => Ok(Encoding::Utf8),
             "latin1" | "iso88591" => Ok(Encoding::Latin1),
@@ -128,7 +136,7 @@ impl Encoding {
 fn convert_from(bytes: &[u8], encoding: &str) -> SqlResult<Datum> {
     let text = match Encoding::from_name(encoding)? {
         Encoding::Utf8 => binary_format::decode_text(bytes)?.to_owned(),
-        Encoding::Latin1 => bytes.iter().map(|byte| char::from(*byte)).collect(),
+        Encoding::Latin1 => bytes.iter().charging(4).map(|byte| char::from(*byte)).collect(),
     };
     Ok(Datum::text(text))
 }
@@ -147,7 +155,7 @@ fn convert_to(text: &str, encoding: &str) -> SqlResult<Datum> {
         Encoding::Utf8 => text.as_bytes().to_vec(),
         Encoding::Latin1 => {
             let byte = |c: char| u8::try_from(u32::from(c)).map_err(|_| untranslatable(c));
-            text.chars().map(byte).collect::<SqlResult<_>>()?
+            text.chars().charging(4).map(byte).collect::<SqlResult<_>>()?
         }
     };
     Ok(Datum::Bytea(bytes.into()))
@@ -214,10 +222,11 @@ fn encode(value: &[u8], format: &str) -> SqlResult<Datum> {
                 LINE_BYTES => STANDARD.encode(bytes) + "\n",
                 _ => STANDARD.encode(bytes),
             };
-            value.chunks(LINE_BYTES).map(line).collect()
+            value.chunks(LINE_BYTES).charging(100).map(line).collect()
         }
         "escape" => value
             .iter()
+            .charging(20)
             .map(|byte| match byte {
                 b'\\' => "\\\\".to_owned(),
                 0 | 0x80.. => format!("\\{byte:03o}"),
@@ -238,7 +247,8 @@ fn decode(value: &str, format: &str) -> SqlResult<Datum> {
             "invalid input syntax for type bytea",
         )),
         "base64" => {
-            let compact: String = value.chars().filter(|c| !c.is_ascii_whitespace()).collect();
+            let compact: String =
+                value.chars().charging(4).filter(|c| !c.is_ascii_whitespace()).collect();
             match STANDARD.decode(compact) {
                 Ok(bytes) => Ok(Datum::Bytea(bytes.into())),
                 Err(_) => Err(invalid_parameter("invalid base64 end sequence")),

@@ -8,6 +8,7 @@ use std::iter::Peekable;
 use std::str::Chars;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 use basalt_types::{Datum, SqlType, quote_identifier, quote_literal};
 
 use super::{check_length, invalid_parameter, text};
@@ -36,6 +37,7 @@ fn format(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let quotes_all = context.session.current_style().quotes_all_identifiers;
     let mut rest = text(args, 0)?.chars().peekable();
     while let Some(next) = rest.next() {
+        charge(5);
         if next != '%' {
             result.push(next);
         } else if rest.next_if_eq(&'%').is_some() {

@@ -3,6 +3,7 @@
 //! the hash of a partition key, because a dump loads each row directly into its partition.
 
 use basalt_base::{SqlError, SqlState};
+use basalt_fiber::preemption::charge;
 use basalt_types::{Datum, SqlType, binary_format};
 
 use super::{integer, text};
@@ -129,6 +130,7 @@ fn hash(bytes: &[u8], seed: u64) -> u64 {
     }
     let mut blocks = bytes.chunks_exact(12);
     for block in &mut blocks {
+        charge(20);
         add(&mut state, block);
         mix(&mut state);
     }

@@ -1,6 +1,7 @@
 //! Functions and operators of ranges and multiranges. All but the constructors are polymorphic.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::Charging;
 use basalt_types::Datum;
 use basalt_types::SqlType::{
     self, Date, DateMultirange, DateRange, Int4, Int4Multirange, Int4Range, Int8, Int8Multirange,
@@ -78,7 +79,7 @@ pub(crate) static ROWS: &[Function] = &[
     row(4228, "range_merge", &[MULTI], RANGE, |a, _| Ok(range::to_datum(range::hull(ranges(a, 0)?)))),
     // `unnest` of a multirange, which returns its rows as an array.
     row(1293, "multirange_unnest", &[MULTI], SqlType::AnyArray, |a, _| {
-        Ok(Datum::Array(ranges(a, 0)?.iter().map(|part| range::to_datum([part.clone()])).collect()))
+        Ok(Datum::Array(ranges(a, 0)?.iter().charging(60).map(|part| range::to_datum([part.clone()])).collect()))
     }),
     row(3857, "range_overlaps", &[RANGE, RANGE], BOOL, |a, _| relates(a, Overlaps)),
     row(3858, "range_contains_elem", &[RANGE, ELEMENT], BOOL, |a, _| contains(a, 0, 1)),

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use basalt_base::SqlResult;
+use basalt_fiber::preemption::charge;
 use basalt_types::array::check_element_count;
 use basalt_types::{Datum, SqlType};
 
@@ -191,6 +192,7 @@ fn each_match<'r>(
     let matches = regex.matches(s)?;
     let mut from = from;
     while let Some(found) = matches.next(from, context.budget)? {
+        charge(150);
         from = found.end;
         let is_empty = found.is_empty();
         if visit(&matches, found)?.is_break() {
@@ -360,6 +362,7 @@ fn expand_replacement(
 ) {
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('\\') {
+        charge(20);
         result.push_str(before);
         rest = after;
         let Some(sign) = after.chars().next() else {

@@ -82,7 +82,7 @@ fn numeric_series(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
         check_element_count(values.len() + 1)?;
         let successor = next.add(step)?;
         let value = Datum::Numeric(std::mem::replace(&mut next, successor));
-        context.budget.charge(1 + value_steps(&value))?;
+        context.budget.charge_retained(1 + value_steps(&value))?;
         values.push(value);
     }
     Ok(Datum::Array(values.into()))

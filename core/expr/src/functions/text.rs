@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::{Charging, charge};
 use basalt_types::numeric::out_of_range;
 use basalt_types::{Datum, SqlType};
 use unicode_normalization::UnicodeNormalization;
@@ -18,6 +19,9 @@ const BPCHAR: SqlType = SqlType::Bpchar;
 const BYTEA: SqlType = SqlType::Bytea;
 const INT4: SqlType = SqlType::Int4;
 const BOOL: SqlType = SqlType::Bool;
+
+/// The steps for converting the case of one character.
+const CASE_STEPS: usize = 8;
 
 /// The ends of a string that `trim` removes characters from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,7 +90,7 @@ pub(super) static ROWS: &[Function] = &[
     row(849, "position", &[TEXT, TEXT], INT4, |a, _| position(text(a, 0)?, text(a, 1)?)),
     row(868, "strpos", &[TEXT, TEXT], INT4, |a, _| position(text(a, 0)?, text(a, 1)?)),
     row(2088, "split_part", &[TEXT, TEXT, INT4], TEXT, |a, _| split_part(a)),
-    row(3062, "reverse", &[TEXT], TEXT, |a, _| Ok(Datum::text(text(a, 0)?.chars().rev().collect::<String>()))),
+    row(3062, "reverse", &[TEXT], TEXT, |a, _| Ok(Datum::text(text(a, 0)?.chars().charging(4).rev().collect::<String>()))),
     row(3696, "starts_with", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(text(a, 0)?.starts_with(text(a, 1)?)))),
     row(3058, "concat", &[ANY], TEXT, |a, _| concat(a)).non_strict().variadic().stable(),
     row(3059, "concat_ws", &[TEXT, ANY], TEXT, |a, _| concat_ws(a)).non_strict().variadic().stable(),
@@ -103,7 +107,7 @@ fn normalize(args: &[Datum]) -> SqlResult<String> {
         _ => return Err(invalid_parameter(format!("invalid normalization form: {form}"))),
     };
     let mut normalized = String::with_capacity(input.len());
-    for character in characters {
+    for character in characters.charging(20) {
         normalized.push(character);
         check_length(normalized.len())?;
     }
@@ -129,16 +133,17 @@ fn single_char_or(mut mapped: impl Iterator<Item = char>, original: char) -> cha
 
 /// Converts `s` to lower case, one character at a time.
 pub(crate) fn lower(s: &str) -> String {
-    s.chars().map(|c| single_char_or(c.to_lowercase(), c)).collect()
+    s.chars().charging(CASE_STEPS).map(|c| single_char_or(c.to_lowercase(), c)).collect()
 }
 
 pub(crate) fn upper(s: &str) -> String {
-    s.chars().map(|c| single_char_or(c.to_uppercase(), c)).collect()
+    s.chars().charging(CASE_STEPS).map(|c| single_char_or(c.to_uppercase(), c)).collect()
 }
 
 fn initcap(s: &str) -> String {
     let mut in_word = false;
     s.chars()
+        .charging(CASE_STEPS)
         .map(|c| {
             let cased = if in_word {
                 single_char_or(c.to_lowercase(), c)
@@ -181,7 +186,7 @@ fn substring_range(args: &[Datum]) -> SqlResult<(usize, usize)> {
 
 fn substring(args: &[Datum]) -> SqlResult<Datum> {
     let (skip, take) = substring_range(args)?;
-    let part: String = text(args, 0)?.chars().skip(skip).take(take).collect();
+    let part: String = text(args, 0)?.chars().skip(skip).take(take).charging(4).collect();
     Ok(Datum::text(part))
 }
 
@@ -212,8 +217,8 @@ fn overlay_range(args: &[Datum], replacement: usize) -> SqlResult<(usize, usize)
 fn overlay(args: &[Datum]) -> SqlResult<Datum> {
     let (base, replacement) = (text(args, 0)?, text(args, 1)?);
     let (retained, skipped) = overlay_range(args, replacement.chars().count())?;
-    let head: String = base.chars().take(retained).collect();
-    let tail: String = base.chars().skip(skipped).collect();
+    let head: String = base.chars().take(retained).charging(4).collect();
+    let tail: String = base.chars().skip(skipped).charging(4).collect();
     join(&[&head, replacement, &tail])
 }
 
@@ -242,9 +247,15 @@ fn trim_bytes(args: &[Datum], side: TrimSide) -> SqlResult<Datum> {
 fn trim(args: &[Datum], side: TrimSide) -> SqlResult<Datum> {
     let set = if args.len() > 1 { text(args, 1)? } else { " " };
     // The set is sorted so that each character needs only a binary search.
-    let mut set: Vec<char> = set.chars().collect();
-    set.sort_unstable();
-    let in_set = |c: char| set.binary_search(&c).is_ok();
+    let mut set: Vec<char> = set.chars().charging(1).collect();
+    set.sort_unstable_by(|a, b| {
+        charge(6);
+        a.cmp(b)
+    });
+    let in_set = |c: char| {
+        charge(10);
+        set.binary_search(&c).is_ok()
+    };
     let mut rest = text(args, 0)?;
     if side != TrimSide::Trailing {
         rest = rest.trim_start_matches(in_set);
@@ -265,7 +276,7 @@ fn retained_length(s: &str, n: i64) -> usize {
 
 fn left(args: &[Datum]) -> SqlResult<Datum> {
     let s = text(args, 0)?;
-    let part: String = s.chars().take(retained_length(s, integer(args, 1)?)).collect();
+    let part: String = s.chars().take(retained_length(s, integer(args, 1)?)).charging(4).collect();
     Ok(Datum::text(part))
 }
 
@@ -275,7 +286,7 @@ fn right(args: &[Datum]) -> SqlResult<Datum> {
     // The smallest integer cannot be negated, and PostgreSQL returns the whole string for it.
     let count = integer(args, 1)?;
     let retained = if count == i64::from(i32::MIN) { total } else { retained_length(s, count) };
-    let part: String = s.chars().skip(total - retained).collect();
+    let part: String = s.chars().skip(total - retained).charging(4).collect();
     Ok(Datum::text(part))
 }
 
@@ -285,10 +296,10 @@ fn pad(args: &[Datum], at_start: bool) -> SqlResult<Datum> {
     let fill = if args.len() > 2 { text(args, 2)? } else { " " };
     let length = s.chars().count();
     if width <= length || fill.is_empty() {
-        return Ok(Datum::text(s.chars().take(width).collect::<String>()));
+        return Ok(Datum::text(s.chars().take(width).charging(4).collect::<String>()));
     }
     check_length(s.len() + (width - length) * 4)?;
-    let padding: String = fill.chars().cycle().take(width - length).collect();
+    let padding: String = fill.chars().cycle().take(width - length).charging(4).collect();
     if at_start { join(&[&padding, s]) } else { join(&[s, &padding]) }
 }
 
@@ -304,21 +315,25 @@ fn replace(args: &[Datum]) -> SqlResult<Datum> {
     if from.is_empty() {
         return Ok(args[0].clone());
     }
-    let times = s.matches(from).count();
+    let times = s.matches(from).charging(10).count();
     check_length(s.len().saturating_add(times.saturating_mul(to.len())))?;
-    Ok(Datum::text(s.replace(from, to)))
+    let mut replaced = String::with_capacity(s.len());
+    for (at, part) in s.split(from).enumerate().charging(10) {
+        replaced.extend([if at == 0 { "" } else { to }, part]);
+    }
+    Ok(Datum::text(replaced))
 }
 
 fn translate(args: &[Datum]) -> SqlResult<Datum> {
     let (s, from, to) = (text(args, 0)?, text(args, 1)?, text(args, 2)?);
     let mut to = to.chars();
     let mut map: BTreeMap<char, Option<char>> = BTreeMap::new();
-    for c in from.chars() {
+    for c in from.chars().charging(20) {
         let replacement = to.next();
         // If a character is repeated in `from`, its first occurrence wins.
         map.entry(c).or_insert(replacement);
     }
-    let mapped = s.chars().filter_map(|c| map.get(&c).copied().unwrap_or(Some(c)));
+    let mapped = s.chars().charging(10).filter_map(|c| map.get(&c).copied().unwrap_or(Some(c)));
     Ok(Datum::text(mapped.collect::<String>()))
 }
 
@@ -346,9 +361,9 @@ fn split_part(args: &[Datum]) -> SqlResult<Datum> {
     let found = if delimiter.is_empty() {
         (at == 0).then_some(s)
     } else if field > 0 {
-        s.split(delimiter).nth(at)
+        s.split(delimiter).charging(10).nth(at)
     } else {
-        s.rsplit(delimiter).nth(at)
+        s.rsplit(delimiter).charging(10).nth(at)
     };
     Ok(Datum::text(found.unwrap_or("")))
 }

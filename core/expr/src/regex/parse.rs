@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_fiber::preemption::charge;
 use regex_automata::util::look::Look as AutomataLook;
 use regex_syntax::hir::{Class, ClassUnicode, Hir, Look, Repetition};
 
@@ -317,6 +318,7 @@ impl Parser {
     }
 
     fn next(&mut self) -> Option<char> {
+        charge(100);
         let c = self.peek();
         self.at += usize::from(c.is_some());
         c

@@ -9,6 +9,7 @@
 //! | `a e" b e" c`, with the escape `e` | `^(?:a){1,1}?(b){1,1}(?:c)$`: `substring` returns `b`, and `a` is non-greedy |
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 
 /// Translates a `SIMILAR TO` pattern to an anchored regular expression. An empty `escape` disables
 /// escaping.
@@ -26,6 +27,7 @@ pub fn similar_to_regex(pattern: &str, escape: &str) -> SqlResult<String> {
     let mut in_brackets = false;
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
+        charge(4);
         if Some(c) == escape {
             match chars.next() {
                 Some('"') if !in_brackets => {

@@ -6,6 +6,7 @@ use basalt_expr::cast::CastContext;
 use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::typecheck::SLICE;
+use basalt_fiber::preemption::charge;
 use basalt_parser::{fold, in_list_elements, object_name};
 use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
@@ -27,6 +28,7 @@ impl Binder<'_> {
     /// Binds and type-checks an expression against the scope of `at`. String literals and untyped
     /// parameters keep the type `unknown` until the caller coerces them.
     pub fn expr(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+        charge(200);
         self.with_depth_check(|binder| binder.bind_expr_node(expr, at))
     }
 

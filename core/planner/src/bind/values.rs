@@ -13,6 +13,7 @@
 //! ```
 
 use basalt_expr::Expr;
+use basalt_fiber::preemption::charge;
 use basalt_plan::Logical;
 use basalt_plan::logical::SetKind;
 
@@ -30,6 +31,7 @@ impl ValuesRow {
     /// Creates a row from `exprs`, taking the pending subqueries that were collected in `at` while
     /// they were bound.
     pub fn new(mut exprs: Vec<Expr>, at: &mut ExprBinder<'_>) -> ValuesRow {
+        charge(100 * exprs.len());
         let marks = (!at.marks.is_empty())
             .then(|| Box::new(at.attach_subplans(Logical::one_row(), &mut exprs)));
         ValuesRow { exprs, marks }

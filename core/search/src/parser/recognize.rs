@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::ops::Range;
 
+use basalt_fiber::preemption::{Charging, charge};
+
 use super::markup;
 use super::token_kind::TokenKind;
 use crate::characters::{is_letter, is_letter_or_digit, is_letter_or_mark, is_space};
@@ -53,6 +55,7 @@ pub struct Recognizer<'a> {
 
 impl Recognizer<'_> {
     fn peek(&self, at: usize) -> Option<char> {
+        charge(2);
         self.text.get(at..)?.chars().next().map(|c| self.representative(c))
     }
 
@@ -74,7 +77,9 @@ impl Recognizer<'_> {
     /// Returns the offset of the first character from `at` on for which `is_wanted` does not hold.
     fn skip(&self, at: usize, is_wanted: impl Fn(char) -> bool) -> usize {
         let rest = &self.text[at..];
-        let len = rest.find(|c| !is_wanted(self.representative(c))).unwrap_or(rest.len());
+        let mut characters = rest.char_indices().charging(4);
+        let end = characters.find(|(_, c)| !is_wanted(self.representative(*c)));
+        let len = end.map_or(rest.len(), |(at, _)| at);
         self.examined.set(self.examined.get() + len + 1);
         at + len
     }

@@ -62,7 +62,7 @@ impl<'n> Normal<'n> {
         if let Kind::Binary(Operator::Phrase(distance)) = kind {
             key.extend((!distance).to_be_bytes());
         }
-        budget.charge(4 * key.len())?;
+        budget.charge_retained(4 * key.len())?;
         Ok(Normal { kind, operands, key, is_final: !normalizes })
     }
 
@@ -100,7 +100,8 @@ struct Rewriter<'n> {
 
 impl<'n> Rewriter<'n> {
     fn substitute(&self) -> Result<Option<Normal<'n>>> {
-        self.budget.charge(self.substitute.as_ref().map_or(0, |form| 100 * form.key.len()))?;
+        self.budget
+            .charge_retained(self.substitute.as_ref().map_or(0, |form| 100 * form.key.len()))?;
         Ok(self.substitute.clone())
     }
 

@@ -95,7 +95,6 @@ struct FragmentSnapshot {
     table_versions: Vec<(TableId, Option<u64>)>,
     /// The bucket ownership change count when the fragment started.
     ownership_changes: u64,
-    has_cold_tables: bool,
     /// A transaction that had prepared writes to the tables when the fragment began. Set only on a
     /// sole participant, whose reads are not validated afterward.
     prepared_at_start: Option<TransactionId>,
@@ -346,7 +345,7 @@ impl StoreAccess for FragmentRows<'_> {
 }
 
 impl RunningFragment<'_> {
-    /// Runs one time slice, on a fiber if the fragment may have to wait for the disk.
+    /// Runs one time slice on a fiber, where it can wait for the disk or yield within a row.
     async fn advance(
         &mut self,
         host: FiberHost<'_>,
@@ -374,13 +373,9 @@ impl RunningFragment<'_> {
             advanced = execution.advance(reader, eval, slice, &mut sink);
         };
         rows.error_locks.take();
-        if rows.snapshot.has_cold_tables {
-            host.run(|fiber| advance(&LocalReader { fiber, store: &*rows })).await?;
-            // The operators may have discarded the error of a read.
-            host.instance.borrow().checked_shard(rows.snapshot)?;
-        } else {
-            rows.with_reader(&host.instance.borrow(), &[], |reader| advance(reader))?;
-        }
+        host.run(|fiber| advance(&LocalReader { fiber, store: &*rows })).await?;
+        // The operators may have discarded the error of a read.
+        host.instance.borrow().checked_shard(rows.snapshot)?;
         host.instance.borrow().charge_slice(slice);
         Ok(advanced)
     }
@@ -430,7 +425,6 @@ impl State {
             _buckets: self.transactions.hold_buckets(progress.id, self.now.mono),
             term: shard.leader_term(),
             ownership_changes: shard.ledger.changes(),
-            has_cold_tables: tables.iter().any(|table| table.is_cold()),
             prepared_at_start: writer.filter(|_| is_sole),
         };
         Ok((fragment, snapshot))

@@ -19,6 +19,7 @@ use std::fmt::Write as _;
 pub use parse::{check, parse, parse_canonical, unescape};
 
 use basalt_base::SqlResult;
+use basalt_fiber::preemption::{Charging, charge};
 
 /// The maximum nesting depth of arrays and objects (error 54001). Bounds the recursion of JSON
 /// functions.
@@ -28,7 +29,7 @@ pub const JSON_DEPTH_MAX: usize = 512;
 pub const JSON_NODES_MAX: usize = 2 << 20;
 
 /// A parsed JSON value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub enum Json {
     Null,
     Bool(bool),
@@ -53,9 +54,12 @@ impl Json {
     /// Builds a `jsonb` object. Keys are sorted by length and then bytewise, and the last value of
     /// a duplicate key wins.
     pub fn canonical_object(mut fields: Vec<(String, Json)>) -> Json {
-        fields.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+        fields.sort_by(|(a, _), (b, _)| {
+            charge(10);
+            (a.len(), a).cmp(&(b.len(), b))
+        });
         let mut unique: Vec<(String, Json)> = Vec::with_capacity(fields.len());
-        for field in fields {
+        for field in fields.into_iter().charging(10) {
             match unique.last_mut() {
                 Some(last) if last.0 == field.0 => *last = field,
                 _ => unique.push(field),
@@ -81,6 +85,7 @@ impl Json {
     }
 
     fn write(&self, spacing: &Spacing, out: &mut String) {
+        charge(10);
         match self {
             Json::Null => out.push_str("null"),
             Json::Bool(value) => out.push_str(if *value { "true" } else { "false" }),
@@ -121,6 +126,7 @@ impl Json {
 
     fn write_pretty(&self, level: usize, out: &mut String) {
         let line = |level: usize, out: &mut String| {
+            charge(10 + level);
             out.push('\n');
             out.extend(std::iter::repeat_n("    ", level));
         };
@@ -153,6 +159,21 @@ impl Json {
 }
 
 /// Formats the value with the spacing of canonical `jsonb` text.
+// A document can have millions of nodes, so its copy needs preemption points.
+impl Clone for Json {
+    fn clone(&self) -> Json {
+        charge(30);
+        match self {
+            Json::Null => Json::Null,
+            Json::Bool(value) => Json::Bool(*value),
+            Json::Number(digits) => Json::Number(digits.clone()),
+            Json::String(text) => Json::String(text.clone()),
+            Json::Array(elements) => Json::Array(elements.clone()),
+            Json::Object(fields) => Json::Object(fields.clone()),
+        }
+    }
+}
+
 impl std::fmt::Display for Json {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut out = String::new();
@@ -172,7 +193,7 @@ const CANONICAL: Spacing = Spacing { comma: ", ", colon: ": " };
 /// Appends `text` as a quoted and escaped JSON string.
 pub fn write_string(text: &str, out: &mut String) {
     out.push('"');
-    for c in text.chars() {
+    for c in text.chars().charging(4) {
         match c {
             '"' => out.push_str("\\\""),
             '\\' => out.push_str("\\\\"),

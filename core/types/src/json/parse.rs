@@ -1,6 +1,7 @@
 //! A JSON parser whose error messages match PostgreSQL's `jsonapi.c`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 
 use super::{JSON_DEPTH_MAX, JSON_NODES_MAX, Json};
 use crate::Numeric;
@@ -134,6 +135,7 @@ impl<'t> Parser<'t> {
                 }
             }
         };
+        charge(20 + self.at - start);
         Ok(Token { kind, text: &self.text[start..self.at] })
     }
 
@@ -185,6 +187,7 @@ impl<'t> Parser<'t> {
     }
 
     fn escape(&mut self, start: usize) -> SqlResult<()> {
+        charge(5);
         self.at += 1;
         match self.text[self.at..].chars().next() {
             None => Err(invalid_token(&self.text[start..])),
@@ -301,6 +304,7 @@ pub fn unescape(string: &str) -> SqlResult<String> {
     let mut out = String::with_capacity(rest.len());
     let mut high = None;
     while let Some(at) = rest.find('\\') {
+        charge(10);
         if at > 0 && high.is_some() {
             return Err(lone_surrogate());
         }
@@ -357,7 +361,12 @@ fn lone_surrogate() -> SqlError {
 /// Normalizes a number to the text output of `numeric`.
 fn number(digits: &str) -> SqlResult<String> {
     let is_plain = digits.len() < 18 && digits.bytes().all(|b| b.is_ascii_digit());
-    if is_plain { Ok(digits.to_owned()) } else { Ok(Numeric::parse(digits)?.to_string()) }
+    if is_plain {
+        return Ok(digits.to_owned());
+    }
+    let canonical = Numeric::parse(digits)?.to_string();
+    charge(10 * canonical.len());
+    Ok(canonical)
 }
 
 #[cfg(test)]

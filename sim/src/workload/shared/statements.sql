@@ -25,6 +25,14 @@ select [[folder, count(*), max(v) from item group by rollup (folder);;id, sum(v)
     folder from item where v > $a;;v from item order by v offset $f;;id from item
     where v + id = $n]]
 
+-- With short time slices, these expressions yield in the middle of a row.
+--: any-level
+select id, v, length(upper(repeat('ab', 2000 + v))) from [[account;;item where id in ($i, $j)]]
+
+--: folder=$f
+update folder set n = n + jsonb_array_length(('[' || repeat('1,', 600 + n % 2) || '1]')::jsonb) % 3
+    where id = $f returning n
+
 --:
 with recursive chain as (select id, v from item where id = $i
     union select i.id, i.v from item i join chain c on i.id = c.v % 10) select * from chain
@@ -220,6 +228,10 @@ select n from setting
 <<[[create index extra on item ([[v;;(v + id);;folder]]);;drop index extra;;create trigger extra
     before insert or update on item for each row execute function pass();;drop trigger extra
     on item;;alter table [[folder;;seat;;log]] set access method [[vinyl;;memtx]]]]~~>>
+
+--: maintenance alone owner
+<<[[create index online on item [[(v) where folder is not null;;(coalesce(folder, v));;(lower(body),
+    v) where v > 3]];;drop index online]]~~>>
 
 --: maintenance alone owner
 <<alter table item [[add constraint known check (id is not null) not valid;;validate constraint

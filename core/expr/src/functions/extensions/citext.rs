@@ -1,6 +1,7 @@
 //! The functions of `citext`, which are versions of those for `text` that ignore case.
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_fiber::preemption::{Charging, charge};
 use basalt_search::lowercase;
 use basalt_types::{Datum, SqlType, compare};
 
@@ -47,6 +48,7 @@ pub static ROWS: &[Function] = &[
 ];
 
 fn fold(value: &Datum) -> SqlResult<Datum> {
+    charge(40);
     match value {
         Datum::Text(text) => Ok(Datum::text(lowercase(text))),
         Datum::Array(array) => array.map(fold).map(Datum::Array),
@@ -73,7 +75,7 @@ fn regexp(name: &str, flags_at: usize, args: &[Datum], context: &EvalContext) ->
 /// Returns a regular expression that matches `literal`.
 fn literal_pattern(literal: &str) -> Datum {
     let mut pattern = String::with_capacity(literal.len());
-    for c in literal.chars() {
+    for c in literal.chars().charging(4) {
         if c.is_ascii_punctuation() {
             pattern.push('\\');
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::{Charging, charge};
 use basalt_search::hstore::{self, Pair, find};
 use basalt_types::array::ArrayDims;
 use basalt_types::json::{self, Json};
@@ -11,7 +12,7 @@ use basalt_types::{Array, Datum, Record, SqlType, text_format};
 
 use crate::context::EvalContext;
 use crate::function::{Function, row};
-use crate::functions::text_search::arguments::{BOOL, TEXT, TEXTS, optional_text, strings};
+use crate::functions::text_search::arguments::{BOOL, TEXT, TEXTS, optional_text, string_set};
 use crate::functions::{array, bytes, record_sets, text, unexpected};
 use crate::operator::TypeOperators;
 
@@ -84,7 +85,7 @@ fn build(pairs: Vec<Pair<'_>>) -> Datum {
 
 /// Returns the keys in the second argument, ignoring NULLs.
 fn keys(args: &[Datum]) -> SqlResult<BTreeSet<&str>> {
-    Ok(strings(args, 1)?.into_iter().flatten().collect())
+    string_set(args, 1)
 }
 
 fn lookup(args: &[Datum]) -> SqlResult<Option<Pair<'_>>> {
@@ -97,7 +98,7 @@ fn value_of(pairs: &[Pair<'_>], key: &Datum) -> Datum {
 
 fn count_present(args: &[Datum]) -> SqlResult<usize> {
     let keys = keys(args)?;
-    Ok(pairs(args, 0)?.iter().filter(|(key, _)| keys.contains(key)).count())
+    Ok(pairs(args, 0)?.iter().charging(80).filter(|(key, _)| keys.contains(key)).count())
 }
 
 fn has(pairs: &[Pair<'_>], pair: Pair<'_>) -> bool {
@@ -109,10 +110,11 @@ fn contains(all: &[Pair<'_>], wanted: &[Pair<'_>]) -> Datum {
 }
 
 fn retain(args: &[Datum], is_kept: &dyn Fn(Pair<'_>) -> bool) -> SqlResult<Datum> {
-    Ok(build(pairs(args, 0)?.into_iter().filter(|pair| is_kept(*pair)).collect()))
+    Ok(build(pairs(args, 0)?.into_iter().charging(80).filter(|pair| is_kept(*pair)).collect()))
 }
 
 fn fields(pair: Pair<'_>) -> [Datum; 2] {
+    charge(60);
     [Datum::text(pair.0), pair.1.map_or(Datum::Null, Datum::text)]
 }
 
@@ -215,7 +217,7 @@ fn populate_record(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
 /// Returns a JSON object with the keys of `pairs`, whose values `convert` has converted.
 fn json_text(pairs: &[Pair<'_>], convert: fn(&str) -> Json) -> String {
     let field = |(key, value): &Pair<'_>| ((*key).to_owned(), value.map_or(Json::Null, convert));
-    Json::Object(pairs.iter().map(field).collect()).to_string()
+    Json::Object(pairs.iter().charging(80).map(field).collect()).to_string()
 }
 
 /// Returns a stored value as JSON. This is also canonical `jsonb`, which orders keys in the same way.

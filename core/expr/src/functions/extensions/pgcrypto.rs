@@ -4,12 +4,11 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
 use base64::Engine;
 use base64::engine::{GeneralPurpose, general_purpose};
-use sha2::Digest;
 
 use crate::context::EvalContext;
 use crate::function::{Function, row};
 use crate::functions::session::random_bytes;
-use crate::functions::{bytes, integer, invalid_parameter, text};
+use crate::functions::{bytes, encode, integer, invalid_parameter, text};
 
 const TEXT: SqlType = SqlType::Text;
 const BYTEA: SqlType = SqlType::Bytea;
@@ -49,12 +48,12 @@ struct Algorithm {
 
 #[rustfmt::skip]
 static ALGORITHMS: [Algorithm; 6] = [
-    Algorithm { name: "md5", block_bytes: 64, hash: |data| <md5::Md5 as md5::Digest>::digest(data).to_vec() },
-    Algorithm { name: "sha1", block_bytes: 64, hash: |data| sha1::Sha1::digest(data).to_vec() },
-    Algorithm { name: "sha224", block_bytes: 64, hash: |data| sha2::Sha224::digest(data).to_vec() },
-    Algorithm { name: "sha256", block_bytes: 64, hash: |data| sha2::Sha256::digest(data).to_vec() },
-    Algorithm { name: "sha384", block_bytes: 128, hash: |data| sha2::Sha384::digest(data).to_vec() },
-    Algorithm { name: "sha512", block_bytes: 128, hash: |data| sha2::Sha512::digest(data).to_vec() },
+    Algorithm { name: "md5", block_bytes: 64, hash: encode::hash::<md5::Md5> },
+    Algorithm { name: "sha1", block_bytes: 64, hash: encode::hash::<sha1::Sha1> },
+    Algorithm { name: "sha224", block_bytes: 64, hash: encode::hash::<sha2::Sha224> },
+    Algorithm { name: "sha256", block_bytes: 64, hash: encode::hash::<sha2::Sha256> },
+    Algorithm { name: "sha384", block_bytes: 128, hash: encode::hash::<sha2::Sha384> },
+    Algorithm { name: "sha512", block_bytes: 128, hash: encode::hash::<sha2::Sha512> },
 ];
 
 fn algorithm(name: &str) -> SqlResult<&'static Algorithm> {

@@ -43,8 +43,7 @@ pub(super) static ROWS: &[Function] = &[
     row(1780, "to_date", &[TEXT, TEXT], SqlType::Date, |a, c| to_date(text(a, 0)?, template(a, c)?)).stable(),
 ];
 
-/// The maximum length of a template in bytes. It is limited because parsing a template cannot be
-/// interrupted.
+/// The maximum length of a template in bytes. It is limited because not all evaluation can yield.
 const TEMPLATE_BYTES_MAX: usize = 64 << 10;
 
 /// The evaluation steps per byte of a template, which is compared with every keyword.

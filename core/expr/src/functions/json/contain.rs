@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_base::SqlResult;
+use basalt_fiber::preemption::{Charging, charge};
 use basalt_types::Datum;
 use basalt_types::json::{Json, parse_canonical, unescape};
 
@@ -10,6 +11,10 @@ use super::super::{elements, text};
 use super::{BOOL, JSONB, TEXT, TEXTS, extract};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
+use crate::step_budget::COMPARISON_STEPS;
+
+/// The steps for one search or insertion in a set.
+const SEARCH_STEPS: usize = 100;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
@@ -19,16 +24,25 @@ pub(super) static ROWS: &[Function] = &[
         Ok(Datum::Bool(top_level_strings(text(a, 0)?)?.iter().any(|name| Some(name.as_str()) == text(a, 1).ok())))
     }),
     row(4048, "jsonb_exists_any", &[JSONB, TEXTS], BOOL, |a, _| {
-        let names = top_level_strings(text(a, 0)?)?.into_iter().collect();
+        let names = top_level_set(text(a, 0)?)?;
         Ok(Datum::Bool(elements(a, 1)?.iter().any(|wanted| is_among(wanted, &names))))
     }),
     row(4049, "jsonb_exists_all", &[JSONB, TEXTS], BOOL, |a, _| {
-        let names = top_level_strings(text(a, 0)?)?.into_iter().collect();
+        let names = top_level_set(text(a, 0)?)?;
         Ok(Datum::Bool(elements(a, 1)?.iter().all(|wanted| wanted.is_null() || is_among(wanted, &names))))
     }),
 ];
 
+/// Returns the [`top_level_strings`] of `json` as a set.
+fn top_level_set(json: &str) -> SqlResult<BTreeSet<String>> {
+    // Collecting the set would sort all strings in one step.
+    let mut names = BTreeSet::new();
+    names.extend(top_level_strings(json)?.into_iter().charging(SEARCH_STEPS));
+    Ok(names)
+}
+
 fn is_among(wanted: &Datum, names: &BTreeSet<String>) -> bool {
+    charge(SEARCH_STEPS);
     matches!(wanted, Datum::Text(wanted) if names.contains(&**wanted))
 }
 
@@ -39,7 +53,12 @@ fn top_level_strings(json: &str) -> SqlResult<Vec<String>> {
         Some(fields) => fields.into_iter().map(|(key, _)| key).collect(),
         None => extract::elements(json)?.unwrap_or_else(|| vec![json]),
     };
-    strings.into_iter().filter(|contained| contained.starts_with('"')).map(unescape).collect()
+    strings
+        .into_iter()
+        .filter(|contained| contained.starts_with('"'))
+        .charging(30)
+        .map(unescape)
+        .collect()
 }
 
 fn contains(container: &str, contained: &str, context: &EvalContext) -> SqlResult<Datum> {
@@ -83,12 +102,13 @@ impl ScalarKey<'_> {
 /// Returns whether `container` contains `contained`, recursively. Comparing arrays of arrays or
 /// objects takes quadratic time, so each comparison charges the step budget.
 fn deep_contains(container: &Json, contained: &Json, context: &EvalContext) -> SqlResult<bool> {
-    context.budget.charge(1)?;
+    context.budget.charge(COMPARISON_STEPS)?;
     match (container, contained) {
         (Json::Array(all), Json::Array(wanted)) => {
-            let mut missing: BTreeSet<_> = wanted.iter().filter_map(ScalarKey::of).collect();
+            let mut missing = BTreeSet::new();
+            missing.extend(wanted.iter().charging(SEARCH_STEPS).filter_map(ScalarKey::of));
             context.budget.charge((all.len() + wanted.len()) as u64)?;
-            for scalar in all.iter().filter_map(ScalarKey::of) {
+            for scalar in all.iter().charging(SEARCH_STEPS).filter_map(ScalarKey::of) {
                 missing.remove(&scalar);
             }
             if !missing.is_empty() {

@@ -4,6 +4,7 @@
 //! The text was validated on input, so [`Scanner`] only finds the boundaries of values.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 use basalt_types::json::unescape;
 
 pub fn malformed() -> SqlError {
@@ -126,6 +127,7 @@ impl<'a> Scanner<'a> {
             None => None,
         };
         let (value, after) = end.and_then(|at| rest.split_at_checked(at)).ok_or_else(malformed)?;
+        charge(15);
         self.rest = after;
         Ok(value)
     }
@@ -136,6 +138,7 @@ impl<'a> Scanner<'a> {
 fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
     let mut at = start + 1;
     while at < bytes.len() {
+        charge(1);
         match bytes[at] {
             b'"' => return Some(at + 1),
             b'\\' => at += 2,
@@ -149,6 +152,7 @@ fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
 fn nested_end(bytes: &[u8]) -> Option<usize> {
     let (mut depth, mut at) = (0usize, 0);
     while at < bytes.len() {
+        charge(1);
         match bytes[at] {
             b'"' => {
                 at = string_end(bytes, at)?;

@@ -24,6 +24,7 @@ pub use construct::{ARRAY_TO_JSON, PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE
 pub use record::{POPULATE_RECORD, POPULATE_RECORDSET};
 
 use basalt_base::SqlResult;
+use basalt_fiber::preemption::Charging;
 use basalt_types::json::unescape;
 use basalt_types::{Datum, SqlType};
 
@@ -143,7 +144,7 @@ fn array_of<T>(
     parts: impl IntoIterator<Item = T>,
     convert: impl Fn(T) -> SqlResult<Datum>,
 ) -> SqlResult<Datum> {
-    Ok(Datum::Array(parts.into_iter().map(convert).collect::<SqlResult<_>>()?))
+    Ok(Datum::Array(parts.into_iter().charging(50).map(convert).collect::<SqlResult<_>>()?))
 }
 
 /// Implements `json_array_elements` and its variants: returns a SQL array with one entry per

@@ -1,7 +1,10 @@
 //! Functions that return a modified `jsonb` value: `jsonb_set`, `jsonb_insert`, `||`, `-`, `#-` and
 //! others.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::{Charging, charge};
 use basalt_types::Datum;
 use basalt_types::array::check_element_count;
 use basalt_types::json::{JSON_DEPTH_MAX, Json, parse, parse_canonical};
@@ -11,6 +14,7 @@ use super::construct::{WRONG_DIMENSIONS, array_shape_error};
 use super::{BOOL, INT4, JSON, JSONB, TEXT, TEXTS, extract};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
+use crate::functions::text_search::arguments::optional_text;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
@@ -79,8 +83,12 @@ fn concat(left: Json, right: Json) -> SqlResult<Datum> {
 }
 
 fn delete_keys(value: Json, names: &[Datum]) -> SqlResult<Datum> {
-    let is_named =
-        |text: &str| names.iter().any(|name| matches!(name, Datum::Text(name) if **name == *text));
+    let mut set = BTreeSet::new();
+    set.extend(names.iter().charging(100).filter_map(optional_text));
+    let is_named = |text: &str| {
+        charge(50);
+        set.contains(text)
+    };
     let rest = match value {
         Json::Object(mut fields) => {
             fields.retain(|(key, _)| !is_named(key));

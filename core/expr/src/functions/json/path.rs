@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::Charging;
 use basalt_types::array::check_element_count;
 use basalt_types::json::path::{
     self, Arithmetic, Comparison, Item, LAST_LEVEL, Method, Node, Path, Pattern, Step,
@@ -20,6 +21,9 @@ use super::{BOOL, JSONB, JSONBS};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
 use crate::regex::Flags;
+
+/// The steps for applying one node of a path to one value.
+const NODE_STEPS: u64 = 10;
 
 const PATH: SqlType = SqlType::Jsonpath;
 
@@ -112,7 +116,7 @@ fn query_items(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlRes
         } else {
             outcome?;
         }
-        Ok(items.into_iter().map(Cow::into_owned).collect())
+        Ok(items.into_iter().charging(30).map(Cow::into_owned).collect())
     });
     Ok(results?.unwrap_or_default())
 }
@@ -122,7 +126,9 @@ fn to_datum(value: &Json) -> Datum {
 }
 
 fn query(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    Ok(Datum::Array(query_items(args, is_silent, context)?.iter().map(to_datum).collect()))
+    Ok(Datum::Array(
+        query_items(args, is_silent, context)?.iter().charging(50).map(to_datum).collect(),
+    ))
 }
 
 fn query_array(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
@@ -212,7 +218,7 @@ impl<'v> PathEvaluator<'v> {
 
     /// Evaluates `node`, appends its items to `results`, and returns whether there were any.
     fn eval_node(self, node: &'v Node, results: ItemSink<'_, 'v>) -> SqlResult<bool> {
-        self.context.budget.charge(1)?;
+        self.context.budget.charge(NODE_STEPS)?;
         let value = match &node.item {
             Item::Literal(value) => Cow::Borrowed(value),
             Item::Variable(name) => Cow::Borrowed(self.variable(name)?),
@@ -339,7 +345,7 @@ impl<'v> PathEvaluator<'v> {
     ) -> SqlResult<bool> {
         let mut is_any = false;
         for value in values {
-            self.context.budget.charge(1)?;
+            self.context.budget.charge(NODE_STEPS)?;
             is_any |= self.apply_steps(steps, Cow::Borrowed(value), results.as_deref_mut())?;
             if is_any && results.is_none() {
                 break;
@@ -363,7 +369,7 @@ impl<'v> PathEvaluator<'v> {
         unwraps: bool,
         mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
-        self.context.budget.charge(1)?;
+        self.context.budget.charge(NODE_STEPS)?;
         let elements = elements_of(&value);
         let wants_elements = match step {
             Step::Key(_) | Step::AnyKey | Step::Filter(_) => true,
@@ -508,7 +514,7 @@ impl<'v> PathEvaluator<'v> {
         };
         let mut is_any = false;
         for part in parts {
-            self.context.budget.charge(1)?;
+            self.context.budget.charge(NODE_STEPS)?;
             let is_wanted =
                 level >= first || (first, last) == (LAST_LEVEL, LAST_LEVEL) && part.is_scalar();
             if is_wanted {
@@ -570,7 +576,7 @@ impl<'v> PathEvaluator<'v> {
 
     /// Evaluates a predicate. Returns `None` for unknown.
     fn eval_predicate(self, node: &'v Node) -> SqlResult<Option<bool>> {
-        self.context.budget.charge(1)?;
+        self.context.budget.charge(NODE_STEPS)?;
         match &node.item {
             Item::And(left, right) => match self.eval_predicate(left)? {
                 Some(false) => Ok(Some(false)),
@@ -631,7 +637,7 @@ impl<'v> PathEvaluator<'v> {
         let (mut is_any, mut is_unknown) = (false, false);
         for left in &left {
             for right in &right {
-                self.context.budget.charge(1)?;
+                self.context.budget.charge(NODE_STEPS)?;
                 match holds(left, right)? {
                     None if !self.is_lax => return Ok(None),
                     Some(true) if self.is_lax => return Ok(Some(true)),

@@ -74,7 +74,9 @@ fn populate(
         return Err(invalid_parameter(format!("cannot call populate_composite on {subject}")));
     };
     // An empty object of two bytes becomes a row of any width.
-    context.budget.charge(step_budget::value_steps(base) + (ty.def().fields.len() * 24) as u64)?;
+    context
+        .budget
+        .charge_retained(step_budget::value_steps(base) + (ty.def().fields.len() * 24) as u64)?;
     let members = members.into_iter().map(|(key, value)| Ok((unescape(key)?, value)));
     let members = members.collect::<SqlResult<BTreeMap<String, &str>>>()?;
     let mut values = match base {

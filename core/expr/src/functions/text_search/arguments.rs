@@ -1,6 +1,9 @@
 //! Conversions between SQL values and those of the search library.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::Charging;
 use basalt_search::query::Query;
 use basalt_search::vector::Vector;
 use basalt_types::text_search::{Configuration, sql_error};
@@ -20,9 +23,18 @@ pub const INT4: SqlType = SqlType::Int4;
 
 impl basalt_search::Budget for StepBudget {
     fn charge(&self, steps: usize) -> basalt_search::Result<()> {
-        let charged = StepBudget::charge(self, steps as u64);
-        charged.map_err(|error| basalt_search::Error::new("54000", error.message.clone()))
+        StepBudget::charge(self, steps as u64).map_err(search_error)
     }
+
+    fn charge_retained(&self, steps: usize) -> basalt_search::Result<()> {
+        StepBudget::charge_retained(self, steps as u64).map_err(search_error)
+    }
+}
+
+/// Converts the error of a budget, which has either reached its limit or been interrupted.
+fn search_error(error: SqlError) -> basalt_search::Error {
+    let code = if error.state == SqlState::ProgramLimitExceeded { "54000" } else { "57014" };
+    basalt_search::Error::new(code, error.message.clone())
 }
 
 pub fn vector(args: &[Datum], at: usize) -> SqlResult<Vector<'_>> {
@@ -41,6 +53,14 @@ pub fn stored(built: basalt_search::Result<Vec<u8>>) -> SqlResult<Datum> {
 /// Returns the elements of the `text[]` argument at index `at`, with `None` for NULL.
 pub fn strings(args: &[Datum], at: usize) -> SqlResult<Vec<Option<&str>>> {
     Ok(elements(args, at)?.iter().map(optional_text).collect())
+}
+
+/// Returns the elements of the `text[]` argument at index `at` that are not NULL.
+pub fn string_set(args: &[Datum], at: usize) -> SqlResult<BTreeSet<&str>> {
+    // Collecting the set would sort all strings without a preemption point.
+    let mut set = BTreeSet::new();
+    set.extend(elements(args, at)?.iter().charging(100).filter_map(optional_text));
+    Ok(set)
 }
 
 pub fn optional_text(value: &Datum) -> Option<&str> {

@@ -6,7 +6,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_search::vector::{self as tsvector, Lexeme, Weight};
 use basalt_types::{Datum, SqlType, compare};
 
-use super::arguments::{INT4, TEXT, TEXTS, VECTOR, stored, strings, vector};
+use super::arguments::{INT4, TEXT, TEXTS, VECTOR, stored, string_set, strings, vector};
 use crate::function::{Function, row};
 use crate::functions::{count, invalid_parameter, text};
 use crate::operator::TypeOperators;
@@ -25,20 +25,15 @@ pub static ROWS: &[Function] = &[
         true
     }))),
     row(3624, "setweight", &[VECTOR, CHAR], VECTOR, |a, _| set_weight(a, None)),
-    row(3320, "setweight", &[VECTOR, CHAR, TEXTS], VECTOR, |a, _| set_weight(a, Some(lexeme_set(a, 2)?))),
+    row(3320, "setweight", &[VECTOR, CHAR, TEXTS], VECTOR, |a, _| set_weight(a, Some(string_set(a, 2)?))),
     row(3321, "ts_delete", &[VECTOR, TEXT], VECTOR, |a, _| delete(a, &BTreeSet::from([text(a, 1)?]))),
-    row(3323, "ts_delete", &[VECTOR, TEXTS], VECTOR, |a, _| delete(a, &lexeme_set(a, 1)?)),
+    row(3323, "ts_delete", &[VECTOR, TEXTS], VECTOR, |a, _| delete(a, &string_set(a, 1)?)),
     row(3319, "ts_filter", &[VECTOR, SqlType::CharArray], VECTOR, |a, _| filter(a)),
     row(3326, "tsvector_to_array", &[VECTOR], TEXTS, |a, _| {
         Ok(Datum::Array(vector(a, 0)?.entries().map(|entry| Datum::text(entry.text())).collect()))
     }),
     row(3327, "array_to_tsvector", &[TEXTS], VECTOR, |a, _| from_array(a)),
 ];
-
-/// Returns the lexemes in the array at index `at`, ignoring NULLs.
-fn lexeme_set(args: &[Datum], at: usize) -> SqlResult<BTreeSet<&str>> {
-    Ok(strings(args, at)?.into_iter().flatten().collect())
-}
 
 fn weight(letter: &str) -> SqlResult<Weight> {
     let found = letter.chars().next().and_then(Weight::from_letter);

@@ -119,7 +119,7 @@ impl Subexpr {
         let is_allowed = |end: &usize| allowed.is_none_or(|allowed| allowed.contains(*end));
         let mut ends: Vec<usize> =
             self.ends(text, &span, budget)?.iter().filter(is_allowed).collect();
-        budget.charge(ATTEMPT_STEPS + 8 * ends.len() as u64)?;
+        budget.charge_retained(ATTEMPT_STEPS + 8 * ends.len() as u64)?;
         if self.prefers_short() {
             ends.reverse();
         }

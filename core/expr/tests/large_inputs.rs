@@ -1,0 +1,274 @@
+//! Calls every built-in function, operator and cast with large inputs, and checks that it reaches
+//! preemption points while it works. Operators are functions, so one table has them all.
+//!
+//! A test cannot measure time, so it counts the allocations between two points. A call that reaches
+//! no point at all must be listed in [`SINGLE_PASS`].
+
+#![allow(unsafe_code, reason = "the test counts allocations")]
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::context::{NoRow, with_detached_context};
+use basalt_expr::function::{self, ANY, ANY_ARRAY, Body};
+use basalt_expr::step_budget::{StepBudget, value_steps};
+use basalt_expr::{EvalContext, Expr, cast, eval};
+use basalt_fiber::preemption::{StopReason, with_scheduler};
+use basalt_types::{Datum, SqlType, text_format};
+
+/// The approximate size of a large input, in bytes.
+const BYTES: usize = 64 << 10;
+/// The steps of a turn. A real turn has 400 times as many, and a real value 256 times the size.
+const TURN_STEPS: u64 = 16 << 10;
+/// The most allocations in one turn, at about ten steps each.
+const ALLOCATIONS_MAX: u64 = 3_500;
+
+/// The functions that need no preemption point, because they take constant time, or pass over their
+/// input at the speed of memory.
+const SINGLE_PASS: &str = "
+    array_append array_cat array_dims array_fill array_length array_lower array_ndims
+    array_prepend array_set_element array_set_slice array_slice array_upper ascii byteacat
+    cardinality char_length character_length concat concat_ws domain_check
+    elem_contained_by_multirange generate_subscripts get_byte isempty json::name json::text
+    json_build_array json_typeof jsonb::name jsonb::text jsonb_typeof lower_inc lower_inf
+    multirange_adjacent_multirange multirange_adjacent_range multirange_after_multirange
+    multirange_after_range multirange_before_multirange multirange_before_range
+    multirange_contains_elem multirange_contains_range multirange_overlaps_multirange
+    multirange_overlaps_range multirange_overleft_multirange multirange_overleft_range
+    multirange_overright_multirange multirange_overright_range num_nonnulls num_nulls numnode
+    pg_column_compression pg_column_size quote_ident quote_literal quote_nullable
+    range_adjacent_multirange range_after_multirange range_before_multirange
+    range_contained_by_multirange range_merge range_overlaps_multirange range_overleft_multirange
+    range_overright_multirange repeat set_byte starts_with tconvert text::bytea text::char
+    text::name text::refcursor text::text text::xid8 text_pattern_ge text_pattern_gt
+    text_pattern_le text_pattern_lt textcat trim_array ts_rank_cd tsq_mcontained tsq_mcontains
+    tsquery_and tsquery_cmp tsquery_not tsquery_or tsquery_phrase tsvector_cmp upper_inc upper_inf
+    uuid_generate_v3 uuid_generate_v5 width_bucket";
+
+struct CountingAllocator;
+
+thread_local! {
+    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+}
+
+// SAFETY: All calls are passed on unchanged.
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, address: *mut u8, layout: Layout) {
+        unsafe { System.dealloc(address, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+/// Returns `count` items in a scrambled order, joined by `separator`.
+fn list(count: usize, separator: &str, item: impl Fn(usize) -> String) -> String {
+    (0..count).map(|n| item(n * 7_919 % count)).collect::<Vec<_>>().join(separator)
+}
+
+/// Returns the texts of large values of `ty`, which has none if its size is limited.
+fn large_texts(ty: SqlType) -> Vec<String> {
+    let words = |separator| list(BYTES / 8, separator, |n| format!("Wörd{n}"));
+    let numbers = list(BYTES / 16, ",", |n| n.to_string());
+    match ty {
+        SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Citext => {
+            vec![words(" "), "1a".repeat(BYTES / 2)]
+        }
+        SqlType::Bytea => vec![words(" ")],
+        SqlType::Json | SqlType::Jsonb => vec![
+            format!("[{}]", list(BYTES / 8, ",", |n| n.to_string())),
+            format!("{{{}}}", list(BYTES / 16, ",", |n| format!("\"k{n}\":\"v{n}\""))),
+            format!("\"{}\"", words("\\n")),
+        ],
+        SqlType::TsVector => vec![words(" ")],
+        SqlType::TsQuery => vec![list(500, " | ", |n| format!("w{n}"))],
+        SqlType::Hstore => vec![list(BYTES / 16, ",", |n| format!("k{n}=>{n}"))],
+        SqlType::Bit | SqlType::Varbit => vec!["01".repeat(BYTES / 2)],
+        SqlType::Int4Multirange | SqlType::Int8Multirange | SqlType::NumMultirange => {
+            vec![format!("{{{}}}", list(BYTES / 16, ",", |n| format!("[{n}1,{n}5)")))]
+        }
+        _ if ty.element().is_some() => vec![format!("{{{numbers}}}")],
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the texts from which small values of `ty` are chosen, if they are valid for it.
+fn small_texts(ty: SqlType) -> &'static [&'static str] {
+    match ty {
+        SqlType::Text => &["a", " ", "hex", "base64", "escape", "NFD", "LATIN1", "md5", "%s"],
+        SqlType::Name => &["UTF8", "LATIN1"],
+        SqlType::Int4 => &["1", "60000"],
+        SqlType::Jsonpath => &["$[*]", "$.*", "$.** ? (@ > 1)"],
+        SqlType::Jsonb => &["{}", "\"all\""],
+        SqlType::Regconfig => &["english"],
+        SqlType::Char => &["a"],
+        _ => &["1", "{1}", "a=>1", "[1,9000)", "{[1,9000)}", "2020-01-01 00:00"],
+    }
+}
+
+/// The large and the small values of each type.
+#[derive(Default)]
+struct Samples(BTreeMap<SqlType, [Vec<Datum>; 2]>);
+
+impl Samples {
+    fn of(&mut self, declared: SqlType) -> [Vec<Datum>; 2] {
+        let ty = match declared {
+            ANY => SqlType::Text,
+            ANY_ARRAY => SqlType::TextArray,
+            SqlType::AnyRange => SqlType::Int4Range,
+            SqlType::AnyMultirange => SqlType::Int4Multirange,
+            SqlType::AnyElement => SqlType::Int4,
+            ty => ty,
+        };
+        let parse = |text: &str| text_format::parse(ty, -1, text).ok();
+        let create = || {
+            let large = large_texts(ty).iter().filter_map(|text| parse(text)).collect();
+            [large, small_texts(ty).iter().filter_map(|text| parse(text)).collect()]
+        };
+        self.0.entry(ty).or_insert_with(create).clone()
+    }
+
+    /// Returns argument lists for `types` in which one argument is large, or all that can be.
+    fn arguments(&mut self, types: &[SqlType]) -> Vec<Vec<Datum>> {
+        let samples: Vec<_> = types.iter().map(|ty| self.of(*ty)).collect();
+        let pick = |values: &[Datum], nth: usize| {
+            values.get(nth.min(values.len().saturating_sub(1))).cloned().unwrap_or(Datum::Null)
+        };
+        let mut lists = Vec::new();
+        for (at, [large, _]) in samples.iter().enumerate() {
+            let others = samples.iter().enumerate().filter(|(other, _)| *other != at);
+            let variants = others.map(|(_, [_, small])| small.len()).max().unwrap_or(1).max(1);
+            for (value, nth) in large.iter().flat_map(|v| (0..variants).map(move |nth| (v, nth))) {
+                let mut args: Vec<_> = samples.iter().map(|[_, small]| pick(small, nth)).collect();
+                args[at] = value.clone();
+                lists.push(args);
+            }
+        }
+        if samples.iter().filter(|[large, _]| !large.is_empty()).count() > 1 {
+            let largest = |[large, small]: &[Vec<Datum>; 2], nth| {
+                if large.is_empty() { pick(small, 0) } else { pick(large, nth) }
+            };
+            lists.extend((0..2).map(|nth| samples.iter().map(|of| largest(of, nth)).collect()));
+        }
+        lists
+    }
+}
+
+/// The observations of one call.
+struct Run {
+    result: SqlResult<Datum>,
+    /// The steps that were charged up to the last yield, and afterward.
+    steps: u64,
+    /// The most allocations in one turn.
+    allocations: u64,
+}
+
+/// Runs `call` in short turns, and cancels it at the end of turn number `turns`.
+fn run(turns: u64, call: &dyn Fn(&EvalContext<'_>) -> SqlResult<Datum>) -> Run {
+    let (turn, steps, allocations) = (Cell::new(0), Cell::new(0), Cell::new(0));
+    let end_turn = |spent| {
+        steps.set(steps.get() + spent);
+        allocations.set(allocations.get().max(ALLOCATIONS.take()));
+    };
+    let scheduler = |spent| {
+        end_turn(spent);
+        turn.set(turn.get() + 1);
+        let canceled = || SqlError::new(SqlState::QueryCanceled, "canceled");
+        if turn.get() < turns { Ok(true) } else { Err(Box::new(canceled()) as StopReason) }
+    };
+    let budget = &StepBudget::yielding(TURN_STEPS);
+    let result = with_detached_context(0, |context| {
+        ALLOCATIONS.set(0);
+        let result = with_scheduler(&scheduler, || call(&EvalContext { budget, ..*context }));
+        end_turn(budget.spent());
+        result
+    });
+    Run { result, steps: steps.get(), allocations: allocations.get() }
+}
+
+#[derive(Default)]
+struct Findings {
+    /// The names of the calls that have succeeded, and of those that have charged for a loop.
+    succeeded: BTreeSet<String>,
+    charging: BTreeSet<String>,
+    problems: BTreeSet<String>,
+}
+
+impl Findings {
+    fn check(
+        &mut self,
+        name: &str,
+        args: &[Datum],
+        call: &dyn Fn(&EvalContext<'_>) -> SqlResult<Datum>,
+    ) {
+        // Longer calls are canceled, to keep the test short.
+        let Run { result, steps, allocations } = run(100, call);
+        if allocations > ALLOCATIONS_MAX {
+            self.problems.insert(format!("{name} allocates too often in one turn"));
+        }
+        let value = match result {
+            Ok(value) => value,
+            Err(error) if error.state == SqlState::QueryCanceled => Datum::Null,
+            Err(_) => return,
+        };
+        self.succeeded.insert(name.to_owned());
+        let for_values: u64 = args.iter().chain([&value]).map(value_steps).sum();
+        if steps > for_values + BYTES as u64 / 16 && self.charging.insert(name.to_owned()) {
+            // The first yield precedes the call, and the second is inside it.
+            let state = run(2, call).result.err().map(|error| error.state);
+            if steps > for_values + 2 * TURN_STEPS && state != Some(SqlState::QueryCanceled) {
+                self.problems.insert(format!("{name} cannot be canceled"));
+            }
+        }
+    }
+}
+
+#[test]
+fn every_function_and_cast_reaches_preemption_points() {
+    let (mut samples, mut findings) = (Samples::default(), Findings::default());
+    for function in function::all().chain(function::of_extensions()) {
+        if matches!(function.body, Body::Native(_)) {
+            for args in samples.arguments(function.args) {
+                findings
+                    .check(function.name, &args, &|context| eval::apply(function, &args, context));
+            }
+        }
+    }
+    // Arrays share the code of their casts, and so do the types of strings.
+    let is_typical = |ty: &SqlType| match ty.element() {
+        Some(element) => [SqlType::Int4, SqlType::Numeric, SqlType::Text].contains(&element),
+        None => ![ANY, ANY_ARRAY, SqlType::Varchar, SqlType::Bpchar, SqlType::Citext].contains(ty),
+    };
+    let types = || SqlType::ALL.into_iter().filter(is_typical);
+    for from in types().filter(|ty| !ty.is_polymorphic()) {
+        let [large, _] = samples.of(from);
+        let mut casts: Vec<_> = types()
+            .filter(|to| !cast::is_relabel(from, *to) && cast::cast_context(from, *to).is_some())
+            .flat_map(|to| large.iter().map(move |value| (from, to, value.clone())))
+            .collect();
+        casts.extend(
+            large_texts(from).into_iter().map(|text| (SqlType::Text, from, Datum::text(text))),
+        );
+        for (from, ty, value) in casts {
+            let input = Box::new(Expr::constant(value.clone(), from));
+            let cast = Expr::Cast { input, ty, typmod: -1, explicit: true };
+            let name = format!("{}::{}", from.info().name, ty.info().name);
+            findings.check(&name, &[value], &|context| cast.eval(&NoRow, context));
+        }
+    }
+    let Findings { succeeded, charging, mut problems } = findings;
+    assert!(succeeded.len() > 300, "only {} calls have succeeded", succeeded.len());
+    let listed: BTreeSet<String> = SINGLE_PASS.split_whitespace().map(str::to_owned).collect();
+    let single_pass: BTreeSet<String> = succeeded.difference(&charging).cloned().collect();
+    problems.extend(single_pass.difference(&listed).map(|name| format!("{name} charges no steps")));
+    problems
+        .extend(listed.difference(&single_pass).map(|name| format!("{name} need not be listed")));
+    assert!(problems.is_empty(), "{problems:#?}");
+}

@@ -1,0 +1,185 @@
+//! Preemption points, at which a long computation lets other tasks run.
+//!
+//! One call of a parser or of a string function can take seconds, and its loops are many calls
+//! below the code that knows the statement. Such a loop therefore only [`charge`]s its work, in
+//! *steps* of about two nanoseconds. Two hooks on the current fiber decide what happens:
+//!
+//! ```text
+//!   with_scheduler ─► … ─► metered ─► … ─► charge       in the loop
+//!         ▲                   ▲              │ every REPORT_STEPS
+//!         │                   └──────────────┘ the meter adds up the steps
+//!         └───────────────────┘ yield_turn, once the meter has counted a turn's worth
+//! ```
+//!
+//! A charge has no effect outside [`metered`], so the same code also serves callers that must not
+//! be suspended. If the meter fails, as after a cancel request, the computation is unwound to
+//! [`metered`]. It must therefore neither change nor borrow state that other tasks use.
+
+use std::any::Any;
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+/// The number of charged steps after which the meter is called.
+const REPORT_STEPS: usize = 16 << 10;
+
+/// The reason why a scheduler has stopped a computation. Its type is agreed between the scheduler
+/// and the caller of [`yield_turn`].
+pub type StopReason = Box<dyn Any>;
+
+/// A function that suspends the current fiber until a later turn, given the number of steps that
+/// it has used in this one. Returns `false` if the fiber cannot be suspended at this point.
+pub type Scheduler<'a> = dyn Fn(u64) -> Result<bool, StopReason> + 'a;
+
+#[derive(Clone, Copy, Default)]
+struct Hooks<'a> {
+    scheduler: Option<&'a Scheduler<'a>>,
+    /// The receiver of charged steps, which returns whether the computation may continue.
+    meter: Option<&'a dyn Fn(u64) -> bool>,
+}
+
+thread_local! {
+    /// The hooks of the innermost scope on the running stack, or null if there is none.
+    static HOOKS: Cell<*const Hooks<'static>> = const { Cell::new(std::ptr::null()) };
+    /// The steps that have been charged since the meter was last called.
+    static UNREPORTED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// A guard that restores the previous hooks.
+struct Scope(*const Hooks<'static>);
+
+impl Drop for Scope {
+    #[inline]
+    fn drop(&mut self) {
+        HOOKS.set(self.0);
+    }
+}
+
+#[inline]
+fn with_hooks<T>(hooks: &Hooks<'_>, body: impl FnOnce() -> T) -> T {
+    let _scope = Scope(HOOKS.replace(std::ptr::from_ref(hooks).cast()));
+    body()
+}
+
+/// Runs `body` with the hooks hidden. Every switch of stacks must happen inside this function.
+#[inline]
+pub(crate) fn without_hooks<T>(body: impl FnOnce() -> T) -> T {
+    let _scope = Scope(HOOKS.replace(std::ptr::null()));
+    body()
+}
+
+#[inline]
+fn with_current<T>(read: impl FnOnce(Hooks<'_>) -> T) -> T {
+    // SAFETY: The pointer is set only while its `with_hooks` is on the running stack, because both
+    // sides of a switch of stacks hide it. That call outlasts `read`, which cannot keep the hooks.
+    read(unsafe { HOOKS.get().as_ref() }.copied().unwrap_or_default())
+}
+
+/// Runs `body`, whose calls of [`yield_turn`] go to `scheduler`.
+#[inline]
+pub fn with_scheduler<T>(scheduler: &Scheduler<'_>, body: impl FnOnce() -> T) -> T {
+    with_hooks(&Hooks { scheduler: Some(scheduler), meter: None }, body)
+}
+
+/// Returns whether the caller runs inside [`with_scheduler`].
+#[inline]
+pub fn has_scheduler() -> bool {
+    with_current(|hooks| hooks.scheduler.is_some())
+}
+
+/// Lets other tasks run, after the caller has used `steps` in this turn. Returns `false` if there
+/// is no scheduler, or if it cannot suspend the caller.
+///
+/// # Errors
+/// The reason why the scheduler has stopped the computation.
+pub fn yield_turn(steps: u64) -> Result<bool, StopReason> {
+    with_current(|hooks| {
+        let Some(scheduler) = hooks.scheduler else { return Ok(false) };
+        // The charges of other tasks must not count for this one.
+        let unreported = UNREPORTED.get();
+        let yielded = without_hooks(|| scheduler(steps));
+        UNREPORTED.set(unreported);
+        yielded
+    })
+}
+
+/// The payload with which a computation is unwound.
+struct Stopped;
+
+/// Runs `body`, and passes all steps that it [`charge`]s to `meter`, in portions.
+///
+/// # Errors
+/// The first error of `meter`, at which `body` is unwound.
+pub fn metered<T, E>(
+    meter: impl Fn(u64) -> Result<(), E>,
+    body: impl FnOnce() -> T,
+) -> Result<T, E> {
+    let failure = Cell::new(None);
+    let report = |steps| meter(steps).map_err(|error| failure.set(Some(error))).is_ok();
+    let outer_steps = UNREPORTED.replace(0);
+    let output = with_current(|outer| {
+        let hooks = Hooks { scheduler: outer.scheduler, meter: Some(&report) };
+        catch_unwind(AssertUnwindSafe(|| with_hooks(&hooks, body)))
+    });
+    let rest = UNREPORTED.replace(outer_steps);
+    match output {
+        Ok(output) => meter(rest as u64).map(|()| output),
+        Err(payload) if payload.is::<Stopped>() => {
+            Err(failure.take().expect("only the innermost meter stops a computation"))
+        }
+        Err(payload) => resume_unwind(payload),
+    }
+}
+
+/// Counts `steps` of work. Inside [`metered`], the caller may be suspended or unwound.
+#[inline]
+pub fn charge(steps: usize) {
+    let total = UNREPORTED.get().wrapping_add(steps);
+    UNREPORTED.set(total);
+    if total >= REPORT_STEPS {
+        report();
+    }
+}
+
+#[cold]
+fn report() {
+    let steps = UNREPORTED.replace(0) as u64;
+    if !with_current(|hooks| hooks.meter.is_none_or(|meter| meter(steps))) {
+        resume_unwind(Box::new(Stopped));
+    }
+}
+
+/// An extension of iterators for loops whose work is proportional to their number of items.
+pub trait Charging: Iterator + Sized {
+    /// Returns an iterator that [`charge`]s `steps` for each item.
+    #[inline]
+    fn charging(self, steps: usize) -> std::iter::Inspect<Self, impl FnMut(&Self::Item) + Clone> {
+        self.inspect(move |_| charge(steps))
+    }
+}
+
+impl<I: Iterator> Charging for I {}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use super::*;
+
+    #[test]
+    fn failing_meter_unwinds_the_computation_and_sees_only_its_steps() {
+        let (seen, local) = (Cell::new(0), Rc::new(()));
+        let meter = |steps| {
+            seen.set(seen.get() + steps);
+            if seen.get() > 100_000 { Err("too long") } else { Ok(()) }
+        };
+        charge(7);
+        assert_eq!(metered(meter, || (0..50_000).charging(1).max()), Ok(Some(49_999)));
+        assert_eq!(seen.get(), 50_000);
+        let endless = || {
+            let _local = local.clone();
+            (0_u64..).charging(1).last()
+        };
+        assert_eq!(metered(meter, endless), Err("too long"));
+        assert_eq!(Rc::strong_count(&local), 1);
+    }
+}
