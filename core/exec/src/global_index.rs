@@ -1,14 +1,26 @@
 //! Lookups in [global unique indexes](basalt_types::global_index), and their entries.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
+use basalt_plan::layout_of;
 use basalt_types::bucket::BucketHasher;
 use basalt_types::global_index::GlobalIndex;
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
-use basalt_types::{Datum, KeyOrder, RowRef, RowWrite, memcomparable};
+use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, RowWrite, memcomparable};
+use bytes::Bytes;
 
 use super::ExecContext;
 use crate::key_encoding::{self, check_length, has_unique_key};
+use crate::prefetch;
 use crate::write::row_rules::RowLocation;
+
+/// One of the two tables that must agree in a global index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    /// The indexed table, each of whose rows with a key must have an entry that points to it.
+    Rows,
+    /// The index table, each of whose entries must point to a row with its key.
+    Entries,
+}
 
 /// A global index together with the definitions that its entries depend on.
 #[derive(Clone, Copy)]
@@ -86,9 +98,63 @@ impl<'a> IndexTable<'a> {
             *slot.ok_or_else(|| SqlError::internal("global index has an unknown column"))? =
                 entry.datum(at)?;
         }
+        self.row_location(&row)
+    }
+
+    /// Returns the definition of the table that stores `side`.
+    pub fn table_of(&self, side: Side) -> &'a TableDef {
+        if side == Side::Rows { self.table } else { self.definition() }
+    }
+
+    /// Returns the locations of the encoded `rows` of `side` that disagree with the other side.
+    pub fn find_unmatched(
+        &self,
+        side: Side,
+        rows: &[Bytes],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Vec<RowLocation>> {
+        let layout = &layout_of(self.table);
+        for row in rows {
+            prefetch::announce(context, |context| self.unmatched(side, row, layout, context));
+        }
+        rows.iter()
+            .filter_map(|row| self.unmatched(side, row, layout, context).transpose())
+            .collect()
+    }
+
+    /// Returns the location of the encoded `row` of `side` if it disagrees with the other side.
+    /// `layout` is that of the indexed table.
+    fn unmatched(
+        &self,
+        side: Side,
+        row: &[u8],
+        layout: &RowLayout,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RowLocation>> {
+        let entry_location = |values: &[Datum]| {
+            has_unique_key(self.index, values).then(|| self.locate_key_of(values)).transpose()
+        };
+        let (own, counterpart_points_to) = match side {
+            Side::Rows => {
+                let values = RowRef::new(layout, row)?.datums()?;
+                let Some(entry) = entry_location(&values)? else { return Ok(None) };
+                (self.row_location(&values)?, self.find(&entry, context)?)
+            }
+            Side::Entries => {
+                let (bucket, key) = self.target_of(row)?;
+                let expected = match context.reader.get(self.table, bucket, &key)? {
+                    Some(target) => entry_location(&RowRef::new(layout, &target)?.datums()?)?,
+                    None => None,
+                };
+                (self.locate(RowRef::new(self.global.layout(), row)?.datums()?.iter())?, expected)
+            }
+        };
+        Ok((counterpart_points_to.as_ref() != Some(&own)).then_some(own))
+    }
+
+    fn row_location(&self, row: &[Datum]) -> SqlResult<RowLocation> {
         let value = |column: ColumnIndex| &row[usize::from(column)];
-        let bucket = key_encoding::bucket(self.table, value)?;
-        Ok((bucket, key_encoding::primary_key(self.table, &row)?))
+        Ok((key_encoding::bucket(self.table, value)?, key_encoding::primary_key(self.table, row)?))
     }
 
     fn values_of<'v>(&self, row: &'v [Datum]) -> impl Iterator<Item = &'v Datum> + use<'a, 'v> {

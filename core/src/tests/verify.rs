@@ -3,6 +3,7 @@
 use basalt_base::{BucketId, Timestamp};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
+use basalt_types::schema::TableRef;
 
 use super::upgrades::command;
 use super::*;
@@ -117,6 +118,59 @@ fn an_index_without_the_entry_of_a_row_is_found() {
         crate::verify::replica::check_indexes(store, &row, Timestamp::MAX, &mut incomplete)
     });
     assert_eq!(incomplete, ["t_last_idx"]);
+}
+
+/// Deletes a row of the table `t`, or an entry of its global index, on node `at` without the log.
+fn delete_row(world: &World, at: usize, is_entry: bool) {
+    let state = &mut *world.nodes[at].instance.as_ref().unwrap().state.borrow_mut();
+    let shard = state.shard.as_mut().unwrap();
+    let is_wanted =
+        |table: &&TableRef| table.name == "t" && table.indexed_table().is_some() == is_entry;
+    let table = shard.store.tables().find(is_wanted).unwrap().id;
+    let write = shard.store.writes().filter(|write| write.table == table).last().unwrap();
+    shard.store.apply(shard.applied, shard.applied_at, &[RowWrite { row: None, ..write }]);
+}
+
+#[test]
+fn a_global_index_that_disagrees_with_its_table_is_found() {
+    for count in [1, 3] {
+        let mut world = distributed::replica_sets(count);
+        let create =
+            "create table t (id int primary key, u int unique, v text) distributed by (id);
+            create unique index on t (lower(v)) where id > 10;
+            insert into t select g, nullif(g, 7), 'V' || g from generate_series(1, 3000) g";
+        world.expect(0, A, &[(create, "INSERT 0 3000")]);
+        verify(&mut world).unwrap();
+        let rebuild = "alter table t drop constraint t_u_key; alter table t add unique (u)";
+        world.expect(0, A, &[("drop index t_lower_idx", "DROP INDEX")]);
+        for (is_entry, finding) in [(true, "lacks entries for rows"), (false, "has no rows for")] {
+            // The store ignores a write at the log index of its last one.
+            world.expect(
+                0,
+                A,
+                &[(&format!("create table later_{is_entry} (id int)"), "CREATE TABLE")],
+            );
+            delete_row(&world, count - 1, is_entry);
+            let message = verify(&mut world).unwrap_err();
+            let expected = format!("The global index t_u_key of table public.t {finding}");
+            assert!(message.contains(&expected) && message.lines().count() == 2, "{message}");
+            world.expect(0, A, &[(rebuild, "ALTER TABLE")]);
+            verify(&mut world).unwrap();
+        }
+    }
+}
+
+#[test]
+fn concurrent_changes_of_unique_keys_are_not_reported_as_damage() {
+    let mut world = distributed::replica_sets(3);
+    let create = "create table t (id int primary key, u int unique) distributed by (id);
+                  insert into t select g, g from generate_series(1, 600) g";
+    world.expect(0, A, &[(create, "INSERT 0 600")]);
+    world.turn_time = MS / 4;
+    let updates = (0..300).map(|n| format!("update t set u = -u where id % 20 = {}", n % 20));
+    let updates = updates.map(|sql| super::transaction_budgets::simple_query(&sql));
+    world.send(1, A, updates.collect::<Vec<_>>().concat());
+    verify(&mut world).unwrap();
 }
 
 #[test]

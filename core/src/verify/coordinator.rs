@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{BucketId, GroupId, InstanceId, SqlError, SqlResult, SqlState, TableId};
+use basalt_exec::global_index::{IndexTable, Side};
 use basalt_runtime::{Lane, PeerAddr};
+use basalt_types::schema::TableDef;
 
+use super::global_indexes::IndexComparison;
 use super::message::{BucketDigest, Position, RangeDigest, VerifyRequest, VerifyResponse};
 use crate::errors::starting;
 use crate::rpc::client::call_instance;
@@ -105,6 +108,9 @@ pub async fn verify_replica_set(
             table.buckets().ids().collect()
         };
         verifier.verify_table(table.id, &name, &buckets, pause).await;
+    }
+    for table in catalog.databases.relations().filter(|table| table.has_storage()) {
+        verifier.verify_global_indexes(table, pause).await;
     }
     verifier.verify_files().await;
     Ok(verifier.report)
@@ -219,6 +225,35 @@ impl Verifier<'_> {
         Ok(digests)
     }
 
+    /// Compares this replica set's rows of `table`, and its entries of the table's global indexes,
+    /// with their counterparts on any replica set.
+    async fn verify_global_indexes(&mut self, table: &TableDef, pause: Duration) {
+        let (instance, group) = (self.instance, self.group);
+        for def in &table.indexes {
+            let Some(index) = IndexTable::of(table, def) else { continue };
+            let is_owned = |bucket| instance.borrow().bucket_map.owners(bucket).contains(&group);
+            if self.replicas.is_empty() || !table.buckets().ids().any(is_owned) {
+                return;
+            }
+            let name = format!("{} of table {}.{}", def.name, table.schema, table.name);
+            for side in [Side::Rows, Side::Entries] {
+                match (IndexComparison { instance, group, index, side }).run(pause).await {
+                    Ok(None) => {}
+                    Ok(Some(bucket)) => {
+                        add(&mut self.report.problems, describe_mismatch(&name, side, bucket));
+                    }
+                    Err(error) => {
+                        let omission = format!(
+                            "Index {name} was not compared with its rows: {}.",
+                            error.message
+                        );
+                        add(&mut self.report.omissions, omission);
+                    }
+                }
+            }
+        }
+    }
+
     async fn verify_files(&mut self) {
         let names: Vec<String> = self.replicas.iter().map(|(_, name)| name.clone()).collect();
         let repair = match names.len() {
@@ -287,6 +322,19 @@ fn add(findings: &mut Vec<String>, finding: String) {
 fn outliers(digests: &[BucketDigest]) -> Vec<usize> {
     let votes = |digest: &BucketDigest| digests.iter().filter(|other| *other == digest).count();
     (0..digests.len()).filter(|at| 2 * votes(&digests[*at]) <= digests.len()).collect()
+}
+
+/// Describes a row of `side` in `bucket` that has no counterpart in the global index `name`.
+fn describe_mismatch(name: &str, side: Side, bucket: BucketId) -> String {
+    let finding = match side {
+        Side::Rows => "lacks entries for rows",
+        Side::Entries => "has no rows for entries",
+    };
+    format!(
+        "The global index {name} {finding}, first in bucket {}. To repair that, drop the index or \
+         its constraint, and create it again.",
+        bucket.0
+    )
 }
 
 /// Describes the `buckets` of `table` in which the instances `names`, out of `replicas`, differ.

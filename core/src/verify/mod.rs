@@ -8,10 +8,12 @@
 //!   2  digest  each waits for the latest of those entries, and hashes each bucket as of that entry
 //! ```
 //! The second step also looks up each row in the indexes in memory. A range that migrates, or whose
-//! table is altered, between the steps is compared again. Finally, each replica reads all files of
-//! its cold tables, which checks their checksums.
+//! table is altered, between the steps is compared again. Then [`global_indexes`] are compared with
+//! their tables. Finally, each replica reads all files of its cold tables, which checks their
+//! checksums.
 
 pub mod coordinator;
+mod global_indexes;
 pub mod message;
 pub mod replica;
 pub mod scrub;

@@ -47,7 +47,8 @@ impl World<'_> {
     pub(super) fn check_verification(&mut self, msg: &Msg) {
         let Some(report) = Basalt::damage_report(msg) else { return };
         let has_failing_disk = (0..self.hosts.len() as u16).any(|host| self.has_failing_disk(host));
-        let is_about_rows = report.contains("The rows in") || report.contains("lacks entries");
+        let is_about_rows =
+            ["The rows in", "lacks entries", "has no row"].iter().any(|text| report.contains(text));
         if is_about_rows || !has_failing_disk {
             self.fail(Check::Replicas, report.to_owned());
         }
