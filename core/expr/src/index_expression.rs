@@ -12,10 +12,16 @@ use basalt_types::schema::ColumnDef;
 use basalt_types::{Datum, RowLayout, RowRef};
 use bytes::Bytes;
 
+use crate::cast;
 use crate::context::with_detached_context;
 use crate::fold::is_immutable_operation;
+use crate::operator::OperatorAction;
 use crate::step_budget::STEPS_MAX;
 use crate::tree::Expr;
+
+/// The functions that are common in indexes and accept all arguments.
+const TOTAL_FUNCTIONS: [&str; 6] =
+    ["lower", "upper", "btrim", "md5", "jsonb_object_field", "jsonb_object_field_text"];
 
 /// Returns the layout of stored rows that have `columns` and the schema `version`.
 pub fn row_layout(columns: &[ColumnDef], version: u16) -> RowLayout {
@@ -45,6 +51,35 @@ pub fn is_computable(column: &ColumnDef) -> bool {
             );
     });
     is_computable
+}
+
+/// Returns whether the hidden `column` [is computable](is_computable) without an error in any row.
+/// Rows then need no check, including those that are written without the column while it is added.
+pub fn is_always_computable(column: &ColumnDef) -> bool {
+    let value = column.generated.clone().and_then(|encoded| Expr::from_bytes(encoded).ok());
+    let Some(value) = value.filter(|_| is_computable(column)) else { return false };
+    let mut is_total = true;
+    value.fold().walk(&mut |node| {
+        is_total &= match node {
+            Expr::Constant { .. }
+            | Expr::Column { .. }
+            | Expr::Compare { .. }
+            | Expr::And(_)
+            | Expr::Or(_)
+            | Expr::Not(_)
+            | Expr::IsNull { .. }
+            | Expr::IsTruth { .. }
+            | Expr::IsDistinct { .. }
+            | Expr::InList { .. }
+            | Expr::Coalesce { .. }
+            | Expr::Collate { .. }
+            | Expr::AnyArray { op: OperatorAction::Compare(_), .. } => true,
+            Expr::Cast { input, ty, typmod: -1, .. } => cast::is_relabel(input.ty(), *ty),
+            Expr::Call { function, .. } => TOTAL_FUNCTIONS.contains(&function.name),
+            _ => false,
+        };
+    });
+    is_total
 }
 
 /// An expression that is decoded when a row first lacks its value, and is `None` if that fails.

@@ -19,6 +19,7 @@ use basalt_cluster::parameters::READ_ONLY;
 use basalt_exec::Slice;
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
+use basalt_expr::index_expression::is_always_computable;
 use basalt_parser::SessionStmt;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
@@ -258,7 +259,12 @@ async fn apply(
             draft.needs_writable_cluster |=
                 !read_only::is_worker(call.context) && !read_only::is_allowed(call.prepared);
             match rows {
-                RowAccess::Shared => validation_locks(&ring.catalog, &resolution),
+                RowAccess::Shared => {
+                    basalt_runtime::sometimes!(
+                        "schema: a constraint is validated while writers continue"
+                    );
+                    validation_locks(&ring.catalog, &resolution)
+                }
                 RowAccess::Exclusive => required_locks(draft, &ring.catalog, &resolution),
             }
         })?;
@@ -271,13 +277,27 @@ async fn apply(
         let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
         if missing.is_empty() {
             let warnings = execute_resolved(owners, call, &resolution, rows).await?;
-            return Ok([resolution.notices, warnings].concat());
+            let blocked = Vec::from_iter(blocking_notice(call.prepared, &held));
+            return Ok([resolution.notices, blocked, warnings].concat());
         }
         for (table, mode) in missing {
             owners.lock_for_change(call.context, &table, mode).await?;
             held.insert(table.id, mode);
         }
     }
+}
+
+/// Returns the notice for a `CREATE INDEX CONCURRENTLY` whose `held` locks have blocked writers, or
+/// `None` for any other statement.
+fn blocking_notice(
+    prepared: &Prepared,
+    held: &BTreeMap<TableId, TableLockMode>,
+) -> Option<SqlError> {
+    let Plan::Ddl(Ddl { tag: "CREATE INDEX", .. }, options) = &prepared.plan else { return None };
+    let message =
+        "an index that is unique or whose expression can fail blocks writes while it is built";
+    (options.is_concurrent && held.values().any(|mode| mode.blocks_writes()))
+        .then(|| SqlError::new(SqlState::SuccessfulCompletion, message))
 }
 
 /// Excludes other refreshes of `view`, whose new rows this one would not delete. Fails if the view
@@ -473,6 +493,11 @@ fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
         return TableLockMode::Redefine;
     };
     let mut rest = TableDef { version: old.version, indexes: old.indexes.clone(), ..new.clone() };
+    // Writers need not know a new index expression, because their rows compute it on each read.
+    if new.columns.get(old.columns.len()..).is_some_and(|new| new.iter().all(is_always_computable))
+    {
+        rest.columns.truncate(old.columns.len());
+    }
     rest.global_indexes.clone_from(&old.global_indexes);
     rest.constraints.referenced_by.clone_from(&old.constraints.referenced_by);
     if rest != *old {

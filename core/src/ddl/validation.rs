@@ -48,7 +48,6 @@ pub async fn read_separately<T>(
     instance: &InstanceHandle,
     read: impl AsyncFnOnce(&Rc<Transaction>) -> SqlResult<T>,
 ) -> SqlResult<T> {
-    basalt_runtime::sometimes!("schema: a constraint is validated while writers continue");
     let transaction = Rc::new(instance.borrow_mut().begin_transaction());
     let result = read(&transaction).await;
     coordinator::roll_back(instance, &transaction);

@@ -61,6 +61,58 @@ fn rows_that_are_older_than_an_index_compute_its_expressions() {
     });
 }
 
+#[test]
+fn writers_continue_while_a_partial_or_expression_index_is_built() {
+    for engine in ["memtx", "vinyl"] {
+        let setup = format!(
+            "create table t (id int primary key, state varchar(9), v text, j jsonb)
+                 using {engine} distributed by (id);
+             insert into t select g, 'done', 'Name ' || g from generate_series(1, 600) g"
+        );
+        on_one_and_three_replica_sets(&setup, |world| {
+            let indexes = "create index by_name on t (lower(v), (j ->> 'k'));
+                           create index pending on t (v) where state in ('new', 'held')";
+            let early =
+                "begin isolation level read committed; insert into t values (0, 'new', 'Early')";
+            let writes = "update t set state = 'new', v = 'Other' where id in (1, 2);
+                          update t set v = 'OTHER' where id = 2; delete from t where id = 3";
+            for end in ["rollback", "commit"] {
+                world.expect(0, DDL, &[(&format!("begin; {indexes}"), "CREATE INDEX")]);
+                world.expect(0, WRITER, &[(writes, "DELETE")]);
+                if end == "commit" {
+                    world.expect(0, WRITER, &[(early, "INSERT 0 1")]);
+                }
+                world.expect(0, DDL, &[(end, &end.to_uppercase())]);
+            }
+            let named =
+                |name: &str| format!("select 'n' || count(*) from t where lower(v) = '{name}'");
+            let pending = "select 'n' || count(*) from t where state in ('new', 'held') and v > ''";
+            let statements = [
+                (&*named("early"), "n1"),
+                ("update t set v = 'other' where id = 0; commit", "COMMIT"),
+                ("set enable_seqscan = off", "SET"),
+                (&format!("explain {}", named("other")), "by_name"),
+                (&named("other"), "n3"),
+                (&named("name 2"), "n0"),
+                (&named("early"), "n0"),
+                (&format!("explain {pending}"), "pending"),
+                (pending, "n3"),
+            ];
+            world.expect(0, WRITER, &statements);
+
+            // Only a lock keeps a row from being added for which this expression fails.
+            world.expect(
+                0,
+                DDL,
+                &[("begin; create index on t ((1 / (id - 700)))", "CREATE INDEX")],
+            );
+            let insert = "set lock_timeout = 50; insert into t values (700)";
+            world.expect(0, WRITER, &[(insert, "55P03")]);
+            world.expect(0, DDL, &[("commit", "COMMIT")]);
+        });
+    }
+}
+
 const NOT_VALID: &str = "
     create table parent (id int primary key) distributed by (id);
     create table t (id int primary key, k int) distributed by (id);

@@ -146,7 +146,7 @@ impl TableBuilder {
     /// Adds the hidden column of an index expression, which existing rows will compute when they
     /// are read. They are only checked for errors.
     pub fn add_computed_column(&mut self, column: ColumnDef) -> SqlResult<()> {
-        self.needs_validation = true;
+        self.needs_validation |= !basalt_expr::index_expression::is_always_computable(&column);
         self.table.columns.push(column);
         self.values.push(ColumnValueSource::Null);
         check_column_count(self.table.columns.len())

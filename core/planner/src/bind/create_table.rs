@@ -402,12 +402,7 @@ impl Binder<'_> {
             options: IndexOptions { method: tree_method, classes: tree_classes, parameters },
             expected_version: uses_column_indexes.then_some(table.version),
         };
-        let mut ddl = Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request));
-        if create.concurrently && (create.unique || uses_column_indexes) {
-            let notice = "a unique, partial or expression index blocks writes while it is built";
-            ddl.notices.push(notice.to_owned());
-        }
-        Ok(ddl)
+        Ok(Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request)))
     }
 
     /// Removes a `COLLATE` clause from an index key if it names the collation of the key's column.
