@@ -129,10 +129,16 @@ fn single_char_or(mut mapped: impl Iterator<Item = char>, original: char) -> cha
 
 /// Converts `s` to lower case, one character at a time.
 pub(crate) fn lower(s: &str) -> String {
+    if s.is_ascii() {
+        return s.to_ascii_lowercase();
+    }
     s.chars().map(|c| single_char_or(c.to_lowercase(), c)).collect()
 }
 
 pub(crate) fn upper(s: &str) -> String {
+    if s.is_ascii() {
+        return s.to_ascii_uppercase();
+    }
     s.chars().map(|c| single_char_or(c.to_uppercase(), c)).collect()
 }
 

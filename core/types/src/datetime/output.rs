@@ -30,6 +30,11 @@ macro_rules! put {
     };
 }
 
+/// Returns the last two decimal digits of `value`, which must not be negative.
+fn two_digits(value: i64) -> [u8; 2] {
+    [b'0' + (value / 10 % 10) as u8, b'0' + (value % 10) as u8]
+}
+
 /// Returns the positive year number to display. `write_era` adds the `BC` suffix.
 fn display_year(civil: CivilDate) -> i64 {
     if civil.year <= 0 { 1 - civil.year } else { civil.year }
@@ -64,7 +69,11 @@ fn write_day(civil: CivilDate, style: DateStyle, order: DateOrder, out: &mut Vec
     match style {
         DateStyle::German => put!(out, "{day:02}.{month:02}.{year:04}"),
         DateStyle::Sql => write_numbers(civil, '/', order, out),
-        _ => put!(out, "{year:04}-{month:02}-{day:02}"),
+        _ if year > 9_999 => put!(out, "{year}-{month:02}-{day:02}"),
+        _ => {
+            let [[a, b], [c, d], [e, f], [g, h]] = [year / 100, year, month, day].map(two_digits);
+            out.extend_from_slice(&[a, b, c, d, b'-', e, f, b'-', g, h]);
+        }
     }
 }
 
@@ -80,11 +89,13 @@ fn write_numbers(civil: CivilDate, delimiter: char, order: DateOrder, out: &mut 
 pub fn write_time(micros: i64, out: &mut Vec<u8>) {
     let (hour, minute) = (micros / HOUR_MICROS, micros / MINUTE_MICROS % 60);
     let (second, fraction) = (micros / SECOND_MICROS % 60, micros % SECOND_MICROS);
-    put!(out, "{hour:02}:{minute:02}:{second:02}");
+    let [[a, b], [c, d], [e, f]] = [hour, minute, second].map(two_digits);
+    out.extend_from_slice(&[a, b, b':', c, d, b':', e, f]);
     if fraction != 0 {
-        let digits = format!("{fraction:06}");
-        out.push(b'.');
-        out.extend_from_slice(digits.trim_end_matches('0').as_bytes());
+        let [[a, b], [c, d], [e, f]] =
+            [fraction / 10_000, fraction / 100, fraction].map(two_digits);
+        out.extend_from_slice(&[b'.', a, b, c, d, e, f]);
+        while out.pop_if(|digit| *digit == b'0').is_some() {}
     }
 }
 
@@ -97,9 +108,12 @@ pub fn write_timetz(time: TimeTz, out: &mut Vec<u8>) {
 /// Appends a UTC offset, given in `seconds` east, to `out` as `+hh[:mm[:ss]]`, omitting trailing
 /// zero fields.
 fn write_offset(seconds: i32, out: &mut Vec<u8>) {
-    let sign = if seconds < 0 { '-' } else { '+' };
+    out.push(if seconds < 0 { b'-' } else { b'+' });
     let seconds = seconds.abs();
-    put!(out, "{sign}{:02}", seconds / 3600);
+    match seconds / 3600 {
+        hours @ ..100 => out.extend_from_slice(&two_digits(hours.into())),
+        hours => put!(out, "{hours}"),
+    }
     if seconds % 3600 != 0 {
         put!(out, ":{:02}", seconds / 60 % 60);
     }
