@@ -23,6 +23,8 @@ pub struct IndexTree {
 impl IndexTree {
     /// The size of a queued entry in bytes, apart from a key that is too long to be inline.
     const QUEUED_ENTRY_BYTES: u64 = size_of::<(Key, IndexEntry)>() as u64;
+    /// The number of queued entries that are inserted together.
+    const BATCH_ENTRIES: usize = 4_096;
 
     pub fn bytes(&self) -> u64 {
         self.entries.bytes() + self.queued_bytes
@@ -93,18 +95,33 @@ impl IndexTree {
 
     /// Inserts up to `budget` queued entries in key order and returns how many.
     pub fn fill(&mut self, budget: usize) -> usize {
-        let mut filled = 0;
+        let (mut filled, mut batch) = (0, Vec::<(Key, IndexEntry)>::new());
         while filled < budget
             && let Some((key, entry)) = self.pop_queued()
         {
-            match self.canceled.get_mut(&key) {
-                None => self.insert(key.as_slice(), entry),
-                Some(1) => drop(self.canceled.remove(&key)),
-                Some(count) => *count -= 1,
+            match (self.canceled.get_mut(&key), batch.last_mut()) {
+                (Some(1), _) => drop(self.canceled.remove(&key)),
+                (Some(count), _) => *count -= 1,
+                (None, Some((last, known))) if *last == key => known.versions += entry.versions,
+                (None, _) => batch.push((key, entry)),
             }
             filled += 1;
+            if batch.len() == Self::BATCH_ENTRIES {
+                self.insert_sorted(&batch);
+                batch.clear();
+            }
         }
+        self.insert_sorted(&batch);
         filled
+    }
+
+    /// Inserts `entries`, whose keys must ascend.
+    fn insert_sorted(&mut self, entries: &[(Key, IndexEntry)]) {
+        let last = self.entries.last_key().map(KeyRef::to_key);
+        let (earlier, later) =
+            entries.split_at(entries.partition_point(|(key, _)| Some(key) <= last.as_ref()));
+        earlier.iter().for_each(|(key, entry)| self.insert(key.as_slice(), *entry));
+        self.entries.append(later);
     }
 
     /// Returns the entries as they will be once the queued ones are inserted, for verification.

@@ -169,10 +169,7 @@ impl SecondaryIndex {
         let mut key = Vec::new();
         for (primary_key, version) in rows {
             let Some(row) = version.row else { continue };
-            key.clear();
-            if self.write_key(layout, row, primary_key, &mut key).is_some() {
-                self.queue(&key, bucket, primary_key);
-            }
+            self.queue_row(layout, row, bucket, primary_key, &mut key);
         }
     }
 
@@ -193,14 +190,20 @@ impl SecondaryIndex {
         count
     }
 
-    /// Adds a reference to the entry `key` as [`SecondaryIndex::add`] does, but defers that to
-    /// [`SecondaryIndex::fill_loaded`], which must not have started on the queued entries. An inverted
-    /// index defers nothing, because its queue would be much larger than its entries.
-    pub fn queue(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
-        if !self.def.is_tree() {
-            return self.postings.add(key, bucket);
+    /// Adds the entry of `row` to a tree, but defers that to [`SecondaryIndex::fill_loaded`], which
+    /// must not have started on the queued entries. `key` is a scratch buffer.
+    pub fn queue_row(
+        &mut self,
+        layout: &RowLayout,
+        row: &[u8],
+        bucket: BucketId,
+        primary_key: &[u8],
+        key: &mut Vec<u8>,
+    ) {
+        key.clear();
+        if self.write_key(layout, row, primary_key, key).is_some() {
+            self.entries.queue(key, bucket, primary_key);
         }
-        self.entries.queue(key, bucket, primary_key);
     }
 
     /// Inserts up to `budget` queued entries in key order and returns how many.

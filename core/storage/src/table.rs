@@ -488,7 +488,7 @@ impl Table {
         let done = matches!(backfill.progress, BackfillProgress::Complete);
         let from = after.as_ref().map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_slice()));
         let rows = self.rows_from(first, from).take_while(|_| !done);
-        let (mut filled, mut last) = (0, None);
+        let (mut filled, mut last, mut buffer) = (0, None, Vec::new());
         for (bucket, key, chain) in rows {
             if filled >= budget {
                 break;
@@ -496,14 +496,13 @@ impl Table {
             let key = key.to_key();
             for row in chain.versions().filter_map(|version| version.row) {
                 let index = &mut backfill.index;
+                if self.cold.is_none() && index.def().is_tree() {
+                    index.queue_row(&self.layout, row, bucket, key.as_slice(), &mut buffer);
+                    continue;
+                }
                 let index_keys = index.keys_of(&self.layout, row, key.as_slice());
                 filled += index_keys.len() / 2;
-                for index_key in index_keys {
-                    match self.cold {
-                        None => index.queue(&index_key, bucket, key.as_slice()),
-                        Some(_) => index.add(&index_key, bucket, key.as_slice()),
-                    }
-                }
+                index_keys.for_each(|index_key| index.add(&index_key, bucket, key.as_slice()));
             }
             filled += 1;
             last = Some((bucket, key));

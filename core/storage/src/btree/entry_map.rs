@@ -122,6 +122,34 @@ impl EntryMap {
         }
     }
 
+    /// Returns the greatest key, if there is one.
+    pub fn last_key(&self) -> Option<KeyRef<'_>> {
+        let (_, leaf) = self.leaves.range(ALL_KEYS).next_back()?;
+        Some(leaf.get(leaf.len() - 1).0)
+    }
+
+    /// Adds `entries` a whole leaf at a time. Their keys must ascend and follow all others.
+    pub fn append(&mut self, mut entries: &[(Key, IndexEntry)]) {
+        if let Some((_, leaf)) = self.leaves.last_mut() {
+            let before = leaf.heap_bytes();
+            while let [(key, entry), rest @ ..] = entries
+                && leaf.has_room(key.as_slice(), *entry)
+            {
+                leaf.insert(leaf.len(), key.as_slice(), *entry);
+                entries = rest;
+            }
+            self.bytes = self.bytes + leaf.heap_bytes() - before;
+        }
+        while let Some((first, _)) = entries.first() {
+            let (own, rest) = entries.split_at(Leaf::count_that_fits(entries));
+            let first = KeyRef::from(first.as_slice());
+            let first = self.last_key().map_or(Key::new(&[]), |last| separator(last, first));
+            let own = own.iter().map(|(key, entry)| (key.as_slice().into(), *entry));
+            self.add_leaf(first, Leaf::from_entries(own));
+            entries = rest;
+        }
+    }
+
     /// Inserts a new key, and splits or adds leaves if necessary.
     fn insert(&mut self, key: &[u8], entry: IndexEntry) {
         let single = || Leaf::from_entries([(key.into(), entry)].into_iter());
@@ -250,6 +278,22 @@ impl Leaf {
         }
         assert!(size - prefix <= LEAF_BYTES, "{count} entries overfill a leaf");
         leaf
+    }
+
+    /// Returns how many of the first ascending `entries` fit in one leaf, which is at least one.
+    fn count_that_fits(entries: &[(Key, IndexEntry)]) -> usize {
+        let (mut prefix, mut size) = (entries[0].0.as_slice(), 0);
+        for (at, (key, entry)) in entries.iter().enumerate() {
+            let key = key.as_slice();
+            if !key.starts_with(prefix) {
+                prefix = &prefix[..KeyRef::from(key).common_prefix_len(prefix.into())];
+            }
+            size += entry.encode().1 + key.len();
+            if size - (at + 1) * prefix.len() > LEAF_BYTES {
+                return at;
+            }
+        }
+        entries.len()
     }
 
     fn len(&self) -> usize {
@@ -453,6 +497,25 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(60))]
+
+        #[test]
+        fn appended_entries_are_found(seed in any::<u64>()) {
+            let rng = &mut Rng::from_u64(seed);
+            let model: BTreeMap<Key, IndexEntry> =
+                (0..300).map(|_| (Key::new(&random_key(rng)), random_entry(rng))).collect();
+            let (mut map, entries) = (EntryMap::default(), Vec::from_iter(model));
+            entries.chunks(rng.range(1, 40) as usize).for_each(|chunk| map.append(chunk));
+            assert_eq!(map.bytes(), map.recount_bytes());
+            let found = map.range(ALL_KEYS).map(|(key, entry)| (key.to_key(), entry));
+            assert_eq!(found.collect::<Vec<_>>(), entries);
+            for (key, entry) in entries {
+                map.update(key.as_slice(), |found| {
+                    assert_eq!(found, Some(entry));
+                    None
+                });
+            }
+            assert!(map.last_key().is_none());
+        }
 
         #[test]
         fn behaves_as_an_ordered_map(seed in any::<u64>()) {
