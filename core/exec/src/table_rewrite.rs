@@ -17,11 +17,13 @@ use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 
 use super::ExecContext;
 use crate::constraint_errors;
+use crate::vectorized::cannot_fail;
 use crate::write::row_builder::DerivedRow;
 use crate::write::row_rules::RowRules;
 
 /// A conversion of a table's rows from its old definition to a new one.
 pub struct TableRewrite {
+    from: TableRef,
     from_layout: Arc<RowLayout>,
     into: TableRef,
     layout: Arc<RowLayout>,
@@ -66,6 +68,7 @@ impl TableRewrite {
             new,
             encoded: Vec::new(),
             is_attach: from.partitioning.ancestors != into.partitioning.ancestors,
+            from: from.clone(),
             from_layout,
             into,
             layout,
@@ -84,6 +87,39 @@ impl TableRewrite {
             .any(Expr::calls_user_code)
     }
 
+    /// Returns whether the change only adds index expressions that no row can make fail, so that
+    /// the rows need not be read.
+    pub fn accepts_all_rows(&self) -> bool {
+        let is_safe = |check: &RowCheckStep| {
+            check.generates.is_some_and(|at| {
+                usize::from(at) < self.from.columns.len() || cannot_fail(&check.condition)
+            })
+        };
+        let added = self.into.columns.strip_prefix(&self.from.columns[..]).unwrap_or_default();
+        self.columns.is_empty()
+            && !added.is_empty()
+            && added.iter().all(|column| column.hidden && column.nullable)
+            && self.checks.iter().all(is_safe)
+    }
+
+    /// Returns whether a `row` that keeps its values satisfies the new definition. Decodes only the
+    /// columns that the checks read.
+    fn is_valid(&self, row: RowRef<'_>, context: &ExecContext<'_>) -> SqlResult<bool> {
+        for (at, _) in self.into.columns.iter().enumerate().filter(|(_, of)| !of.nullable) {
+            if !row.has_bytes(at) || row.raw(at)?.is_none() {
+                return Ok(false);
+            }
+        }
+        let is_new = |at: ColumnIndex| usize::from(at) >= self.from.columns.len();
+        for check in self.checks.iter().filter(|check| check.generates.is_none_or(is_new)) {
+            let value = check.condition.eval(&row, &context.eval)?;
+            if check.generates.is_none() && value == Datum::Bool(false) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Converts one encoded row of the old definition, and returns the write that stores the new
     /// row. Returns `None` if rows are only validated.
     ///
@@ -98,8 +134,10 @@ impl TableRewrite {
         let reword = |error| constraint_errors::for_existing_row(error, self.is_attach);
         if self.columns.is_empty() {
             // Decode with the new layout, in which added columns have their missing values.
-            let mut row = RowRef::new(&self.layout, row)?.datums()?;
-            rules.complete_row(&mut row, context).map_err(reword)?;
+            let row = RowRef::new(&self.layout, row)?;
+            if !self.is_valid(row, context).map_err(reword)? {
+                rules.complete_row(&mut row.datums()?, context).map_err(reword)?;
+            }
             return Ok(None);
         }
         let old = RowRef::new(&self.from_layout, row)?;

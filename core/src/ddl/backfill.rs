@@ -85,6 +85,9 @@ pub async fn run(
         owners.send_installations(vec![copy]).await?;
     }
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
+    if rewrite.accepts_all_rows() {
+        return Ok(Backfilled { sequences: Vec::new(), warning: None });
+    }
     let time = owners.instance.borrow().now.wall.since_2000();
     let mut bucket_rows: BTreeMap<BucketId, u64> = BTreeMap::new();
     let convert = async |rows: &[Bytes]| {

@@ -30,8 +30,10 @@ use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
 
 /// How long a leader repeats an incomplete request before it responds.
 const ATTEMPT_PERIOD: Duration = Duration::from_millis(30);
-/// The delay before a leader's second attempt. It doubles with each further attempt.
+/// The delay before a leader's second attempt.
 const FIRST_DELAY: Duration = Duration::from_micros(500);
+/// Each further delay is longer by this part, which bounds the time lost after the work is done.
+const DELAY_GROWTH_DIVISOR: u32 = 4;
 /// The maximum number of values that one request takes from a sequence.
 const SEQUENCE_VALUES_MAX: u64 = 65_536;
 
@@ -73,7 +75,7 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
             }
             Ok(_) => wait::pause_for(instance, delay).await,
         }
-        delay *= 2;
+        delay += delay / DELAY_GROWTH_DIVISOR;
     }
 }
 
