@@ -26,7 +26,7 @@ use crate::Memory;
 use crate::external_sort::{KeyComparator, SortSpec, SortedRows, Sorter};
 use crate::hash_table::{KeyBatch, KeyTable};
 use crate::vectorized_plan::{BatchOutput, VECTORIZED_ROWS_MIN};
-use matcher::{JoinMatcher, join_key};
+use matcher::{JoinMatcher, join_key, reads_left_first};
 use sort_merge::SortMergeJoin;
 use vectorized::VectorizedHashJoin;
 
@@ -86,6 +86,15 @@ impl<'p> ProbeInput<'p> {
         self.operator.require_order(order);
     }
 
+    /// Reads ahead, and returns whether there is another row.
+    fn has_row(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
+        while self.pending.is_empty() {
+            let Some(batch) = ready!(self.operator.next(context))? else { break };
+            self.pending.extend(batch);
+        }
+        Poll::Ready(Ok(!self.pending.is_empty()))
+    }
+
     fn row(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Row>>> {
         if self.pending.is_empty() {
             match ready!(self.operator.next(context))? {
@@ -124,7 +133,8 @@ pub struct HashJoinExec<'p> {
     sort_merge: Option<Box<SortMergeJoin<'p>>>,
     /// The build rows that still have to be moved into the sort-merge fallback.
     to_spill: VecDeque<Row>,
-    /// Whether the left input is exhausted. Only tracked for the sort-merge fallback.
+    /// Whether the left input is exhausted. Only tracked before the build and for the sort-merge
+    /// fallback.
     left_done: bool,
     is_started: bool,
     /// The join that runs in place of this one.
@@ -428,6 +438,12 @@ impl Operator for HashJoinExec<'_> {
                     return Poll::Ready(Ok(Some(rows)));
                 }
                 Some(_) => {}
+            }
+        }
+        if self.right.is_some() && reads_left_first(self.plan, context) {
+            self.left_done = self.left_done || !ready!(self.left.has_row(context))?;
+            if self.left_done {
+                return Poll::Ready(Ok(None));
             }
         }
         ready!(self.take_or_build(context))?;

@@ -114,8 +114,9 @@ pub fn unique_prefix(
 
 /// Returns the range of keys whose leading columns encode to `prefix`.
 pub fn prefix_range(prefix: Vec<u8>) -> KeyRange {
-    let end = columns_end(prefix.clone());
-    KeyRange { start: prefix, end: Some(end) }
+    let mut end = Vec::with_capacity(prefix.len() + 1);
+    end.extend_from_slice(&prefix);
+    KeyRange { start: prefix, end: Some(columns_end(end)) }
 }
 
 /// The lower or upper bound of a range of values.

@@ -12,6 +12,9 @@ use crate::ExecContext;
 use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
 use crate::storage_reader::{KeyRange, ScanSource};
 
+/// The size in bytes that most encoded keys do not exceed.
+const KEY_BYTES: usize = 32;
+
 /// A key range to scan.
 #[derive(Clone)]
 pub struct PrefixedRange {
@@ -50,7 +53,7 @@ impl ScannedKey<'_> {
             match allowed {
                 KeyValues::AnyOf(exprs) => {
                     for expr in exprs {
-                        values.append(&mut candidate_values(expr, ty, context)?);
+                        add_candidate_values(expr, ty, context, &mut values)?;
                     }
                 }
                 KeyValues::NotDistinct(expr) => match coerce_key(value(expr, context)?, ty) {
@@ -96,7 +99,7 @@ impl ScannedKey<'_> {
                     Buckets::PerValue => Some(self.bucket_of_prefix(&values)?),
                     _ => common_bucket,
                 };
-                let (mut encoded, mut prefix) = (Vec::new(), Vec::new());
+                let (mut encoded, mut prefix) = (Vec::with_capacity(KEY_BYTES), Vec::new());
                 for (at, value) in values.iter().enumerate() {
                     let (ty, order) = self.column(at)?;
                     memcomparable::encode(ty, value, order, &mut encoded)?;
@@ -210,21 +213,23 @@ pub fn bucket_of(
     key_encoding::bucket(table, of).map(Some)
 }
 
-/// Evaluates `expr` into candidate values for a key column of type `ty`. An array yields its
+/// Adds the candidates for a key column of type `ty` in `expr` to `values`. An array yields its
 /// elements unless the column is itself an array. NULL and out-of-range values are omitted.
-pub fn candidate_values(
+pub fn add_candidate_values(
     expr: &Expr,
     ty: SqlType,
     context: &ExecContext<'_>,
-) -> SqlResult<Vec<Datum>> {
+    values: &mut Vec<Datum>,
+) -> SqlResult<()> {
     let coerce = |value: Datum| match coerce_key(value, ty) {
         KeyCoercion::Exact(value) => Some(value),
         _ => None,
     };
-    Ok(match value(expr, context)? {
+    match value(expr, context)? {
         Datum::Array(elements) if ty.element().is_none() => {
-            elements.iter().cloned().filter_map(coerce).collect()
+            values.extend(elements.iter().cloned().filter_map(coerce));
         }
-        value => coerce(value).into_iter().collect(),
-    })
+        value => values.extend(coerce(value)),
+    }
+    Ok(())
 }

@@ -11,9 +11,10 @@
 //!                          └── Reader: get, scan
 //! ```
 //!
-//! Uncorrelated subqueries and CTEs run before the main statement. As in PostgreSQL, a
-//! data-modifying CTE that is never referenced runs after it. All of them read the same snapshot
-//! and share one write set per table. Foreign keys are checked at the end.
+//! Uncorrelated subqueries run before the main statement, and so do the CTEs of a statement that
+//! writes or locks rows. Other CTEs run on demand. As in PostgreSQL, a data-modifying CTE that is
+//! never referenced runs last. All of them read the same snapshot and share one write set per
+//! table. Foreign keys are checked at the end.
 //!
 //! # Modules
 //!
@@ -27,10 +28,10 @@
 //! | `join`, `apply`, `mark_join`, `hash_table` | joins |
 //! | `aggregate`, `distinct`, `set_op`, `window` | grouping, set operations and windows |
 //! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
-//! | `subquery`, `recursive_cte`, `project_set` | subqueries, CTEs and set-returning functions |
+//! | `subquery`, `cte`, `recursive_cte`, `project_set` | subqueries, CTEs, set-returning functions |
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
 //! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
-//! | [`spool`] | buffers for results of any size |
+//! | [`spool`], `row_store` | buffers for results of any size |
 //! | `write`, [`packed_rows`] | the write pipeline, and the rows that `COPY` passes to it |
 //! | [`hosted`], `step` | statements that call user code or fire triggers |
 //! | [`global_index`] | lookups in global unique indexes, and their entries |
@@ -59,6 +60,7 @@ pub mod constraint_errors;
 pub mod constraint_locks;
 pub mod constraint_queries;
 mod count_star;
+mod cte;
 mod distinct;
 mod exchange;
 mod exclusion;
@@ -83,6 +85,7 @@ pub mod point_query;
 mod prefetch;
 mod project_set;
 mod recursive_cte;
+mod row_store;
 mod scan;
 mod set_op;
 pub mod sink;
@@ -102,6 +105,7 @@ pub mod write_sorter;
 
 pub use budget::Budget;
 pub use constraint_locks::ConstraintLocks;
+pub use cte::{CteRows, CteSource};
 pub use host::Host;
 pub use join::KeptTables;
 pub use memory::Memory;
@@ -117,7 +121,7 @@ pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, D
 pub use write::point::{PointScratch, PointWrite};
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 use std::task::{Poll, ready};
@@ -133,12 +137,12 @@ use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowRef, RowWrite};
 use exchange::GatherExec;
 use operator::{ExecNode, Operator, Row, open};
-use subquery::{SubqueryExec, SubqueryResult};
+use row_store::{RowStore, StoreSink};
+use subquery::SubqueryExec;
 use vectorized::RowCopies;
 use vectorized_plan::BatchOutput;
 use write::StatementWrites;
 use write::final_stages::FinalStages;
-use write::row_rules::RowLocation;
 use write::statement::DmlExec;
 
 /// The environment of an executing operator: its snapshot, parameters, memory account and time
@@ -152,7 +156,7 @@ pub struct ExecContext<'a> {
     pub memory: &'a Memory,
     pub slice: &'a Slice,
     /// The rows of the materialized CTEs.
-    pub cte_rows: &'a CteRows,
+    pub cte_rows: &'a dyn CteSource,
     pub virtual_cache: &'a VirtualRows,
     /// The row counters for `EXPLAIN ANALYZE`, or `None` for a normal execution.
     pub instrumentation: Option<&'a Instrumentation>,
@@ -160,30 +164,6 @@ pub struct ExecContext<'a> {
     pub kept_tables: Option<&'a KeptTables>,
     /// The rest of a statement that runs user code, or `None` for any other statement.
     pub hosted: Option<&'a dyn hosted::HostedContext>,
-}
-
-/// The results of a statement's materialized CTEs.
-#[derive(Clone, Default)]
-pub struct CteRows {
-    /// The rows of each CTE, by the parameter number that identifies it.
-    by_param: BTreeMap<usize, Rc<Vec<Row>>>,
-    /// The stored rows that the statement has updated or deleted, if it also has a locking clause.
-    changed: RefCell<Option<Rc<ChangedRows>>>,
-}
-
-type ChangedRows = RefCell<BTreeSet<(TableId, RowLocation)>>;
-
-impl CteRows {
-    fn add_changed(&self, table: TableId, location: RowLocation) {
-        self.changed.borrow_mut().get_or_insert_default().borrow_mut().insert((table, location));
-    }
-
-    fn is_changed(&self, table: TableId, location: RowLocation) -> bool {
-        self.changed
-            .borrow()
-            .as_ref()
-            .is_some_and(|rows| rows.borrow().contains(&(table, location)))
-    }
 }
 
 /// A cache of virtual table rows by table id, so that a statement generates each table only once.
@@ -287,7 +267,7 @@ pub struct Execution<'p> {
     failures: Vec<ParamFailure>,
     running_subquery: Option<RunningSubquery<'p>>,
     constraint_modes: ConstraintModes,
-    cte_rows: CteRows,
+    cte_rows: CteRows<'p>,
     virtual_cache: VirtualRows,
     patterns: RegexCache,
     work: Option<MainExec<'p>>,
@@ -315,11 +295,13 @@ enum MainExec<'p> {
 /// An executing subquery or CTE.
 enum RunningSubquery<'p> {
     Query(SubqueryExec<'p>),
+    /// A read-only CTE, whose state is in [`CteRows`].
+    Cte,
     /// A data-modifying CTE, with its RETURNING rows so far.
-    Dml(Box<DmlExec<'p>>, Vec<Row>),
+    Dml(Box<DmlExec<'p>>, RowStore),
 }
 
-/// A sink that materializes the RETURNING rows of a data-modifying CTE.
+/// A sink that collects the rows of an internal statement, and reserves their memory.
 struct ReturningSink<'a> {
     rows: &'a mut Vec<Row>,
     memory: &'a Memory,
@@ -378,7 +360,7 @@ impl<'p> Execution<'p> {
             failures,
             running_subquery: None,
             constraint_modes: ConstraintModes::default(),
-            cte_rows: CteRows::default(),
+            cte_rows: CteRows::of(prepared),
             virtual_cache: VirtualRows::default(),
             patterns: RegexCache::default(),
             work: None,
@@ -664,12 +646,15 @@ impl<'p> Execution<'p> {
     ) -> Poll<SqlResult<()>> {
         while let Some(subquery) = self.prepared.subqueries.get(self.next_subquery) {
             let param = self.prepared.params.len() + self.next_subquery;
-            if subquery.runs_after_main == after_main {
-                match ready!(self.run_subquery(subquery, reader, eval, slice)) {
-                    Ok(SubqueryResult::Value(value)) => self.params[param] = value,
-                    Ok(SubqueryResult::Rows(rows)) => {
-                        drop(self.cte_rows.by_param.insert(param, Rc::new(rows)))
-                    }
+            // The order of writes and locks must not depend on the order in which scans start.
+            let access = &self.prepared.access;
+            let is_on_demand = subquery.kind == SubqueryKind::Rows
+                && access.relations.writes.is_empty()
+                && !access.locks_any_rows()
+                && is_query(subquery);
+            if subquery.runs_after_main == after_main && !is_on_demand {
+                match ready!(self.run_subquery(param, subquery, reader, eval, slice)) {
+                    Ok(value) => self.params[param] = value,
                     // Defer the error until the result is used. DML always fails immediately,
                     // because it runs even if its rows are unused.
                     Err(error) if is_deferrable_error(&error) && is_query(subquery) => {
@@ -684,13 +669,15 @@ impl<'p> Execution<'p> {
         Poll::Ready(Ok(()))
     }
 
+    /// Runs `subquery` and returns the value of its parameter `param`, which is NULL for a CTE.
     fn run_subquery(
         &mut self,
+        param: usize,
         subquery: &'p Subquery,
         reader: &dyn Reader,
         eval: EvalContext<'_>,
         slice: &Slice,
-    ) -> Poll<SqlResult<SubqueryResult>> {
+    ) -> Poll<SqlResult<Datum>> {
         let (writes, prepared, modes) = (&mut self.writes, self.prepared, &self.constraint_modes);
         let running = match &mut self.running_subquery {
             Some(running) => running,
@@ -701,12 +688,10 @@ impl<'p> Execution<'p> {
                 (Plan::Query(plan), SubqueryKind::Exists) => {
                     RunningSubquery::Query(SubqueryExec::exists(plan))
                 }
-                (Plan::Query(plan), SubqueryKind::Rows) => {
-                    RunningSubquery::Query(SubqueryExec::rows(plan))
-                }
+                (Plan::Query(_), SubqueryKind::Rows) => RunningSubquery::Cte,
                 (plan, _) => {
                     let command = DmlExec::new(plan, begin_writes(writes, prepared, modes))?;
-                    RunningSubquery::Dml(command, Vec::new())
+                    RunningSubquery::Dml(command, RowStore::default())
                 }
             }),
         };
@@ -726,15 +711,17 @@ impl<'p> Execution<'p> {
             kept_tables: None,
             hosted: None,
         };
-        let rows = match running {
-            RunningSubquery::Query(query) => return query.poll_result(&context),
+        match running {
+            RunningSubquery::Query(query) => query.value(&context),
+            RunningSubquery::Cte => cte_rows.complete(param, &context).map_ok(|()| Datum::Null),
             RunningSubquery::Dml(change, rows) => {
-                let writes = begin_writes(writes, prepared, modes);
-                ready!(change.advance(writes, &context, &mut ReturningSink { rows, memory }))?;
-                std::mem::take(rows)
+                let (writes, sink) =
+                    (begin_writes(writes, prepared, modes), &mut StoreSink { rows, memory });
+                ready!(sink.poll_ready())?;
+                ready!(change.advance(writes, &context, sink))?;
+                Poll::Ready(cte_rows.set(param, std::mem::take(sink.rows)).map(|()| Datum::Null))
             }
-        };
-        Poll::Ready(Ok(SubqueryResult::Rows(rows)))
+        }
     }
 }
 

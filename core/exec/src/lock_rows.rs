@@ -127,7 +127,7 @@ impl<'p> LockRowsExec<'p> {
     fn is_changed_by_cte(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<bool> {
         for locked in self.tables.iter().filter(|locked| locked.own_changes == OwnChanges::All) {
             if let Some(StoredRow { table, bucket, key, .. }) = StoredRow::of(locked, row, context)?
-                && context.cte_rows.is_changed(table.id, (bucket, key))
+                && context.cte_rows.changed_rows().borrow().contains(&(table.id, (bucket, key)))
             {
                 return Ok(true);
             }

@@ -22,6 +22,8 @@ const MIN_SPILL_DIVISOR: usize = 16;
 #[derive(Debug)]
 pub struct Memory {
     used: Cell<usize>,
+    /// The further bytes that are reserved, but [detached](Memory::detach) from `used`.
+    detached: Cell<usize>,
     limit: usize,
     budget: Rc<Budget>,
     spill: Option<Spill>,
@@ -90,6 +92,7 @@ impl Memory {
     pub fn new(limit: usize, budget: &Rc<Budget>) -> Memory {
         Memory {
             used: Cell::new(0),
+            detached: Cell::new(0),
             limit,
             budget: budget.clone(),
             spill: None,
@@ -129,7 +132,8 @@ impl Memory {
     pub fn should_spill(&self, held: usize) -> bool {
         let Some(Spill { threshold, .. }) = self.spill else { return false };
         // Leave a quarter of each budget for other statements.
-        let is_under_pressure = || self.used.get() > threshold || self.budget.exceeds_quarters(3);
+        let is_under_pressure =
+            || self.used.get() + self.detached.get() > threshold || self.budget.exceeds_quarters(3);
         (held > threshold / MIN_SPILL_DIVISOR && is_under_pressure())
             || (held > 0 && basalt_runtime::buggify!("exec: memory is short"))
     }
@@ -153,6 +157,17 @@ impl Memory {
         done
     }
 
+    /// Like [`Memory::track`], for `work` whose reservations outlive the operator that calls it.
+    /// The `held` bytes count toward the limits, but only such work can see or release them.
+    pub fn detach<T>(&self, held: &mut usize, work: impl FnOnce() -> T) -> T {
+        self.detached.set(self.detached.get() - *held);
+        self.used.set(self.used.get() + *held);
+        let done = self.track(held, work);
+        self.used.set(self.used.get() - *held);
+        self.detached.set(self.detached.get() + *held);
+        done
+    }
+
     /// Records that the statement is blocked on temporary file I/O or on the rows of a motion, whose
     /// arrival wakes its task.
     pub fn wait_for_disk(&self) {
@@ -172,11 +187,12 @@ impl Memory {
             return Ok(());
         }
         let used = self.used.get().saturating_add(bytes);
-        if used > self.limit {
+        let total = used.saturating_add(self.detached.get());
+        if total > self.limit {
             let detail = format!("The statement needs more than {} bytes of memory.", self.limit);
             return Err(out_of_memory().with_detail(detail));
         }
-        self.budget.reserve(bytes, used)?;
+        self.budget.reserve(bytes, total)?;
         self.used.set(used);
         Ok(())
     }
@@ -233,6 +249,7 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
+        *self.used.get_mut() += self.detached.take();
         self.release(self.used());
     }
 }

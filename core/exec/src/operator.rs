@@ -26,6 +26,7 @@ use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
 use super::sort::SortExec;
 use super::window::WindowExec;
 use crate::count_star::CountExec;
+use crate::cte::CteScanExec;
 use crate::exchange::{GatherExec, ReceiveExec};
 use crate::mark_join::MarkJoinExec;
 use crate::ordered::{Merge, Runs};
@@ -254,7 +255,7 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Scan(scan) => Box::new(TableScanExec::new(scan, is_limited)),
         Physical::VirtualScan(scan) => Box::new(VirtualScanExec::new(scan)),
         Physical::Series(series) => Box::new(SeriesScanExec::new(series)),
-        Physical::CteScan(shared) => Box::new(CteScanExec { param: shared.param, at: 0 }),
+        Physical::CteScan(shared) => Box::new(CteScanExec::new(shared.param)),
         Physical::RecursiveUnion(node) => Box::new(RecursiveUnionExec::new(node)),
         Physical::Values { rows } => {
             Box::new(ValuesExec { rows, at: 0, deferred_error: DeferredError::default() })
@@ -405,38 +406,6 @@ pub fn project(row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<Row> {
         values.push(row.datum(usize::from(*column))?);
     }
     Ok(values)
-}
-
-/// The operator that scans the rows of a materialized CTE.
-struct CteScanExec {
-    param: usize,
-    at: usize,
-}
-
-impl Operator for CteScanExec {
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let lazy = context.hosted.and_then(|hosted| hosted.batch_at(self.param, self.at, context));
-        if let Some(batch) = lazy {
-            let batch = ready!(batch)?;
-            self.at += batch.as_ref().map_or(0, Vec::len);
-            return Poll::Ready(Ok(batch));
-        }
-        let failures = context.eval.param_failures;
-        if let Some(failure) = failures.iter().find(|failure| failure.param == self.param) {
-            return Poll::Ready(Err(failure.error.clone()));
-        }
-        let Some(rows) = context.cte_rows.by_param.get(&self.param) else {
-            return Poll::Ready(Err(SqlError::internal("WITH query was not materialized")));
-        };
-        let rest = &rows[self.at..];
-        if !rest.is_empty() && context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        let batch = rest[..rest.len().min(context.slice.batch_rows())].to_vec();
-        self.at += batch.len();
-        context.slice.charge_rows(batch.len());
-        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
-    }
 }
 
 struct ValuesExec<'p> {

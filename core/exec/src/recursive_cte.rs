@@ -1,16 +1,17 @@
 //! Execution of recursive CTEs (WITH RECURSIVE).
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
 use basalt_plan::physical::RecursiveUnion;
 
 use super::ExecContext;
-use super::memory::row_bytes;
 use super::operator::{ExecNode, Operator, Row, open};
+use crate::cte::{ChangedRows, CteScanExec, CteSource};
 use crate::join::KeptTables;
+use crate::row_store::RowStore;
 use crate::set_op::row_key;
 
 /// The operator for a recursive CTE. It returns the rows of the non-recursive term, then repeatedly
@@ -19,9 +20,9 @@ pub struct RecursiveUnionExec<'p> {
     node: &'p RecursiveUnion,
     operator: ExecNode<'p>,
     /// The working table, which the recursive term reads.
-    working: Rc<Vec<Row>>,
+    working: RefCell<RowStore>,
     /// The rows produced by the current iteration, which become the next working table.
-    intermediate: Vec<Row>,
+    intermediate: RowStore,
     /// The keys of all rows so far, for UNION without ALL.
     seen: BTreeSet<Vec<u8>>,
     kept_tables: KeptTables,
@@ -29,12 +30,11 @@ pub struct RecursiveUnionExec<'p> {
 
 impl<'p> RecursiveUnionExec<'p> {
     pub fn new(node: &'p RecursiveUnion) -> RecursiveUnionExec<'p> {
-        let (working, intermediate) = (Rc::new(Vec::new()), Vec::new());
         RecursiveUnionExec {
             node,
             operator: open(&node.first),
-            working,
-            intermediate,
+            working: RefCell::default(),
+            intermediate: RowStore::default(),
             seen: BTreeSet::new(),
             kept_tables: KeptTables::default(),
         }
@@ -53,10 +53,9 @@ impl<'p> RecursiveUnionExec<'p> {
                 context.memory.reserve_key(&key)?;
                 self.seen.insert(key);
             }
-            context.memory.reserve_row(&row)?;
+            self.intermediate.push(row.clone(), context.memory)?;
             new_rows.push(row);
         }
-        self.intermediate.extend_from_slice(&new_rows);
         Ok(new_rows)
     }
 }
@@ -64,10 +63,14 @@ impl<'p> RecursiveUnionExec<'p> {
 impl Operator for RecursiveUnionExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         loop {
-            let mut shared = context.cte_rows.clone();
-            shared.by_param.insert(self.node.param, self.working.clone());
+            ready!(self.intermediate.poll_flush(context.memory))?;
+            let cte_rows = &WorkingTable {
+                param: self.node.param,
+                rows: &self.working,
+                outer: context.cte_rows,
+            };
             let inner_context =
-                ExecContext { cte_rows: &shared, kept_tables: Some(&self.kept_tables), ..*context };
+                ExecContext { cte_rows, kept_tables: Some(&self.kept_tables), ..*context };
             match ready!(self.operator.next(&inner_context))? {
                 Some(batch) => {
                     let new_rows = self.add_new_rows(batch, context)?;
@@ -75,13 +78,38 @@ impl Operator for RecursiveUnionExec<'_> {
                         return Poll::Ready(Ok(Some(new_rows)));
                     }
                 }
-                None if self.intermediate.is_empty() => return Poll::Ready(Ok(None)),
+                None if self.intermediate.len() == 0 => return Poll::Ready(Ok(None)),
                 None => {
-                    context.memory.release(self.working.iter().map(|row| row_bytes(row)).sum());
-                    self.working = Rc::new(std::mem::take(&mut self.intermediate));
+                    let rows = std::mem::take(&mut self.intermediate);
+                    self.working.replace(rows).free(context.memory);
                     self.operator = open(&self.node.next);
                 }
             }
         }
+    }
+}
+
+/// The working table `param`, in addition to the CTEs of the `outer` context.
+struct WorkingTable<'a> {
+    param: usize,
+    rows: &'a RefCell<RowStore>,
+    outer: &'a dyn CteSource,
+}
+
+impl CteSource for WorkingTable<'_> {
+    fn read(
+        &self,
+        scan: &mut CteScanExec,
+        context: &ExecContext<'_>,
+        consume: &mut dyn FnMut(&[Row]),
+    ) -> Poll<SqlResult<()>> {
+        if scan.param != self.param {
+            return self.outer.read(scan, context, consume);
+        }
+        scan.read_from(&mut self.rows.borrow_mut(), context, consume)
+    }
+
+    fn changed_rows(&self) -> &ChangedRows {
+        self.outer.changed_rows()
     }
 }

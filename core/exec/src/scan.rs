@@ -26,7 +26,7 @@ use super::operator::{
 };
 use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
-use crate::key_ranges::{PrefixedRange, ScannedKey, candidate_values};
+use crate::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
 use crate::ordered::Merge;
 use crate::storage_reader::{
     BATCH_BYTES, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
@@ -601,7 +601,8 @@ fn key_values(
         let mut found = vec![Vec::with_capacity(key.len())];
         for (expr, column) in key.iter().zip(&table.primary_key) {
             let ty = table.columns[usize::from(*column)].ty;
-            let mut values = candidate_values(expr, ty, context)?;
+            let mut values = Vec::new();
+            add_candidate_values(expr, ty, context, &mut values)?;
             if let ([key], [_]) = (&mut found[..], &values[..]) {
                 key.append(&mut values);
                 continue;

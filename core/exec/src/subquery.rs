@@ -1,4 +1,4 @@
-//! Execution of scalar, EXISTS and materialized subqueries.
+//! Execution of scalar and EXISTS subqueries.
 
 use std::task::{Poll, ready};
 
@@ -9,7 +9,7 @@ use basalt_types::Datum;
 use super::ExecContext;
 use super::operator::{ExecNode, Row, open};
 
-/// An executing subquery whose result is a single value or a materialized set of rows.
+/// An executing subquery whose result is a single value.
 pub struct SubqueryExec<'p> {
     operator: ExecNode<'p>,
     mode: SubqueryMode,
@@ -20,14 +20,6 @@ enum SubqueryMode {
     Exists,
     /// A scalar subquery, with its only row once that has been read.
     Scalar(Option<Row>),
-    /// A materialized subquery, with the rows read so far.
-    Rows(Vec<Row>),
-}
-
-/// The result of a subquery.
-pub enum SubqueryResult {
-    Value(Datum),
-    Rows(Vec<Row>),
 }
 
 impl<'p> SubqueryExec<'p> {
@@ -44,41 +36,17 @@ impl<'p> SubqueryExec<'p> {
         SubqueryExec { operator: open(plan), mode: SubqueryMode::Scalar(None) }
     }
 
-    /// Starts a subquery whose rows are all materialized and charged to the statement's memory.
-    pub fn rows(plan: &'p Physical) -> SubqueryExec<'p> {
-        let mut operator = open(plan);
-        operator.expect_rows(usize::MAX);
-        SubqueryExec { operator, mode: SubqueryMode::Rows(Vec::new()) }
-    }
-
-    /// Runs a scalar or EXISTS subquery and returns its value.
+    /// Runs the subquery and returns its value, or `Pending` if the slice runs out first.
     pub fn value(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Datum>> {
-        match ready!(self.poll_result(context))? {
-            SubqueryResult::Value(value) => Poll::Ready(Ok(value)),
-            SubqueryResult::Rows(_) => {
-                Poll::Ready(Err(SqlError::internal("subquery returned rows instead of a value")))
-            }
-        }
-    }
-
-    /// Runs the subquery and returns its result, or `Pending` if the slice runs out first.
-    pub fn poll_result(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<SubqueryResult>> {
         loop {
             let rows = ready!(self.operator.next(context))?;
             match (&mut self.mode, rows) {
                 (SubqueryMode::Exists, rows) => {
-                    return Poll::Ready(Ok(SubqueryResult::Value(Datum::Bool(rows.is_some()))));
+                    return Poll::Ready(Ok(Datum::Bool(rows.is_some())));
                 }
                 (SubqueryMode::Scalar(first_row), None) => {
                     let value = first_row.take().and_then(|mut row| row.pop());
-                    return Poll::Ready(Ok(SubqueryResult::Value(value.unwrap_or(Datum::Null))));
-                }
-                (SubqueryMode::Rows(materialized), None) => {
-                    return Poll::Ready(Ok(SubqueryResult::Rows(std::mem::take(materialized))));
-                }
-                (SubqueryMode::Rows(materialized), Some(rows)) => {
-                    rows.iter().try_for_each(|row| context.memory.reserve_row(row))?;
-                    materialized.extend(rows);
+                    return Poll::Ready(Ok(value.unwrap_or(Datum::Null)));
                 }
                 (SubqueryMode::Scalar(first_row), Some(mut rows)) => {
                     if first_row.is_some() || rows.len() > 1 {

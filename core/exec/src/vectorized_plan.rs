@@ -18,6 +18,7 @@ use super::ExecContext;
 use super::memory::row_bytes;
 use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Row, eval_exprs, open};
 use super::scan::TableScanExec;
+use crate::cte::CteScanExec;
 use crate::join::vectorized::VectorizedHashJoin;
 use crate::vectorized::{self, BATCH_ROWS_MIN, Batch};
 
@@ -64,13 +65,8 @@ struct Pipeline<'p> {
 enum BatchSource<'p> {
     Table(Box<TableScanExec<'p>>),
     Join(Box<VectorizedHashJoin<'p>>),
-    /// A materialized CTE, whose rows are read in place. `plan` is its scan, and `at` is the number
-    /// of rows that have been read.
-    Cte {
-        plan: &'p Physical,
-        param: usize,
-        at: usize,
-    },
+    /// The scan of a materialized CTE, whose rows are read in place, with its plan node.
+    Cte(&'p Physical, CteScanExec),
     /// An operator that has no vectorized form.
     Rows(ExecNode<'p>),
 }
@@ -106,7 +102,7 @@ impl<'p> BatchInput<'p> {
             Physical::HashJoin(join) => {
                 VectorizedHashJoin::open(join).map(|join| BatchSource::Join(Box::new(join)))
             }
-            Physical::CteScan(scan) => Some(BatchSource::Cte { plan, param: scan.param, at: 0 }),
+            Physical::CteScan(scan) => Some(BatchSource::Cte(plan, CteScanExec::new(scan.param))),
             _ => None,
         };
         match source {
@@ -232,14 +228,11 @@ impl<'p> Pipeline<'p> {
         Poll::Ready(Ok(Some(BatchOutput::Rows(rows))))
     }
 
-    /// Leaves a CTE that has not been read yet to its operator, unless its rows are stored. They
-    /// may also be computed on demand, or have failed.
+    /// Leaves a CTE to its operator if that must count its rows, or if the statement is hosted.
+    /// An expression can then read the same CTE.
     fn check_cte(&mut self, context: &ExecContext<'_>) {
-        let BatchSource::Cte { plan, param, at: 0 } = self.source else { return };
-        let has_failed = context.eval.param_failures.iter().any(|failure| failure.param == param);
-        let is_stored = context.cte_rows.by_param.contains_key(&param);
-        if context.hosted.is_some() || context.instrumentation.is_some() || has_failed || !is_stored
-        {
+        let BatchSource::Cte(plan, _) = self.source else { return };
+        if context.hosted.is_some() || context.instrumentation.is_some() {
             self.source = BatchSource::Rows(open(plan));
             self.steps.remove(0);
         }
@@ -270,16 +263,15 @@ impl BatchSource<'_> {
         Poll::Ready(Ok(match self {
             BatchSource::Table(scan) => return scan.next_with(context, consume),
             BatchSource::Join(join) => return join.next_with(context, consume),
-            BatchSource::Cte { .. } if context.slice.is_exhausted() => return Poll::Pending,
-            BatchSource::Cte { param, at, .. } => {
-                let rest = &context.cte_rows.by_param[&*param][*at..];
-                let rows = &rest[..rest.len().min(context.slice.batch_rows())];
-                *at += rows.len();
-                context.slice.charge_rows(rows.len());
-                (!rows.is_empty()).then(|| match is_consumed(rows) {
-                    true => BatchOutput::Batch(()),
-                    false => BatchOutput::Rows(rows.to_vec()),
-                })
+            BatchSource::Cte(_, scan) => {
+                let mut output = None;
+                ready!(context.cte_rows.read(scan, context, &mut |rows| {
+                    output = Some(match is_consumed(rows) {
+                        true => BatchOutput::Batch(()),
+                        false => BatchOutput::Rows(rows.to_vec()),
+                    });
+                }))?;
+                output
             }
             BatchSource::Rows(node) => {
                 ready!(node.next(context))?.map(|rows| match is_consumed(&rows) {

@@ -8,6 +8,7 @@
 
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::operator::OperatorAction;
+use basalt_expr::tree::Truth;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
@@ -397,6 +398,63 @@ impl<'a> PathChooser<'a> {
             .estimate(&best.path.access, best.is_index_only);
         CostedPath { estimate, has_alternatives: count > 1, ..best }
     }
+
+    /// Divides the rows among several scans if the condition at position `at` is an `OR` whose
+    /// branches are cheapest through different keys. Returns the conditions of each scan, in terms
+    /// of `written`, which are the scan's conditions before [`substitute_index_exprs`].
+    ///
+    /// ```text
+    ///   a = 1 OR b = 2 OR a = 3    ──►    a = 1 OR a = 3;    b = 2, and not (a = 1 OR a = 3)
+    /// ```
+    ///
+    /// The scans return disjoint rows, so their union needs no memory to remove duplicates, and can
+    /// keep their order.
+    pub fn union_for(self, at: usize, written: &[Expr]) -> Option<Vec<Vec<Expr>>> {
+        let (Expr::Or(branches), Expr::Or(originals)) = (&self.conditions[at], &written[at]) else {
+            return None;
+        };
+        let is_simple = |condition: &&Expr| !matches!(condition, Expr::Or(_));
+        let mut conditions: Vec<Expr> = self.conditions.iter().filter(is_simple).cloned().collect();
+        let (shared, mut groups) = (conditions.len(), Vec::<(ScanKey, Vec<Expr>)>::new());
+        let mut previous: Option<(&Expr, ScanKey)> = None;
+        for (branch, original) in branches.iter().zip(originals) {
+            // Generated conditions repeat one form thousands of times.
+            let known = previous.filter(|(other, _)| has_same_form(branch, other));
+            let key = known.map(|(_, key)| key).unwrap_or_else(|| {
+                conditions.splice(shared.., branch.clone().conjuncts());
+                PathChooser { conditions: &conditions, ..self }.choose().key
+            });
+            previous = Some((branch, key));
+            match groups.iter_mut().find(|(known, _)| *known == key) {
+                _ if key == ScanKey::Sequential => return None,
+                Some((_, group)) => group.push(original.clone()),
+                None => groups.push((key, vec![original.clone()])),
+            }
+        }
+        (groups.len() > 1).then_some(())?;
+        let mut earlier = Vec::new();
+        let conditions_of = |(_, group): (ScanKey, Vec<Expr>)| {
+            let (group, mut conditions) = (Expr::or(group), written.to_vec());
+            conditions.splice(at..=at, group.clone().conjuncts());
+            conditions.extend(earlier.iter().cloned());
+            let (input, truth) = (Box::new(group), Truth::True);
+            earlier.push(Expr::IsTruth { input, truth, negated: true });
+            conditions
+        };
+        Some(groups.into_iter().map(conditions_of).collect())
+    }
+}
+
+/// Returns whether `a` and `b` are equalities or lists on the same columns.
+fn has_same_form(a: &Expr, b: &Expr) -> bool {
+    if let (Expr::And(a), Expr::And(b)) = (a, b) {
+        return a.len() == b.len() && a.iter().zip(b).all(|(a, b)| has_same_form(a, b));
+    }
+    let column = |condition| match Restriction::of(condition)? {
+        (column, Restriction::Compare(CompareOp::Eq, _) | Restriction::List(_)) => Some(column),
+        _ => None,
+    };
+    column(a).is_some() && column(a) == column(b)
 }
 
 /// The estimator of the paths of one scan.

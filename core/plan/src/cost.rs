@@ -22,6 +22,10 @@ pub const TOP_N_ROW: f64 = 2.0;
 pub const RESTART: f64 = 20.0;
 /// The cost of one read on another replica set, in a request that it shares with many others.
 pub const BATCHED_READ: f64 = 20.0;
+/// The cost of sending a row from one replica set to another.
+pub const MOTION_ROW: f64 = 4.0;
+/// The assumed number of replica sets in a cluster that has several.
+pub const REPLICA_SETS: f64 = 3.0;
 /// The cost of a request to other replica sets that nothing else shares.
 pub const ROUND_TRIP: f64 = 1_000.0;
 /// The cost of building all rows of a virtual table, and those for one key of a lookup.
@@ -87,6 +91,12 @@ impl Estimate {
     pub fn penalized_unless(self, is_enabled: bool) -> Estimate {
         let penalty = if is_enabled { 0.0 } else { DISABLED };
         Estimate::new(self.rows, self.startup + penalty, self.run())
+    }
+
+    /// Returns the estimate with `cost` added before the first row.
+    #[must_use]
+    pub fn delayed(self, cost: f64) -> Estimate {
+        Estimate { startup: self.startup + cost, total: self.total + cost, ..self }
     }
 
     /// Returns the estimate of an operator that spends `per_row` on each of these rows as it

@@ -4,13 +4,15 @@
 //! therefore also determines which rows are locked. That holds through *streaming* operators, which
 //! produce each output row from one input row. Below a join, it depends on the plan.
 
+use basalt_base::TierBuckets;
 use basalt_expr::{Expr, SessionUse};
+use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType};
 
 use crate::hosted::PART_PARAM;
 use crate::logical::{LockedTable, OwnChanges};
 use crate::lower::add_limit;
-use crate::physical::LockPhase;
+use crate::physical::{Access, Buckets, LockPhase, TableScan};
 use crate::{Logical, Physical, Plan, Prepared, SubqueryKind};
 
 impl Logical {
@@ -82,6 +84,22 @@ impl Physical {
     }
 }
 
+/// Returns the tier and the distribution key of the only bucket that `scan` reads, if it has one.
+fn bucket_key(scan: &TableScan) -> Option<(TierBuckets, Vec<&Expr>)> {
+    let key = match &scan.access {
+        Access::Get { keys } if scan.access.is_point() => {
+            let value = |column| scan.table.primary_key.iter().position(|key| key == column);
+            let positions = scan.table.distribution_columns().iter().map(value);
+            positions.map(|at| keys[0].get(at?)).collect::<Option<_>>()?
+        }
+        Access::KeyRange { buckets: Buckets::One(key), .. }
+        | Access::Index { buckets: Buckets::One(key), .. }
+        | Access::Inverted { buckets: Buckets::One(key), .. } => key.iter().collect(),
+        _ => return None,
+    };
+    Some((scan.table.buckets(), key))
+}
+
 impl Prepared {
     /// Returns whether the statement is a query that calls user code, locks rows or uses its
     /// session, so that it can matter which of its rows are computed, and when.
@@ -102,6 +120,22 @@ impl Prepared {
             || self.hosted.is_some() && self.access.effects.is_volatile
             || self.access.locks_any_rows())
             && self.access.relations.direct_writes.is_empty()
+    }
+
+    /// Returns whether all scans, apart from those of the tables for which `is_local` holds, are
+    /// confined to one bucket that the query reads before it outputs a row.
+    pub fn stays_in_first_bucket(&self, is_local: impl Fn(&TableDef) -> bool) -> bool {
+        let nodes = std::iter::successors(self.plan.source(), |node| match node {
+            // Such a filter can skip its input.
+            Physical::Filter { condition, .. } if !condition.reads_columns() => None,
+            node => node.inputs().first().copied(),
+        });
+        let first = match nodes.last() {
+            Some(Physical::Scan(scan)) if !is_local(&scan.table) => bucket_key(scan),
+            _ => None,
+        };
+        let mut others = self.scans().filter(|scan| !is_local(&scan.table));
+        others.all(|scan| first.is_some() && bucket_key(scan) == first)
     }
 
     /// Returns whether `plan`, which belongs to this statement, locks rows as they are read from

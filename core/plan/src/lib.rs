@@ -173,6 +173,20 @@ impl Prepared {
         CompositeType::anonymous(self.columns.iter().flatten().map(field).collect())
     }
 
+    /// Returns the table scans of the statement's plan and of its subqueries.
+    pub fn scans(&self) -> impl Iterator<Item = &physical::TableScan> {
+        let plans = self.subqueries.iter().map(|subquery| &subquery.plan).chain([&self.plan]);
+        let mut pending: Vec<&Physical> = plans.filter_map(Plan::source).collect();
+        std::iter::from_fn(move || {
+            loop {
+                match pending.pop()? {
+                    Physical::Scan(scan) => return Some(scan),
+                    node => pending.extend(node.inputs()),
+                }
+            }
+        })
+    }
+
     /// Returns the expression of a query of the form `SELECT expression`.
     pub fn sole_expression(&self) -> Option<&Expr> {
         let exprs = match &self.plan {

@@ -18,7 +18,8 @@ use std::iter::{Peekable, Rev};
 use std::ops::Bound;
 
 use basalt_base::{
-    BucketId, IndexId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, UserId,
+    BucketId, CatalogVersion, IndexId, LogIndex, SqlError, SqlResult, TableId, Timestamp,
+    TransactionId, UserId,
 };
 use basalt_catalog::statistics::StatisticsByTable;
 use basalt_cluster::RingState;
@@ -77,6 +78,8 @@ pub struct StoreReader<'a> {
     inputs: Option<FragmentInputs<'a>>,
     /// The set to which each table that is read is added, if the caller needs one.
     tables_read: Option<&'a RefCell<BTreeSet<TableId>>>,
+    /// The table versions that are accepted in addition to the stored ones.
+    earlier_versions: &'a [(TableId, CatalogVersion)],
     /// The disk reads that the last failed read of a cold table needs.
     wait: RefCell<Option<Box<ColdWait>>>,
 }
@@ -175,6 +178,7 @@ impl<'a> StoreReader<'a> {
             view_context,
             inputs: None,
             tables_read: None,
+            earlier_versions: &[],
             wait: RefCell::default(),
         }
     }
@@ -223,6 +227,16 @@ impl<'a> StoreReader<'a> {
         tables_read: Option<&'a RefCell<BTreeSet<TableId>>>,
     ) -> StoreReader<'a> {
         StoreReader { tables_read, ..self }
+    }
+
+    /// Accepts plans for these versions of their tables. The caller must have checked that the
+    /// tables still have the rows and indexes of those versions.
+    #[inline]
+    pub fn with_earlier_versions(
+        self,
+        earlier_versions: &'a [(TableId, CatalogVersion)],
+    ) -> StoreReader<'a> {
+        StoreReader { earlier_versions, ..self }
     }
 
     fn columns_of(&self, table: TableId) -> ColumnSet {
@@ -363,6 +377,7 @@ impl<'a> StoreReader<'a> {
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
             Some(_) if self.is_own_definition(table) => Ok(shard),
+            Some(_) if self.earlier_versions.contains(&(table.id, table.version)) => Ok(shard),
             // A table in the catalog may also not have been created on this replica yet.
             _ => Err(SqlError::table_changed().with_table(&table.schema, &table.name)),
         }

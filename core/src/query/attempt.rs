@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::task::Poll;
 
 use basalt_base::{
-    LogIndex, SqlError, SqlResult, TableId, Term, Timestamp, TransactionId, TransactionProgress,
+    CatalogVersion, LogIndex, SqlError, SqlResult, TableId, Term, Timestamp, TransactionId,
+    TransactionProgress,
 };
 use basalt_cluster::activity;
 use basalt_exec::{CommandTag, ExecOutcome, Execution, Memory, PointWrite, RowSink, Slice};
@@ -15,7 +16,7 @@ use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::BucketHold;
 use basalt_shard::txn::ReadSet;
-use basalt_storage::{AsOf, GcPin};
+use basalt_storage::{AsOf, GcPin, Store};
 use basalt_sysviews::virtual_table::SettingRow;
 
 use super::call_context::{CallContext, CallMode};
@@ -92,6 +93,23 @@ pub struct SnapshotPin {
     _buckets: Option<BucketHold>,
     /// The [versions](State::table_versions) of the statement's tables in its first time slice.
     pub table_versions: Vec<Option<u64>>,
+    pub definitions: PinnedDefinitions,
+}
+
+/// The definitions of a query's tables when its snapshot was pinned.
+pub struct PinnedDefinitions {
+    /// The value of [`Store::table_changes`] at that time.
+    pub table_changes: u64,
+    pub versions: Vec<(TableId, CatalogVersion)>,
+}
+
+impl PinnedDefinitions {
+    fn new(store: &Store, statement: Statement<'_>) -> PinnedDefinitions {
+        let reads = &statement.prepared.access.relations.reads;
+        let tables = reads.iter().filter_map(|id| store.table(*id));
+        let versions = tables.map(|table| (table.id, table.version)).collect();
+        PinnedDefinitions { table_changes: store.table_changes(), versions }
+    }
 }
 
 /// The outcome of a statement attempt. Every variant except `Finished` means that nothing was
@@ -269,6 +287,7 @@ impl<'a> StatementAttempt<'a> {
             .with_overlay(overlay)
             .with_access(touches)
             .with_tables_read(tables_read)
+            .with_earlier_versions(self.earlier_versions())
             .view_context(known, &context.objects, &state.analyze.tables);
         Ok(read(&reader))
     }
@@ -337,8 +356,10 @@ impl State {
             let id = attempt.lock_owner.unwrap_or_else(|| self.transactions.next_id(own));
             self.transactions.hold_buckets(id, self.now.mono)
         });
-        let gc_pin = self.shard.as_mut()?.store.pin(AsOf::ts(attempt.read_ts));
-        Some(SnapshotPin { gc_pin, _buckets, table_versions })
+        let store = &mut self.shard.as_mut()?.store;
+        let definitions = PinnedDefinitions::new(store, attempt.statement);
+        let gc_pin = store.pin(AsOf::ts(attempt.read_ts));
+        Some(SnapshotPin { gc_pin, _buckets, table_versions, definitions })
     }
 
     /// Returns whether `attempt`, which needs more than one turn, must let a bucket handover go

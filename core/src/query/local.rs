@@ -452,6 +452,7 @@ impl State {
             .snapshot_pin
             .as_ref()
             .is_some_and(|held| held.table_versions != self.table_versions(attempt))
+            && !self.outlives_schema_changes(attempt)
         {
             basalt_runtime::sometimes!("statement: table redefined between two slices");
             return Some(AttemptOutcome::Outdated);

@@ -16,11 +16,11 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::SqlResult;
+use basalt_base::{CatalogVersion, SqlResult, TableId};
 use basalt_exec::{CommandTag, ExecOutcome, Flow, RowSink};
 use basalt_session::Interrupt;
 
-use super::attempt::{AttemptOutcome, StatementAttempt};
+use super::attempt::{AttemptOutcome, PinnedDefinitions, StatementAttempt};
 use super::statement::Statement;
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::may_postdate_snapshot;
@@ -87,7 +87,32 @@ pub fn closed_outcome() -> ExecOutcome {
     ExecOutcome::without_writes(CommandTag::Select(0))
 }
 
+impl StatementAttempt<'_> {
+    /// Returns the table versions with which the attempt may go on reading after a schema change.
+    /// There are none as long as it can restart with a new plan instead.
+    #[inline]
+    pub fn earlier_versions(&self) -> &[(TableId, CatalogVersion)] {
+        match &self.snapshot_pin {
+            Some(pin) if self.statement.side_effects.has_released_rows.get() => {
+                &pin.definitions.versions
+            }
+            _ => &[],
+        }
+    }
+}
+
 impl State {
+    /// Returns whether `attempt` has released rows, and its tables still have the rows and indexes
+    /// that it was planned with. A new index or constraint does not affect its snapshot.
+    pub fn outlives_schema_changes(&self, attempt: &StatementAttempt<'_>) -> bool {
+        let (Some(shard), Some(pin)) = (&self.shard, &attempt.snapshot_pin) else { return false };
+        let PinnedDefinitions { table_changes, versions } = &pin.definitions;
+        attempt.statement.side_effects.has_released_rows.get()
+            && versions.iter().all(|(table, _)| {
+                shard.store.incompatible_since(*table).is_some_and(|since| since <= *table_changes)
+            })
+    }
+
     /// Returns whether no check of the definitions that `statement` uses can reject its rows later.
     pub fn has_final_definitions(&self, statement: Statement<'_>) -> bool {
         let Statement { prepared, context, side_effects, .. } = statement;
@@ -111,6 +136,17 @@ impl State {
             && prepared.access.relations.unconditional.is_none()
             && !transaction.is_some_and(|own| own.needs_validation_after(self.own_group()))
             && self.has_final_definitions(attempt.statement)
+            && self.has_all_buckets(attempt.statement)
+    }
+
+    /// Returns whether `statement`, which has produced rows here, cannot go on to read a bucket of
+    /// another replica set. It would then have to restart on a coordinator.
+    fn has_all_buckets(&self, Statement { prepared, side_effects, .. }: Statement<'_>) -> bool {
+        let Some(shard) = &self.shard else { return true };
+        side_effects.has_released_rows.get()
+            || prepared.stays_in_first_bucket(|table| {
+                table.is_global() || shard.ledger.owns_tier(table.buckets())
+            })
     }
 
     /// Adds the reads of `attempt` so far to its transaction. The transaction depends on released

@@ -268,6 +268,58 @@ fn join_with_no_rows_on_one_side_does_not_read_the_other() {
 }
 
 #[test]
+fn join_with_no_outer_rows_builds_no_hash_table() {
+    let mut session = shop(1);
+    session.expect("analyze", "ANALYZE");
+    for rest in ["", "limit 1"] {
+        let query = format!(
+            "select from customer c where id < 90 and name like '%none' and not exists
+                (select from item i where i.quantity = c.id) {rest}"
+        );
+        let (_, examined) = session.examine(&query);
+        assert!(examined < 200, "{examined} rows and buckets");
+    }
+}
+
+#[test]
+fn join_that_rejects_many_candidates_follows_the_selective_joins() {
+    let mut session = shop(1);
+    session.expect("update item set quantity = 1", "UPDATE");
+    session.expect("analyze", "ANALYZE");
+    let plan = session.run(
+        "explain select count(*) from item a join product p on p.id = a.product where p.price < 50
+         and exists (select from item b where b.line = a.line and b.quantity <> a.quantity)",
+    );
+    assert!(plan.lines().find(|line| line.contains("Join")).unwrap().contains("Semi"), "{plan}");
+}
+
+#[test]
+fn colocated_tables_are_joined_before_rows_move() {
+    let mut session = Session::in_world(replica_sets(2));
+    for table in ["a", "b", "c", "d"] {
+        let create = format!(
+            "create table {table} (id int primary key, k int) distributed by (id);
+             insert into {table} select g, 2001 - g from generate_series(1, 2000) g"
+        );
+        session.expect(&create, "INSERT");
+    }
+    session.expect("analyze", "ANALYZE");
+    let plan = session.run(
+        "explain select count(*)
+         from a join c on c.id = a.k join b on b.id = a.id join d on d.id = c.id",
+    );
+    assert_eq!(plan.matches("->  Repartition").count(), 1, "{plan}");
+}
+
+#[test]
+fn index_on_a_predicate_that_cannot_fail_reads_the_rows_once() {
+    let mut session = shop(1);
+    let [plain, partial] = ["", "where total is not null"]
+        .map(|rest| session.examine(&format!("create index on orders (total) {rest}")).1);
+    assert!(partial <= plain + 100, "{partial} rows, and {plain} without the predicate");
+}
+
+#[test]
 fn lists_and_alternatives_imply_that_a_column_is_not_null() {
     let mut session = Session::new();
     let create =

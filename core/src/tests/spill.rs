@@ -67,6 +67,31 @@ fn sorts_groups_and_joins_use_temporary_files_and_leave_none() {
 }
 
 #[test]
+fn ctes_use_temporary_files_and_leave_none() {
+    let mut world = one_with_low_spill_threshold();
+    let both =
+        "select 'sum ' || sum(id) from (select id, v from w union all select -1, v from w) u";
+    for cte in [
+        "w as (select * from t)",
+        "w as (update t set v = v returning *)",
+        "recursive w as (select id, v from t where id <= 4000
+            union all select id + 4000, v from w where id <= 4000)",
+    ] {
+        let query = format!("with {cte} {both}");
+        let explain = format!("explain analyze {query}");
+        world.expect(0, LONG, &[(&query, "sum 31996000"), (&explain, "Disk Usage")]);
+        assert_eq!((temporary_files(&mut world), world.usage(0).statement_bytes), (0, 0), "{cte}");
+    }
+}
+
+#[test]
+fn join_that_spills_includes_the_left_rows_that_it_read_first() {
+    let query = "select 'rows ' || count(b.v) from t a left join t b on -b.id = -a.id
+                 where a.id <= 3000";
+    one_with_low_spill_threshold().expect(0, LONG, &[(query, "rows 3000")]);
+}
+
+#[test]
 fn reduced_slice_size_adds_no_pause_to_spill_io() {
     use basalt_exec::time_slice::SLICE_ROWS;
 

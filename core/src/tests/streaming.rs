@@ -175,6 +175,55 @@ fn query_that_has_sent_rows_fails_instead_of_restarting() {
 }
 
 #[test]
+fn waiting_query_outlives_a_new_index_and_a_new_foreign_key() {
+    for mut world in on_each_route() {
+        let parent = "create table kind (v int primary key); insert into kind values (0), (1)";
+        world.expect(0, OTHER, &[(parent, "INSERT 0 2")]);
+        stall(&mut world);
+        let changes = [
+            ("create index concurrently on t (v)", "CREATE INDEX"),
+            ("create index concurrently on t (abs(v))", "CREATE INDEX"),
+            ("alter table t add foreign key (v) references kind", "ALTER TABLE"),
+            ("update t set v = 1 where id % 10 = 0", "UPDATE 2000"),
+        ];
+        world.expect(0, OTHER, &changes);
+        resume(&mut world, COMPLETE);
+        assert!(!world.received(0, READER, "v1"));
+    }
+}
+
+#[test]
+fn cursor_outlives_a_new_index() {
+    for mut world in on_each_route() {
+        let declare = format!("begin; declare c cursor for {WIDE}");
+        world.expect(0, READER, &[(&declare, "DECLARE"), ("fetch 10 from c", "FETCH 10")]);
+        world.expect(0, OTHER, &[("create index concurrently on t (v)", "CREATE INDEX")]);
+        world.expect(0, READER, &[("move all in c", "MOVE 19990"), ("commit", "COMMIT")]);
+        assert_nothing_held(&mut world);
+    }
+}
+
+#[test]
+fn materialized_cte_computes_rows_as_they_are_fetched() {
+    for mut world in on_each_route() {
+        let declare = "begin; declare c cursor for with w as materialized (select v from t)
+                       select 'v' || v, repeat('x', 1000) from w";
+        assert_reads_part(&mut world, |world| {
+            world.expect(0, READER, &[(declare, "DECLARE"), ("fetch 10 from c", "FETCH 10")]);
+        });
+        world.expect(0, READER, &[("move all in c", "MOVE 19990"), ("commit", "COMMIT")]);
+        assert_nothing_held(&mut world);
+    }
+}
+
+#[test]
+fn query_can_reach_another_replica_set_after_many_rows() {
+    let query = "select repeat('x', 1000) from generate_series(1, 20000)
+                 union all select 'v' || v from t";
+    two_replica_sets().expect(0, READER, &[(query, "SELECT 40000")]);
+}
+
+#[test]
 fn forwarded_query_stays_suspended_for_longer_than_a_request_timeout() {
     let mut world = with_remote_leader();
     stall(&mut world);

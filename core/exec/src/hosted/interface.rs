@@ -34,8 +34,8 @@ pub struct HostedStatement<'a> {
 pub trait HostedContext {
     fn host(&self) -> &dyn StatementHost;
 
-    /// Returns the batch that starts at row `at` of the CTE or part `param`, or `None` at its end. The
-    /// outer `None` means that the rows are in [`ExecContext::cte_rows`] instead.
+    /// Returns the batch that starts at row `at` of the part `param`, or `None` at its end. The
+    /// outer `None` means that `param` is a CTE, whose rows are in [`ExecContext::cte_rows`].
     fn batch_at(
         &self,
         param: usize,

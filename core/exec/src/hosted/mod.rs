@@ -7,10 +7,9 @@
 //! | module | contents |
 //! |---|---|
 //! | `interface` | the host, and the data that passes through it |
-//! | `runner`, `lazy_cte`, `part_rows` | subqueries, CTEs and parts, which run on demand |
+//! | `runner`, `part_rows` | subqueries and parts, which run on demand |
 
 mod interface;
-mod lazy_cte;
 mod part_rows;
 mod runner;
 
@@ -29,13 +28,12 @@ pub use interface::{
     TriggerCall,
 };
 
+use crate::row_store::{RowStore, StoreSink};
 use crate::write::StatementWrites;
 use crate::write::final_stages::FinalStages;
 use crate::write::statement::DmlExec;
 use crate::write::triggers::TriggerQueue;
-use crate::{
-    CommandTag, ConstraintModes, NullSink, ReturningSink, RowSink, open, poll_sink, send_rows,
-};
+use crate::{CommandTag, ConstraintModes, NullSink, RowSink, open, poll_sink, send_rows};
 use runner::Runner;
 
 impl HostedStatement<'_> {
@@ -57,7 +55,7 @@ impl HostedStatement<'_> {
         {
             return sink.row(&[expr.eval(&NoRow, &self.eval)?]).map(|()| CommandTag::Select(1));
         }
-        let mut runner = Runner::new(self);
+        let runner = Runner::new(self);
         if self.prepared.analyze.is_none() {
             return runner.run(events, sink);
         }
@@ -104,11 +102,7 @@ impl HostedStatement<'_> {
 }
 
 impl<'a> Runner<'a> {
-    fn run(
-        &mut self,
-        events: &mut StatementEvents,
-        sink: &mut dyn RowSink,
-    ) -> SqlResult<CommandTag> {
+    fn run(&self, events: &mut StatementEvents, sink: &mut dyn RowSink) -> SqlResult<CommandTag> {
         let prepared = self.statement.prepared;
         // The internal statements that check constraints get the modes from their transaction.
         let mut writes = StatementWrites::new(prepared, ConstraintModes::default());
@@ -144,20 +138,16 @@ impl<'a> Runner<'a> {
 
     /// Runs the data-modifying CTEs that come before the main plan, or those that come after it.
     fn run_modifying_ctes(
-        &mut self,
+        &self,
         after_main: bool,
         writes: &mut StatementWrites<'a>,
     ) -> SqlResult<()> {
         let HostedStatement { prepared, memory, .. } = self.statement;
         for (param, subquery) in (prepared.params.len()..).zip(&prepared.subqueries) {
             if subquery.runs_after_main == after_main && !matches!(subquery.plan, Plan::Query(_)) {
-                let mut rows = Vec::new();
-                self.run_plan(
-                    &subquery.plan,
-                    writes,
-                    &mut ReturningSink { rows: &mut rows, memory },
-                )?;
-                self.cte_rows.by_param.insert(param, rows.into());
+                let mut rows = RowStore::default();
+                self.run_plan(&subquery.plan, writes, &mut StoreSink { rows: &mut rows, memory })?;
+                self.cte_rows.set(param, rows)?;
             }
         }
         Ok(())

@@ -17,7 +17,6 @@ use basalt_plan::{Physical, Plan, Prepared, SubqueryKind};
 use basalt_types::Datum;
 
 use super::interface::{HostedContext, HostedStatement, StatementHost};
-use super::lazy_cte::LazyCtes;
 use super::part_rows::PartRows;
 use crate::operator::{Row, open};
 use crate::subquery::SubqueryExec;
@@ -30,9 +29,7 @@ pub struct Runner<'a> {
     params: Vec<Datum>,
     /// The result of each scalar or `EXISTS` subquery, by position in [`Prepared::subqueries`].
     values: Vec<OnceCell<SqlResult<Datum>>>,
-    queries: LazyCtes<'a>,
-    /// The `RETURNING` rows of the data-modifying CTEs that have run.
-    pub cte_rows: CteRows,
+    pub cte_rows: CteRows<'a>,
     /// The latest rows of each part.
     parts: Vec<RefCell<Option<PartRows>>>,
     pub instrumentation: Instrumentation,
@@ -43,18 +40,11 @@ impl<'a> Runner<'a> {
         let (prepared, mut params) = (statement.prepared, statement.eval.params.to_vec());
         let count = prepared.params.len() + prepared.subqueries.len() + prepared.outer_params;
         params.resize(count, Datum::Null);
-        let mut queries = LazyCtes::default();
-        for (param, subquery) in (prepared.params.len()..).zip(&prepared.subqueries) {
-            if let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind) {
-                queries.add(param, plan);
-            }
-        }
         Runner {
             statement,
             params,
             values: prepared.subqueries.iter().map(|_| OnceCell::new()).collect(),
-            queries,
-            cte_rows: CteRows::default(),
+            cte_rows: CteRows::of(prepared),
             parts: statement.plan.parts.iter().map(|_| RefCell::default()).collect(),
             instrumentation: Instrumentation::default(),
         }
@@ -136,11 +126,11 @@ impl HostedContext for Runner<'_> {
         at: usize,
         context: &ExecContext<'_>,
     ) -> Option<Poll<SqlResult<Option<Vec<Row>>>>> {
-        match param.checked_sub(PART_PARAM) {
-            None => self.queries.batch_at(param, at, context),
-            Some(_) if context.slice.is_exhausted() => Some(Poll::Pending),
-            Some(index) => Some(self.part_batch(index, at, context)),
+        let index = param.checked_sub(PART_PARAM)?;
+        if context.slice.is_exhausted() {
+            return Some(Poll::Pending);
         }
+        Some(self.part_batch(index, at, context))
     }
 }
 

@@ -21,6 +21,11 @@ pub struct KeyedBatch {
 }
 
 impl KeyedBatch {
+    /// Returns the number of rows.
+    pub fn len(&self) -> usize {
+        self.keys[0].len()
+    }
+
     /// Returns an upper bound on the bytes of variable-length data in any one row.
     pub fn longest_bytes(&self) -> usize {
         self.columns.iter().map(|column| column.longest_bytes()).sum()

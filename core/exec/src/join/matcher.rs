@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::logical::JoinKind;
+use basalt_plan::physical::HashJoin;
 use basalt_types::Datum;
 
 use crate::ExecContext;
@@ -209,6 +210,15 @@ impl<'p> JoinMatcher<'p> {
 pub fn may_skip_left(kind: JoinKind, context: &ExecContext<'_>) -> bool {
     // The dry run that routes a statement has no rows, but must reach all its scans.
     matches!(kind, JoinKind::Inner | JoinKind::Semi) && !context.reader.spans_replica_sets()
+}
+
+/// Returns whether `join` should look for a left row before it builds its hash table, which it
+/// needs only if there is one.
+pub fn reads_left_first(join: &HashJoin, context: &ExecContext<'_>) -> bool {
+    join.kind != JoinKind::Full
+        && join.left.estimated_rows() < join.right.estimated_rows()
+        && context.hosted.is_none()
+        && !context.reader.spans_replica_sets()
 }
 
 /// Appends an unmatched right row to `ready`, with NULLs for the left columns.

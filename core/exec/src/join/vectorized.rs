@@ -23,7 +23,7 @@ use basalt_plan::physical::HashJoin;
 use basalt_types::SqlType;
 
 use super::build_side::{BuildTable, KeyedBatch, Probe, RowPairs};
-use super::matcher::may_skip_left;
+use super::matcher::{may_skip_left, reads_left_first};
 use super::sort_merge::SortMergeJoin;
 use crate::ExecContext;
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
@@ -37,6 +37,8 @@ pub struct VectorizedHashJoin<'p> {
     right: BatchInput<'p>,
     stage: Stage,
     table: BuildTable,
+    /// The left batch that was read before the build, until it is probed.
+    first_left: Option<KeyedBatch>,
     /// The columns of the current left batch.
     batch: Vec<Rc<Vector>>,
     /// The maximum number of joined rows per output batch. It is lower for wide rows, because their
@@ -85,6 +87,10 @@ const ROUND_PAIRS: usize = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    /// The first left row is being awaited, if that comes first.
+    Start,
+    /// There is no left row.
+    Empty,
     /// The right rows are being added to the build table.
     Collect,
     /// The hash chains are being built.
@@ -157,7 +163,8 @@ impl<'p> VectorizedHashJoin<'p> {
         let (left, right) = (BatchInput::open_any(&plan.left)?, BatchInput::open_any(&plan.right)?);
         Some(VectorizedHashJoin {
             plan,
-            stage: Stage::Collect,
+            stage: Stage::Start,
+            first_left: None,
             table: BuildTable::new(right.types(), &plan.right_keys),
             left,
             right,
@@ -197,7 +204,8 @@ impl<'p> VectorizedHashJoin<'p> {
             let rows = ready!(self.next_sort_merge(context))?;
             return Poll::Ready(Ok(rows.map(BatchOutput::Rows)));
         }
-        if self.table.len() == 0 && may_skip_left(self.plan.kind, context) {
+        let is_empty = self.table.len() == 0 && may_skip_left(self.plan.kind, context);
+        if is_empty || self.stage == Stage::Empty {
             return Poll::Ready(Ok(None));
         }
         if self.pending_pairs.is_none() {
@@ -222,6 +230,16 @@ impl<'p> VectorizedHashJoin<'p> {
 
     /// Builds the hash table from the right input, or switches to sort-merge under memory pressure.
     fn build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        while self.stage == Stage::Start && reads_left_first(self.plan, context) {
+            match ready!(KeyedBatch::next(&mut self.left, &self.plan.left_keys, context))? {
+                None => self.stage = Stage::Empty,
+                Some(side) if side.len() == 0 => {}
+                side => (self.first_left, self.stage) = (side, Stage::Collect),
+            }
+        }
+        if self.stage == Stage::Start {
+            self.stage = Stage::Collect;
+        }
         while self.stage == Stage::Collect && self.fallback.is_none() {
             let side = ready!(KeyedBatch::next(&mut self.right, &self.plan.right_keys, context))?;
             let (memory, table) = (context.memory, &mut self.table);
@@ -272,7 +290,14 @@ impl<'p> VectorizedHashJoin<'p> {
                     continue;
                 }
                 FallbackSource::Right => &mut self.right,
-                FallbackSource::Left => &mut self.left,
+                FallbackSource::Left => {
+                    if let Some(side) = self.first_left.take() {
+                        let values = |row| side.columns.iter().map(move |c| c.datum(row));
+                        fallback.rows.extend((0..side.len()).map(|at| values(at).collect::<Row>()));
+                        continue;
+                    }
+                    &mut self.left
+                }
                 FallbackSource::Done => break,
             };
             let width = input.types().len();
@@ -368,6 +393,9 @@ impl<'p> VectorizedHashJoin<'p> {
         &mut self,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<(KeyedBatch, Probe)>>> {
+        if let Some(side) = self.first_left.take() {
+            return Poll::Ready(self.table.probe(&side.keys).map(|probe| Some((side, probe))));
+        }
         let (table, plan, types) = (&self.table, self.plan, self.left.types().to_vec());
         let found = self.left.next_with(context, |batch, eval| {
             let keys = plan.left_keys.iter().map(|key| vectorized::eval(key, batch, eval));

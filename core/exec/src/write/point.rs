@@ -91,7 +91,7 @@ impl<'p> Lookup<'p> {
 /// The parts of an [`ExecContext`] that a point write leaves empty, so that all can share them.
 #[derive(Default)]
 pub struct PointScratch {
-    cte_rows: CteRows,
+    cte_rows: CteRows<'static>,
     virtual_cache: VirtualRows,
 }
 

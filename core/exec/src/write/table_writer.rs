@@ -418,7 +418,7 @@ impl<'p> TableWriter<'p> {
         if let Some(old) = change.old.filter(|_| self.mode.precedes_locks && !self.is_view()) {
             let location = self.rules.locate(old)?;
             context.memory.reserve_key(&location.1)?;
-            context.cte_rows.add_changed(self.rules.table.id, location);
+            context.cte_rows.changed_rows().borrow_mut().insert((self.rules.table.id, location));
         }
         if self.hosted.is_some() && !self.is_view() {
             let old = change.old.filter(|_| self.mode.revisits_old_rows);

@@ -60,6 +60,17 @@ impl Planner<'_> {
         if let (Locus::Sharded(partitioning), JoinKind::Inner) = (&mut output.locus, join.kind) {
             // The matches have the same distribution key as their outer row.
             partitioning.merge(Partitioning::of_scan(scan).shifted(join.left_width));
+            for (at, column) in (join.left_width..).zip(&scan.columns) {
+                let (ty, mut values) = (scan.table.columns[usize::from(*column)].ty, Vec::new());
+                let conditions = scan.enforced.iter().chain(&scan.filter);
+                conditions
+                    .for_each(|condition| collect_equal_values(condition, *column, &mut values));
+                for CorrelatedParam { param, value } in &join.arguments {
+                    if values.contains(&param) && hashes_alike(ty, value.ty()) {
+                        partitioning.equate(value, &Expr::column(at, ty));
+                    }
+                }
+            }
         }
         output
     }

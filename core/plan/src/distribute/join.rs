@@ -98,36 +98,80 @@ impl Planner<'_> {
         if let Some(keys) = colocating_keys(shape, sides) {
             return Some(Strategy::Partition { keys, moves: [false; 2] });
         }
-        let mut options = self.broadcasts(shape.kind, sides);
-        if self.may_repartition() && !shape.keys.is_empty() {
-            options.extend(repartitions(shape, sides));
-        }
+        let own_keys = [LEFT, RIGHT].map(|side| partitioning_keys(shape, &sides[side], side));
+        let described = [LEFT, RIGHT].map(|side| JoinSide {
+            rows: sides[side].rows,
+            is_sharded: sides[side].is_sharded(),
+            is_replicated: matches!(sides[side].locus, Locus::Replicated),
+            is_on_join_keys: own_keys[side].is_some(),
+        });
+        let (sets, has_keys) = (self.layout.replica_sets as f64, !shape.keys.is_empty());
+        let mut options: Vec<_> =
+            join_motions(shape.kind, described, sets, has_keys && self.may_repartition()).collect();
         options.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         let is_free = options.first().is_some_and(|(rows, _)| *rows == 0.0);
         if !is_free && basalt_runtime::buggify!("distribute: the most expensive join strategy") {
             options.reverse();
         }
-        options.into_iter().next().map(|(_, strategy)| strategy)
+        Some(match options.first()?.1 {
+            JoinMotion::Broadcast(side) => Strategy::Broadcast(side),
+            JoinMotion::Repartition(side) => Strategy::Partition {
+                keys: own_keys[1 - side].clone()?,
+                moves: [side == LEFT, side == RIGHT],
+            },
+            JoinMotion::RepartitionBoth => {
+                Strategy::Partition { keys: (0..shape.keys.len()).collect(), moves: [true; 2] }
+            }
+        })
     }
+}
 
-    /// Returns the possible broadcasts, each with the number of rows that it moves.
-    fn broadcasts(&self, kind: JoinKind, sides: &[Output; 2]) -> Vec<(f64, Strategy)> {
+/// The properties of one side of a join that decide which rows must move.
+#[derive(Clone, Copy, Debug)]
+pub struct JoinSide {
+    pub rows: f64,
+    pub is_sharded: bool,
+    pub is_replicated: bool,
+    /// Whether the rows are partitioned by some of the join's keys.
+    pub is_on_join_keys: bool,
+}
+
+/// A way to bring the matching rows of a join together. Side 0 is the left one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinMotion {
+    /// Gives every replica set all rows of this side.
+    Broadcast(usize),
+    /// Partitions this side like the other.
+    Repartition(usize),
+    RepartitionBoth,
+}
+
+/// Returns the ways to run a join whose `sides` are not co-located on this many `replica_sets`,
+/// each with the number of rows that it moves. Among equals, the first is preferred. There are none
+/// if the coordinator must run the join.
+pub fn join_motions(
+    kind: JoinKind,
+    sides: [JoinSide; 2],
+    replica_sets: f64,
+    may_repartition: bool,
+) -> impl Iterator<Item = (f64, JoinMotion)> {
+    let rows = |side: usize| sides[side].rows.max(1.0);
+    let may_repartition = may_repartition && sides.iter().any(|side| side.is_sharded);
+    let broadcast = |side: usize| {
         // Each replica set would report the rows of a preserved side that it finds no match for.
-        let is_preserved = |side| match kind {
-            JoinKind::Inner => false,
-            JoinKind::Full => true,
-            JoinKind::Left | JoinKind::Semi | JoinKind::Anti => side == LEFT,
-        };
-        let is_possible = |side: &usize| sides[1 - side].is_sharded() && !is_preserved(*side);
-        let with_cost = |side: usize| match sides[side].locus {
-            Locus::Replicated => (0.0, Strategy::Broadcast(side)),
-            _ => (
-                sides[side].rows.max(1.0) * self.layout.replica_sets as f64,
-                Strategy::Broadcast(side),
-            ),
-        };
-        [RIGHT, LEFT].into_iter().filter(is_possible).map(with_cost).collect()
-    }
+        let is_preserved = kind == JoinKind::Full || kind != JoinKind::Inner && side == LEFT;
+        let moved = if sides[side].is_replicated { 0.0 } else { rows(side) * replica_sets };
+        (sides[1 - side].is_sharded && !is_preserved)
+            .then_some((moved, JoinMotion::Broadcast(side)))
+    };
+    let repartition = |side: usize| {
+        let is_possible = may_repartition && sides[1 - side].is_on_join_keys;
+        is_possible.then_some((rows(side), JoinMotion::Repartition(side)))
+    };
+    let both = may_repartition.then_some((rows(LEFT) + rows(RIGHT), JoinMotion::RepartitionBoth));
+    [broadcast(RIGHT), broadcast(LEFT), repartition(RIGHT), repartition(LEFT), both]
+        .into_iter()
+        .flatten()
 }
 
 /// Returns the positions of the join keys by which both sides are already partitioned, if any.
@@ -142,22 +186,10 @@ fn colocating_keys(shape: &JoinShape, sides: &[Output; 2]) -> Option<Vec<usize>>
     keys.filter(|_| left.width() == right.width())
 }
 
-/// Returns the possible repartitions, each with the number of rows that it moves.
-fn repartitions(shape: &JoinShape, sides: &[Output; 2]) -> Vec<(f64, Strategy)> {
-    let rows = |side: usize| sides[side].rows.max(1.0);
-    let around = |fixed: usize| {
-        let partitioning = sides[fixed].locus.partitioning()?;
-        let keys = partitioning.select(shape.keys.len(), |component, at| {
-            partitioning.has(component, &shape.keys[at][fixed])
-        })?;
-        Some((
-            rows(1 - fixed),
-            Strategy::Partition { keys, moves: [fixed != LEFT, fixed != RIGHT] },
-        ))
-    };
-    let both = Strategy::Partition { keys: (0..shape.keys.len()).collect(), moves: [true; 2] };
-    let one_sided = [LEFT, RIGHT].into_iter().filter_map(around);
-    one_sided.chain([(rows(LEFT) + rows(RIGHT), both)]).collect()
+/// Returns the positions of the join keys by which the `rows` of `side` are partitioned, if any.
+fn partitioning_keys(shape: &JoinShape, rows: &Output, side: usize) -> Option<Vec<usize>> {
+    let by = rows.locus.partitioning()?;
+    by.select(shape.keys.len(), |component, at| by.has(component, &shape.keys[at][side]))
 }
 
 /// Returns the partitioning of the joined rows, once `sides` are where the join needs them.

@@ -31,6 +31,7 @@ mod partitioning;
 mod planner;
 mod shipping;
 
+pub use join::{JoinMotion, JoinSide, join_motions};
 pub use partitioning::hashes_alike;
 pub use planner::ClusterLayout;
 pub use shipping::is_closed;
@@ -56,6 +57,9 @@ impl Prepared {
             layout.allows_remote_writes && survey.tier.is_some_and(|tier| self.writes_within(tier));
         let layout = ClusterLayout { allows_remote_writes, ..layout };
         let (planner, mut prepared) = (Planner::new(layout), self.clone());
+        if layout.pages_result {
+            prepared.page_driving_scans();
+        }
         for subquery in &mut prepared.subqueries {
             let demand = match subquery.kind {
                 SubqueryKind::Exists => Demand::first(1),
@@ -65,9 +69,6 @@ impl Prepared {
             if let Some(source) = subquery.plan.source_mut() {
                 planner.place_on_coordinator(source, &demand);
             }
-        }
-        if let (Plan::Query(plan), true) = (&mut prepared.plan, layout.pages_result) {
-            paging::page_driving_scans(plan);
         }
         planner.place_statement(&mut prepared);
         Some(prepared)

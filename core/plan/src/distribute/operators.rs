@@ -36,6 +36,7 @@ impl Planner<'_> {
         match plan {
             Physical::Scan(scan) => self.place_scan(scan, mobility),
             Physical::Values { rows } => computed(rows.len() as f64),
+            Physical::CteScan(scan) if scan.rows > 0 => computed(scan.rows as f64),
             Physical::Series(_) | Physical::VirtualScan(_) | Physical::CteScan(_) => {
                 computed(DEFAULT_ROWS)
             }
@@ -108,7 +109,7 @@ impl Planner<'_> {
     fn page_for_order(&self, plan: &mut Physical, demand: &Demand) {
         let may_stop = !matches!(demand, Demand::All);
         let needs_order = match plan {
-            Physical::Sort { top: None, .. } => may_stop || plan.paged_rows().is_some(),
+            Physical::Sort { top: None, .. } => may_stop || plan.may_be_paged(),
             Physical::Aggregate(_) | Physical::Window { .. } | Physical::Distinct { .. } => {
                 may_stop
             }

@@ -14,9 +14,12 @@
 //! The coordinator handles every row of the result anyway. The plan is therefore paged unless that
 //! brings many more rows to the coordinator than the result has.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use basalt_types::Datum;
 
 use crate::physical::{HashJoin, NestedLoop, Physical};
+use crate::{Plan, Prepared, SubqueryKind};
 
 /// The smallest ratio of a paged plan's result to the rows that its coordinator has to request.
 const RESULT_FRACTION_MIN: f64 = 0.1;
@@ -29,30 +32,63 @@ struct Sizes {
     requested: f64,
 }
 
-impl Physical {
-    /// Returns the estimated number of rows of the plan, or `None` unless it can be paged.
+impl Prepared {
+    /// Returns the estimated number of rows of a query, or `None` unless it can be paged.
     pub fn paged_rows(&self) -> Option<f64> {
-        let Sizes { result, requested } = sizes(self)?;
-        (result >= requested * RESULT_FRACTION_MIN).then_some(result)
+        let Plan::Query(plan) = &self.plan else { return None };
+        let mut ctes = BTreeMap::new();
+        for (param, subquery) in (self.params.len()..).zip(&self.subqueries) {
+            if let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind) {
+                ctes.extend(sizes(plan, &ctes).map(|sizes| (param, sizes)));
+            }
+        }
+        sizes(plan, &ctes)?.paged_rows()
+    }
+
+    /// Makes the coordinator fetch the driving scans of a query that has [paged
+    /// rows](Prepared::paged_rows), including those of its driving CTEs.
+    pub(super) fn page_driving_scans(&mut self) {
+        let mut ctes = BTreeSet::new();
+        self.plan.source_mut().into_iter().for_each(|plan| page_driving_scans(plan, &mut ctes));
+        // A CTE reads only earlier ones.
+        while let Some(param) = ctes.pop_last() {
+            let plan = self.subqueries[param - self.params.len()].plan.source_mut();
+            plan.into_iter().for_each(|plan| page_driving_scans(plan, &mut ctes));
+        }
     }
 }
 
-fn sizes(plan: &Physical) -> Option<Sizes> {
+impl Sizes {
+    fn paged_rows(self) -> Option<f64> {
+        (self.result >= self.requested * RESULT_FRACTION_MIN).then_some(self.result)
+    }
+}
+
+impl Physical {
+    /// Returns whether the plan can be paged without paging a CTE.
+    pub(super) fn may_be_paged(&self) -> bool {
+        sizes(self, &BTreeMap::new()).and_then(Sizes::paged_rows).is_some()
+    }
+}
+
+/// Returns the sizes of `plan`, given those of the `ctes` that can be paged, by parameter number.
+fn sizes(plan: &Physical, ctes: &BTreeMap<usize, Sizes>) -> Option<Sizes> {
     match plan {
+        Physical::CteScan(scan) => ctes.get(&scan.param).copied(),
         Physical::Scan(scan) => {
             // A fragment is faster at discarding rows.
             let result = scan.estimate.rows;
             let requested = if scan.filter.is_some() { scan.table_rows } else { result };
             scan.spans_replica_sets().then_some(Sizes { result, requested })
         }
-        Physical::Project { input, .. } => sizes(input),
-        Physical::Sort { input, .. } if !plan.presorted_keys().is_empty() => sizes(input),
+        Physical::Project { input, .. } => sizes(input, ctes),
+        Physical::Sort { input, .. } if !plan.presorted_keys().is_empty() => sizes(input, ctes),
         Physical::Filter { input, condition } => {
-            let input = sizes(input)?;
+            let input = sizes(input, ctes)?;
             Some(Sizes { result: input.result * super::operators::selectivity(condition), ..input })
         }
         Physical::Limit { input, limit, .. } => {
-            let input = sizes(input)?;
+            let input = sizes(input, ctes)?;
             let result = match limit.as_ref().map(|limit| limit.as_constant()) {
                 None | Some(Some(Datum::Null)) => input.result,
                 Some(Some(Datum::Int8(count))) => input.result.min(*count as f64),
@@ -62,21 +98,21 @@ fn sizes(plan: &Physical) -> Option<Sizes> {
         }
         Physical::HashJoin(HashJoin { left, right, rows, .. })
         | Physical::NestedLoop(NestedLoop { left, right, rows, .. }) => {
-            let requested = sizes(left)?.requested + right.estimated_rows();
+            let requested = sizes(left, ctes)?.requested + right.estimated_rows();
             Some(Sizes { result: *rows, requested })
         }
         Physical::DependentJoin(join) if is_batched(&join.right) => {
-            let left = sizes(&join.left)?;
+            let left = sizes(&join.left, ctes)?;
             Some(Sizes { result: join.rows, requested: left.requested + left.result })
         }
         Physical::Mark(mark) if mark.arguments.is_empty() || is_batched(&mark.subquery) => {
-            let input = sizes(&mark.input)?;
+            let input = sizes(&mark.input, ctes)?;
             let runs = if mark.arguments.is_empty() { 1.0 } else { input.result };
             let requested = input.requested + runs * mark.subquery.estimated_rows();
             Some(Sizes { requested, ..input })
         }
         Physical::Append { left, right } => {
-            let (left, right) = (sizes(left)?, sizes(right)?);
+            let (left, right) = (sizes(left, ctes)?, sizes(right, ctes)?);
             let requested = left.requested + right.requested;
             Some(Sizes { result: left.result + right.result, requested })
         }
@@ -94,16 +130,18 @@ fn is_batched(subplan: &Physical) -> bool {
     }
 }
 
-/// Makes the coordinator fetch the driving scans of `plan`, which must have [paged
-/// rows](Physical::paged_rows).
-pub fn page_driving_scans(plan: &mut Physical) {
+/// Makes the coordinator fetch the driving scans of `plan`, and adds its driving CTEs to `ctes`.
+fn page_driving_scans(plan: &mut Physical, ctes: &mut BTreeSet<usize>) {
     match plan {
         Physical::Scan(scan) => scan.is_paged = true,
+        Physical::CteScan(scan) => ctes.extend([scan.param]),
         Physical::Append { left, right } => {
-            page_driving_scans(left);
-            page_driving_scans(right);
+            page_driving_scans(left, ctes);
+            page_driving_scans(right, ctes);
         }
-        _ => plan.inputs_mut().into_iter().take(1).for_each(page_driving_scans),
+        _ => {
+            plan.inputs_mut().into_iter().take(1).for_each(|input| page_driving_scans(input, ctes))
+        }
     }
 }
 

@@ -25,7 +25,7 @@ pub struct ClusterLayout<'a> {
     /// Whether they may execute the statement's DML.
     pub allows_remote_writes: bool,
     /// Whether the coordinator computes the result, which must have [paged
-    /// rows](Physical::paged_rows), on demand.
+    /// rows](crate::Prepared::paged_rows), on demand.
     pub pages_result: bool,
     /// Returns the estimated size in bytes of all rows of a table.
     pub table_bytes: &'a dyn Fn(&TableDef) -> u64,

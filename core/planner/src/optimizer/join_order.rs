@@ -8,10 +8,14 @@
 //!   a LEFT JOIN b ON b.a = a.id JOIN c ON c.id = a.c       (c, then a), then b
 //! ```
 //!
-//! For each connected set of inputs, the search keeps the cheapest plan for all rows, and the
-//! cheapest that can stop at the goal's fraction of them. Each join is a hash join, a nested loop
-//! or a [lookup](super::lookup). With more than [`EXHAUSTIVE_INPUTS_MAX`] inputs, the pairs with
-//! the smallest results are joined first.
+//! For each connected set of inputs, the search keeps the cheapest plan for all rows, the cheapest
+//! with another [locus], and the cheapest that can stop at the goal's fraction of the rows. Each
+//! join is a hash join, a nested loop or a [lookup](super::lookup). With more than
+//! [`EXHAUSTIVE_INPUTS_MAX`] inputs or [`PAIRS_MAX`] possible joins, the pairs with the smallest
+//! results are joined first.
+
+mod equivalence;
+mod locus;
 
 use std::collections::BTreeMap;
 
@@ -19,14 +23,19 @@ use basalt_expr::{CompareOp, Expr};
 use basalt_plan::cost::{self, Estimate};
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::selectivity::ColumnProfile;
+use basalt_plan::spans::is_key_compatible;
 use basalt_plan::{Logical, is_hashable, plain_columns};
 use basalt_types::SqlType;
 
 use super::cardinality::{equated_columns, joined_rows};
 use super::lookup::{Lookup, plan_lookup, push_to_scans};
 use super::search::{Goal, Planned, Search, renumber};
+use equivalence::{Classes, InputSet, Member};
+use locus::{KeyedJoin, Locus, Placement};
 
 const EXHAUSTIVE_INPUTS_MAX: usize = 10;
+/// The number of joins of connected sets that are compared. A star of ten inputs has 4,608.
+const PAIRS_MAX: usize = 5_000;
 /// The number of joins that are flattened together. Their inputs must fit in an [`InputSet`].
 const JOINS_MAX: usize = InputSet::BITS as usize - 1;
 /// The number of different sets of conditions for which lookups are planned, per input.
@@ -37,9 +46,6 @@ const CONCENTRATION_MIN: f64 = 10.0;
 /// The number of lookups that must cost less than their whole input, if neither side of the join is
 /// a scan. The outer side is then often underestimated, and the inner side repeats much of its work.
 const UNCERTAIN_ROWS_MIN: f64 = 16.0;
-
-/// A set of inputs, with one bit for each.
-type InputSet = u64;
 
 /// Returns whether `plan` is a join, or a filter above one, whose inputs [`plan_joins`] can
 /// reorder.
@@ -62,10 +68,12 @@ pub fn is_reorderable(plan: &Logical) -> bool {
 pub fn plan_joins(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Planned {
     search.estimator.record_choice();
     let (types, mut graph) = (plan.types(), Box::<Graph>::default());
-    let output = graph.flatten(std::mem::replace(plan, Logical::one_row()));
-    let fraction = goal.fraction;
-    let leaves = graph.plan_inputs(search, goal.for_input(|at| Some(output[at])));
+    let mut output = graph.flatten(std::mem::replace(plan, Logical::one_row()));
+    let (fraction, driver_goal) = (goal.fraction, goal.for_input(|at| Some(output[at])));
+    graph.form_classes();
+    let leaves = graph.plan_inputs(search, driver_goal);
     graph.estimate_conditions(search);
+    graph.rank_links();
     let mut enumerator =
         Enumerator { search, graph: &graph, fraction, paths: Vec::new(), lookups: BTreeMap::new() };
     let all = enumerator.join_all(&leaves);
@@ -77,6 +85,13 @@ pub fn plan_joins(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Plann
     let (best, is_ordered) =
         fastest.filter(|fastest| cost_of(fastest) < cost_of(&cheapest)).unwrap_or(cheapest);
     let estimate = enumerator.paths[best].estimate;
+    if let Some(driver) = enumerator.driver_of(best) {
+        // The sort above sees an order only in the columns of the input that provides it.
+        for (at, _) in &goal.order {
+            let own = graph.classes.substitute(output[*at], |id| graph.owners[id] == driver);
+            output[*at] = own.unwrap_or(output[*at]);
+        }
+    }
     let Enumerator { paths, lookups, .. } = enumerator;
     let (joined, columns) = Builder { search, graph: &mut graph, paths, lookups }.build(best);
     *plan = joined;
@@ -101,6 +116,7 @@ struct Graph {
     /// The input that each column belongs to.
     owners: Vec<usize>,
     joins: usize,
+    classes: Classes,
 }
 
 struct Input {
@@ -141,6 +157,8 @@ struct Condition {
     /// The inputs of the two sides of a hashable equality.
     key_sides: Option<[InputSet; 2]>,
     selectivity: f64,
+    /// The selectivity of only those conditions that a hash table can test.
+    key_selectivity: f64,
 }
 
 impl Graph {
@@ -218,7 +236,15 @@ impl Graph {
             let fallback = || 1 << join_of.unwrap_or(self.inputs.len() - 1);
             let inputs =
                 Some(self.inputs_of(&expr)).filter(|set| *set != 0).unwrap_or_else(fallback);
-            self.conditions.push(Condition { expr, inputs, join_of, key_sides, selectivity: 1.0 });
+            let (selectivity, key_selectivity) = (1.0, 1.0);
+            self.conditions.push(Condition {
+                expr,
+                inputs,
+                join_of,
+                key_sides,
+                selectivity,
+                key_selectivity,
+            });
         }
     }
 
@@ -238,10 +264,51 @@ impl Graph {
         operands.flatten().flatten().collect()
     }
 
+    /// Returns the columns of `condition` if it is a transitive equality between two inner inputs.
+    fn equated_members(&self, condition: &Condition) -> Option<[Member; 2]> {
+        let Expr::Compare { op: CompareOp::Eq, left, right } = &condition.expr else { return None };
+        let member = |side: &Expr| {
+            let column = side.column_position()?;
+            let is_inner = matches!(self.inputs[self.owners[column]].role, Role::Inner);
+            is_inner.then(|| (column, side.ty()))
+        };
+        let is_transitive = condition.join_of.is_none()
+            && condition.key_sides.is_some_and(|[a, b]| a != b)
+            && is_key_compatible(left.ty(), right.ty())
+            && is_key_compatible(right.ty(), left.ty());
+        Some([member(left)?, member(right)?]).filter(|_| is_transitive)
+    }
+
+    /// Forms the equivalence classes, and adds the equalities that they imply to the conditions.
+    fn form_classes(&mut self) {
+        let written: Vec<_> =
+            self.conditions.iter().filter_map(|of| self.equated_members(of)).collect();
+        let (classes, implied) = Classes::form(&written, &self.owners);
+        self.add_conditions(implied, &Vec::from_iter(0..self.owners.len()), None);
+        self.classes = classes;
+    }
+
+    /// Ranks the links of the classes. The conditions must have been estimated.
+    fn rank_links(&mut self) {
+        let inner = self.conditions.iter().filter(|of| of.join_of.is_none());
+        let conditions: Vec<_> =
+            inner.map(|of| (of.inputs, of.selectivity, self.equated_members(of))).collect();
+        self.classes.rank_links(conditions);
+    }
+
+    /// Returns the part of `step` that determines how the rows of sides with these `loci` move.
+    fn keyed_join(&self, step: &Step, loci: [&Locus; 2]) -> KeyedJoin {
+        let on: &[usize] = if loci == [&Locus::Replicated; 2] { &[] } else { &step.on };
+        let pairs = on.iter().filter_map(|at| equated_columns(&self.conditions[*at].expr));
+        let keys = pairs.map(|pair| pair.map(|column| self.classes.representative(column)));
+        KeyedJoin { kind: step.kind, keys: keys.collect() }
+    }
+
     /// Plans each input for all rows, and for `goal` if it can drive the join. Returns the
     /// estimates.
     fn plan_inputs(&mut self, search: &Search<'_>, goal: Option<Goal>) -> Vec<Leaf> {
-        let join_keys = self.equated_columns();
+        let (join_keys, classes) = (self.equated_columns(), &self.classes);
+        let is_distributed = search.estimator.catalog.is_distributed();
         let plan_input = |input: &mut Input| {
             let own = input.first..input.first + input.plan.width();
             let mut plan = input.plan.clone();
@@ -250,8 +317,10 @@ impl Graph {
             if let Role::Unique { columns, rows } = &mut input.role {
                 *rows = search.estimator.groups(&plan, columns.iter().copied());
             }
+            let locus = if is_distributed { Locus::of(&plan) } else { Locus::Replicated };
+            let locus = locus.renumbered(|at| Some(classes.representative(own.start + at)));
             input.chosen[0] = Some(plan);
-            let position = |id: usize| own.contains(&id).then(|| id - own.start);
+            let position = |id| Some(classes.substitute(id, |id| own.contains(&id))? - own.start);
             let goal = goal.as_ref().and_then(|goal| goal.for_input(position)).filter(|goal| {
                 (goal.fraction < 1.0 || goal.needs_order())
                     && matches!(input.role, Role::Inner)
@@ -265,7 +334,7 @@ impl Graph {
                 let plan = plan.unwrap_or_else(|| input.plan.clone());
                 search.plan(input.chosen[1].insert(plan), &goal)
             });
-            Leaf { all, driving: driving.filter(|of| of.is_ordered).map(|of| of.estimate) }
+            Leaf { all, locus, driving: driving.filter(|of| of.is_ordered).map(|of| of.estimate) }
         };
         self.inputs.iter_mut().map(plan_input).collect()
     }
@@ -287,9 +356,18 @@ impl Graph {
             let on: Vec<Expr> =
                 members.iter().map(|at| self.conditions[*at].expr.clone()).collect();
             let is_left = |id: usize| self.owners[id] == inputs.trailing_zeros() as usize;
-            self.conditions[members[0]].selectivity =
-                search.estimator.join_selectivity(&on, &column, &is_left)
-                    * self.concentration(search, &on, &column);
+            let selectivity = search.estimator.join_selectivity(&on, &column, &is_left);
+            let keys = members.iter().map(|at| &self.conditions[*at]);
+            let keys: Vec<Expr> =
+                keys.filter(|of| of.key_sides.is_some()).map(|of| of.expr.clone()).collect();
+            let of_keys = match keys.len() == on.len() {
+                true => selectivity,
+                false => search.estimator.join_selectivity(&keys, &column, &is_left),
+            };
+            let concentration = self.concentration(search, &on, &column);
+            let first = &mut self.conditions[members[0]];
+            first.selectivity = selectivity * concentration;
+            first.key_selectivity = of_keys * concentration;
         }
     }
 
@@ -365,7 +443,58 @@ impl Graph {
             }
             _ => JoinKind::Inner,
         };
-        Some(Step { kind, on: select(&applies), filter: Vec::new() })
+        let mut on = select(&applies);
+        self.classes.remove_redundant(&mut on, |at| self.conditions[at].inputs, [left, right]);
+        Some(Step { kind, on, filter: Vec::new() })
+    }
+
+    /// Returns whether `step` can be a hash join of the inputs `left` and `right`.
+    fn has_keys(&self, step: &Step, [left, right]: [InputSet; 2]) -> bool {
+        let is_split = |a: InputSet, b: InputSet| a & !left == 0 && b & !right == 0;
+        let mut keys = step.on.iter().filter_map(|at| self.conditions[*at].key_sides);
+        keys.any(|[a, b]| a != 0 && b != 0 && (is_split(a, b) || is_split(b, a)))
+    }
+
+    /// Returns whether the connected sets of `parts` can be joined in over [`PAIRS_MAX`] ways.
+    fn has_too_many_pairs(&self, parts: &[Best]) -> bool {
+        if 3_usize.pow(parts.len() as u32) <= PAIRS_MAX {
+            return false;
+        }
+        let is_linked = |a: &Best, b: &Best| {
+            self.conditions.iter().any(|of| of.inputs & a.inputs != 0 && of.inputs & b.inputs != 0)
+        };
+        let neighbors_of = |part: &Best| -> usize {
+            (0..parts.len()).filter(|at| is_linked(part, &parts[*at])).map(|at| 1 << at).sum()
+        };
+        // The neighbors of each connected subset, and 0 for the other subsets.
+        let (mut neighbors, mut pairs) = (vec![0_usize; 1 << parts.len()], 0);
+        for subset in 1..neighbors.len() {
+            if subset.is_power_of_two() {
+                neighbors[subset] = neighbors_of(&parts[subset.trailing_zeros() as usize]);
+            }
+            let mut right = (subset - 1) & subset;
+            while right > 0 {
+                if neighbors[subset ^ right] & right != 0 && neighbors[right] != 0 {
+                    neighbors[subset] = neighbors[subset ^ right] | neighbors[right];
+                    pairs += 1;
+                }
+                right = (right - 1) & subset;
+            }
+            if pairs > PAIRS_MAX {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns the number of the `inner` rows that have the key of one outer row in a hash join for
+    /// `step`, and that its other conditions reject.
+    fn rejected_candidates(&self, step: &Step, inner: f64) -> f64 {
+        let of_keys: f64 = step.on.iter().map(|at| self.conditions[*at].key_selectivity).product();
+        let matches = inner * self.selectivity(&step.on);
+        let rejected = (inner * of_keys - matches).max(0.0);
+        // A semi or anti join stops at the first match.
+        if step.kind.is_left_only() { rejected / matches.max(1.0) } else { rejected }
     }
 
     fn selectivity(&self, conditions: &[usize]) -> f64 {
@@ -409,6 +538,7 @@ fn unique_keys(on: &[Expr], width: usize) -> Option<Vec<usize>> {
 /// The estimates of one input: for all rows, and in the goal's order if it can provide that.
 struct Leaf {
     all: Estimate,
+    locus: Locus,
     driving: Option<Estimate>,
 }
 
@@ -421,10 +551,10 @@ struct Step {
 }
 
 /// A plan for a set of inputs. Other paths are given by their position in the list of all.
-#[derive(Clone, Copy)]
 struct Path {
     inputs: InputSet,
     estimate: Estimate,
+    locus: Locus,
     method: Method,
 }
 
@@ -448,6 +578,8 @@ enum Method {
 struct Best {
     inputs: InputSet,
     cheapest: usize,
+    /// The cheapest path whose rows are partitioned by another key, if that can pay off.
+    placed: Option<usize>,
     /// The path that is cheapest for the goal's fraction of the rows, among those in its order.
     fastest: Option<usize>,
 }
@@ -469,17 +601,30 @@ impl Enumerator<'_> {
         self.paths.len() - 1
     }
 
+    /// Returns the input that has been planned for the goal and drives `path`, if there is one.
+    fn driver_of(&self, mut path: usize) -> Option<usize> {
+        loop {
+            match self.paths[path].method {
+                Method::Join { left, .. } | Method::Lookup { left } => path = left,
+                Method::Input { is_driving } => {
+                    return is_driving.then_some(self.paths[path].inputs.trailing_zeros() as usize);
+                }
+            }
+        }
+    }
+
     fn join_all(&mut self, leaves: &[Leaf]) -> Best {
         let mut parts = Vec::new();
         for (at, leaf) in leaves.iter().enumerate() {
             let inputs = 1 << at;
             let mut add = |estimate, is_driving| {
-                self.add(Path { inputs, estimate, method: Method::Input { is_driving } })
+                let (locus, method) = (leaf.locus.clone(), Method::Input { is_driving });
+                self.add(Path { inputs, estimate, locus, method })
             };
             let (cheapest, fastest) = (add(leaf.all, false), leaf.driving.map(|of| add(of, true)));
-            parts.push(Best { inputs, cheapest, fastest });
+            parts.push(Best { inputs, cheapest, placed: None, fastest });
         }
-        while parts.len() > EXHAUSTIVE_INPUTS_MAX {
+        while parts.len() > EXHAUSTIVE_INPUTS_MAX || self.graph.has_too_many_pairs(&parts) {
             self.join_smallest_pair(&mut parts);
         }
         let all = self.join_subsets(&parts, false).or_else(|| self.join_subsets(&parts, true));
@@ -555,74 +700,111 @@ impl Enumerator<'_> {
         if !allows_cross_join && !self.connects(&step, left, right) {
             return;
         }
-        let inputs = left.inputs | right.inputs;
         // All paths for the same inputs must agree on their number of rows.
         let known = best.map(|best| self.paths[best.cheapest].estimate.rows);
         let rows = known.unwrap_or_else(|| self.rows(&step, left, right));
-        let is_key = |at: &usize| {
-            self.graph.conditions[*at].key_sides.is_some_and(|[a, b]| {
-                let is_split = |a, b| a & !left.inputs == 0 && b & !right.inputs == 0;
-                a != 0 && b != 0 && (is_split(a, b) || is_split(b, a))
-            })
-        };
-        let has_keys = step.on.iter().any(is_key);
-        let inner = match step.kind {
-            JoinKind::Inner => self.as_inner(right.cheapest),
-            _ => self.paths[right.cheapest].estimate,
-        };
-        let settings = self.search.estimator.catalog.planner_settings();
-        for (outer_path, is_fastest) in [(Some(left.cheapest), false), (left.fastest, true)] {
-            let Some(outer_path) = outer_path else { continue };
-            let (outer, fraction) =
-                (self.as_inner(outer_path), if is_fastest { self.fraction } else { 1.0 });
-            let mut estimate = match has_keys {
-                true => outer.hash_join(inner, rows).penalized_unless(settings.enable_hashjoin),
-                false => outer.nested_loop(inner, rows).penalized_unless(settings.enable_nestloop),
+        let placed = |side: Best| [Some(side.cheapest), side.placed].into_iter().flatten();
+        for sides in placed(left).flat_map(|outer| placed(right).map(move |inner| [outer, inner])) {
+            let path = self.cheapest_join(&step, sides, rows, None);
+            self.offer(path, best);
+        }
+        if let (Some(outer), Some(best)) = (left.fastest, best) {
+            let fraction = self.fraction;
+            let path = self.cheapest_join(&step, [outer, right.cheapest], rows, Some(fraction));
+            let is_faster = |known: usize| {
+                path.estimate.cost_of(fraction) < self.paths[known].estimate.cost_of(fraction)
             };
-            let mut method = Method::Join { left: outer_path, right: right.cheapest };
-            let with_lookup =
-                |cost| outer.dependent_join(cost, rows).penalized_unless(settings.enable_nestloop);
-            let is_better = |cost| with_lookup(cost).cost_of(fraction) < estimate.cost_of(fraction);
-            let is_uncertain =
-                !self.graph.is_scan(left.inputs) && !self.graph.is_scan(right.inputs);
-            let margin = if is_uncertain { UNCERTAIN_ROWS_MIN } else { 1.0 };
-            // A lookup that costs as much as the whole input would be ruinous for one more outer
-            // row.
-            if is_better(0.0)
-                && let Some(cost) = self.lookup_cost(&step, right)
-                && is_better(cost)
-                && (cost * margin < inner.total || outer.rows <= 1.0 && cost < cost::ALL_BUCKETS)
-            {
-                (estimate, method) = (with_lookup(cost), Method::Lookup { left: outer_path });
-            } else if has_keys {
-                let saved = self.graph.shared_build_cost(right.inputs, inner);
-                estimate = Estimate {
-                    startup: estimate.startup - saved,
-                    total: estimate.total - saved,
-                    rows,
-                };
-            }
-            let current = if is_fastest {
-                best.and_then(|of| of.fastest)
-            } else {
-                best.map(|of| of.cheapest)
-            };
-            let cost_of = |path: usize| self.paths[path].estimate.cost_of(fraction);
-            if current.is_some_and(|path| cost_of(path) <= estimate.cost_of(fraction)) {
-                continue;
-            }
-            let path = self.add(Path { inputs, estimate, method });
-            let best = best.get_or_insert(Best { inputs, cheapest: path, fastest: None });
-            match is_fastest {
-                true => best.fastest = Some(path),
-                false => best.cheapest = path,
+            if best.fastest.is_none_or(is_faster) {
+                best.fastest = Some(self.add(path));
             }
         }
     }
 
+    /// Keeps `path` among the `best` ones for all rows, unless one of those beats it.
+    fn offer(&mut self, path: Path, best: &mut Option<Best>) {
+        let Some(best) = best else {
+            let (inputs, cheapest) = (path.inputs, self.add(path));
+            *best = Some(Best { inputs, cheapest, placed: None, fastest: None });
+            return;
+        };
+        let is_cheaper = |known: usize| path.estimate.total < self.paths[known].estimate.total;
+        let runner_up = if is_cheaper(best.cheapest) {
+            Some(std::mem::replace(&mut best.cheapest, self.add(path)))
+        } else if path.locus.has_key() && best.placed.is_none_or(is_cheaper) {
+            Some(self.add(path))
+        } else {
+            return;
+        };
+        // Another locus saves a later join at most the cost of moving the rows.
+        let cheapest = &self.paths[best.cheapest];
+        let limit = cheapest.estimate.total + cheapest.estimate.rows * cost::MOTION_ROW;
+        best.placed = [runner_up, best.placed].into_iter().flatten().find(|at| {
+            let Path { locus, estimate, .. } = &self.paths[*at];
+            locus.has_key() && *locus != cheapest.locus && estimate.total < limit
+        });
+    }
+
+    /// Returns the cheapest way to perform `step` on the paths `left` and `right`, with a result of
+    /// this many `rows`. `fraction` is given if the consumer stops after that part of them.
+    fn cheapest_join(
+        &mut self,
+        step: &Step,
+        [left, right]: [usize; 2],
+        rows: f64,
+        fraction: Option<f64>,
+    ) -> Path {
+        let (graph, settings) = (self.graph, self.search.estimator.catalog.planner_settings());
+        let sides = [left, right].map(|side| self.paths[side].inputs);
+        let (outer, inputs) = (self.as_inner(left), sides[0] | sides[1]);
+        let inner = match step.kind {
+            JoinKind::Inner => self.as_inner(right),
+            _ => self.paths[right].estimate,
+        };
+        let has_keys = graph.has_keys(step, sides);
+        // A fragment runs to its end, so the coordinator drives a join that stops early.
+        let outer_locus = match (&self.paths[left].locus, fraction) {
+            (Locus::Sharded(_), Some(_)) => Locus::Coordinator,
+            (locus, _) => locus.clone(),
+        };
+        let loci = [&outer_locus, &self.paths[right].locus.clone()];
+        let keyed = graph.keyed_join(step, loci);
+        let Placement { cost: motion, locus } = match (loci, fraction) {
+            ([_, Locus::Sharded(_)], Some(_)) => {
+                Placement { cost: inner.rows * cost::MOTION_ROW, locus: Locus::Coordinator }
+            }
+            _ => keyed.place(loci, [outer.rows, inner.rows]),
+        };
+        let joined = match has_keys {
+            true => outer
+                .streamed(graph.rejected_candidates(step, inner.rows) * cost::ROW, outer.rows)
+                .hash_join(inner, rows)
+                .penalized_unless(settings.enable_hashjoin),
+            false => outer.nested_loop(inner, rows).penalized_unless(settings.enable_nestloop),
+        };
+        let (joined, fraction) = (joined.delayed(motion), fraction.unwrap_or(1.0));
+        let with_lookup =
+            |cost| outer.dependent_join(cost, rows).penalized_unless(settings.enable_nestloop);
+        let is_better = |cost| with_lookup(cost).cost_of(fraction) < joined.cost_of(fraction);
+        let is_uncertain = !graph.is_scan(sides[0]) && !graph.is_scan(sides[1]);
+        let margin = if is_uncertain { UNCERTAIN_ROWS_MIN } else { 1.0 };
+        // A lookup that costs as much as the whole input would be ruinous for one more outer row.
+        if is_better(0.0)
+            && let Some(cost) = self.lookup_cost(step, sides[1], keyed.is_colocated(loci))
+            && is_better(cost)
+            && (cost * margin < inner.total || outer.rows <= 1.0 && cost < cost::ALL_BUCKETS)
+        {
+            let (estimate, locus) = (with_lookup(cost), keyed.lookup_locus(loci));
+            return Path { inputs, estimate, locus, method: Method::Lookup { left } };
+        }
+        let saved = if has_keys { graph.shared_build_cost(sides[1], inner) } else { 0.0 };
+        let estimate = Estimate { rows, ..joined.delayed(-saved) };
+        Path { inputs, estimate, locus, method: Method::Join { left, right } }
+    }
+
     /// Returns the cost of looking up the rows of `right` for one outer row of `step`, if possible.
-    fn lookup_cost(&mut self, step: &Step, right: Best) -> Option<f64> {
-        let (at, role) = self.graph.only(right.inputs)?;
+    /// The lookup needs no messages if it `is_local` to the replica set of that row.
+    fn lookup_cost(&mut self, step: &Step, right: InputSet, is_local: bool) -> Option<f64> {
+        let (at, role) = self.graph.only(right)?;
         if matches!(role, Role::Unique { .. }) && step.kind != JoinKind::Semi {
             return None;
         }
@@ -637,7 +819,8 @@ impl Enumerator<'_> {
             self.lookups
                 .insert(key.clone(), plan_lookup(self.search, &input.plan, input.first, &on));
         }
-        Some(self.lookups[&key].as_ref()?.cost_in(step.kind))
+        let lookup = self.lookups[&key].as_ref()?;
+        Some(lookup.cost_in(step.kind) - if is_local { lookup.remote_cost } else { 0.0 })
     }
 }
 
@@ -667,7 +850,7 @@ impl Builder<'_> {
     }
 
     fn build_with_duplicates(&mut self, path: usize) -> (Logical, Vec<usize>) {
-        let Path { inputs, estimate, method } = self.paths[path];
+        let Path { inputs, estimate, method, .. } = self.paths[path];
         let left_path = match method {
             Method::Join { left, .. } | Method::Lookup { left } => left,
             Method::Input { is_driving } => {

@@ -22,9 +22,6 @@ use basalt_plan::{Logical, cost};
 use super::leakproof::is_leakproof;
 use super::search::{Search, renumber};
 
-/// The assumed number of replica sets that serve a read that is not confined to known buckets.
-const FAN_OUT: f64 = 3.0;
-
 /// The inner side of a lookup join.
 pub struct Lookup {
     pub plan: Logical,
@@ -36,6 +33,8 @@ pub struct Lookup {
     pub cost: f64,
     /// The cost of finding out whether an outer row has any match.
     pub first_match_cost: f64,
+    /// The part of both costs that is for messages to other replica sets.
+    pub remote_cost: f64,
 }
 
 impl Lookup {
@@ -119,12 +118,13 @@ pub fn plan_lookup(
     }
     let estimate = search.plan_subplan(&mut plan, &arguments, 1.0).estimate;
     let is_distributed = search.estimator.catalog.is_distributed();
-    let cost = estimate.total + if is_distributed { remote_cost(&mut plan, inner) } else { 0.0 };
+    let remote_cost = if is_distributed { remote_cost(&mut plan, inner) } else { 0.0 };
+    let cost = estimate.total + remote_cost;
     // A remote lookup fetches a whole page, and a condition of the join may reject any row.
     let stops_early =
         !is_distributed && !is_enforced.contains(&false) && seeks_by_key(&plan, &arguments);
     let first_match_cost = if stops_early { estimate.limited(1.0).total } else { cost };
-    Some(Lookup { plan, arguments, is_enforced, cost, first_match_cost })
+    Some(Lookup { plan, arguments, is_enforced, cost, first_match_cost, remote_cost })
 }
 
 /// Returns whether the first scan of `plan` searches a key for one of the `arguments`. Any other
@@ -175,7 +175,7 @@ fn remote_cost(plan: &mut Logical, inner: &Logical) -> f64 {
             Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }
             | Access::Index { buckets: Buckets::All, .. }
             | Access::Inverted { buckets: Buckets::All, .. },
-        ) => cost::BATCHED_READ * FAN_OUT,
+        ) => cost::BATCHED_READ * cost::REPLICA_SETS,
         Some(_) => cost::BATCHED_READ,
     }
 }

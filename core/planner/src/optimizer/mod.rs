@@ -23,7 +23,6 @@ mod join_order;
 mod late_projection;
 mod leakproof;
 mod lookup;
-mod or_expansion;
 mod or_factoring;
 mod outer_joins;
 mod partition_expansion;

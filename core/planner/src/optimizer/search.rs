@@ -33,12 +33,12 @@ use basalt_plan::logical::{
 use basalt_plan::spans::equal_value;
 use basalt_plan::window::Windows;
 use basalt_plan::{Logical, plain_columns, reads_arguments};
-use basalt_types::schema::{ColumnIndex, TableRef};
+use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, KeyOrder, SqlType};
 
 use super::cardinality::{Estimator, joined_rows};
 use super::lookup::push_to_scans;
-use super::{hashed_scan, join_order, or_expansion, partition_expansion};
+use super::{hashed_scan, join_order, partition_expansion};
 
 /// The number of nodes that are planned before alternatives that plan a subtree again are no longer
 /// tried. Nested alternatives would otherwise multiply.
@@ -300,7 +300,7 @@ impl Search<'_> {
     pub fn plan_stored_scan(&self, plan: &mut Logical, table: &TableRef, goal: &Goal) -> Planned {
         let Logical::Scan(scan) = plan else { unreachable!("the plan is a scan") };
         let (mut best, mut best_rank) = self.choose_path(scan, table, goal);
-        for mut branches in or_expansion::expansions(scan, table) {
+        for mut branches in self.unions_of(scan, table) {
             self.estimator.record_choice();
             let all = branches.iter_mut().map(|branch| self.choose_path(branch, table, goal));
             let union = all.reduce(|(first, first_rank), (second, second_rank)| {
@@ -312,6 +312,35 @@ impl Search<'_> {
             }
         }
         self.plan_hashed_scan(plan, table, best, goal).unwrap_or(best)
+    }
+
+    /// Returns the ways to read the rows of `scan` as a [union of
+    /// paths](basalt_plan::access_path::PathChooser::union_for). There is one for each `OR` whose
+    /// branches need different keys of `table`.
+    fn unions_of(&self, scan: &Scan, table: &TableDef) -> Vec<Vec<Scan>> {
+        let is_or = |condition: &Expr| matches!(condition, Expr::Or(_));
+        // `SKIP LOCKED` repeats its scan with a higher limit, which a union does not support.
+        if !scan.conditions.iter().any(is_or)
+            || scan.locking.is_some_and(|locking| locking.skipping_mode().is_some())
+            || scan.conditions.iter().any(Expr::is_volatile)
+        {
+            return Vec::new();
+        }
+        let conditions = substitute_index_exprs(table, scan.conditions.clone());
+        let profile = self.estimator.table_profile(table);
+        let chooser = self.estimator.path_chooser(table, &conditions, &profile);
+        let mut unions = Vec::new();
+        // Each union repeats all conditions, so the work grows with the square of their number.
+        for at in 0..conditions.len() {
+            if !unions.is_empty() && self.steps.get() >= STEPS_MAX {
+                break;
+            }
+            let Some(parts) = chooser.union_for(at, &scan.conditions) else { continue };
+            self.steps.update(|steps| steps + parts.len() * conditions.len());
+            let to_scan = |conditions| Scan { conditions, ..scan.clone() };
+            unions.push(parts.into_iter().map(to_scan).collect());
+        }
+        unions
     }
 
     /// Replaces `plan`, which is `planned` for `goal`, with a [hashed scan](hashed_scan) if it is a

@@ -18,6 +18,7 @@ use basalt_types::schema::TableDef;
 use super::row_cache::{ReadBatch, RemoteRowCache};
 use crate::errors;
 use crate::follower::client::call_participant;
+use crate::query::planning::refresh_catalog;
 use crate::rebalance::global_copies::locks_all_copies;
 use crate::rpc::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
@@ -108,12 +109,58 @@ impl RemoteExecutor<'_> {
         }
     }
 
+    /// Like [`RemoteExecutor::read`], for a query that cannot be planned again because it has
+    /// released rows. It continues with newer definitions if they only add to its own.
+    async fn read_after_release(
+        &self,
+        cache: &RemoteRowCache,
+        group: GroupId,
+        mut lookups: Vec<Lookup>,
+    ) -> SqlResult<Vec<LookupResult>> {
+        let deadline = self.instance.borrow().leader_wait_deadline();
+        loop {
+            let may_continue = self.update_versions(cache, &mut lookups);
+            let error = match self.read(group, lookups.clone(), None).await {
+                Err(error) if error.is_table_changed() && may_continue => error,
+                result => return result,
+            };
+            if self.instance.borrow().now.mono >= deadline {
+                return Err(error);
+            }
+            basalt_runtime::sometimes!("statement: a paged query outlives a schema change");
+            refresh_catalog(self.instance, &error, self.interrupt).await?;
+        }
+    }
+
+    /// Gives `lookups` the latest versions of their tables. Returns false if one of those does not
+    /// have all columns and indexes that the statement was planned with.
+    fn update_versions(&self, cache: &RemoteRowCache, lookups: &mut [Lookup]) -> bool {
+        let (state, planned) = (self.instance.borrow(), cache.released_tables.borrow());
+        let Some(ring) = state.ring.as_ref().filter(|_| !self.transaction.has_draft()) else {
+            return false;
+        };
+        planned.iter().all(|old| {
+            let Some(new) = ring.state.catalog.by_id(old.id) else { return false };
+            if !new.is_compatible_with(old) || !new.columns.starts_with(&old.columns) {
+                return false;
+            }
+            for lookup in lookups.iter_mut().filter(|lookup| lookup.table == old.id) {
+                lookup.version = new.version;
+            }
+            true
+        })
+    }
+
     /// Fetches the first queued reads of each replica set into `cache`, concurrently and with one
     /// round trip. Reads that do not fit in it remain queued.
     pub async fn fetch_queued(&self, cache: &RemoteRowCache) -> SqlResult<()> {
         let read = async |mut batch: ReadBatch| {
             let lookups = std::mem::take(&mut batch.lookups);
-            let found = self.read(batch.queue.group, lookups, batch.queue.claim_mode).await?;
+            let found = if cache.released_tables.borrow().is_empty() {
+                self.read(batch.queue.group, lookups, batch.queue.claim_mode).await?
+            } else {
+                Box::pin(self.read_after_release(cache, batch.queue.group, lookups)).await?
+            };
             cache.store(batch, found);
             Ok(())
         };

@@ -20,6 +20,7 @@ use basalt_exec::{FirstRows, KeyRange, ScanPosition, ScanRequest, ScanSource};
 use basalt_plan::explain::Traffic;
 use basalt_plan::{RowLock, RowLocking};
 use basalt_session::Transaction;
+use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -54,6 +55,8 @@ pub struct RemoteRowCache {
     /// Whether the statement is a paged query. It reads a global snapshot, so it can fetch a row
     /// again instead of keeping it.
     pub is_paged: bool,
+    /// The definitions with which the statement was planned, once it has released rows.
+    pub released_tables: RefCell<Vec<TableRef>>,
     rows: RefCell<BTreeMap<RowKey, Slot<Option<Bytes>>>>,
     /// The pages that their scans have not consumed yet.
     pages: RefCell<BTreeMap<PageKey, PageSlot>>,
@@ -192,6 +195,7 @@ impl RemoteRowCache {
             global_copy: state.global_copy_for(Some(transaction)),
             may_write_globally: Cell::new(false),
             is_paged: false,
+            released_tables: RefCell::default(),
             rows: RefCell::default(),
             pages: RefCell::default(),
             consumed: RefCell::default(),

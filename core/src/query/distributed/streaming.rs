@@ -19,6 +19,7 @@ use basalt_base::SqlResult;
 use basalt_exec::{Flow, RowSink};
 use basalt_plan::{Physical, Plan, Prepared};
 use basalt_runtime::Mono;
+use basalt_types::schema::TableRef;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::RemoteRowCache;
@@ -34,10 +35,9 @@ const SUSPENSION_MAX: Duration = Duration::from_secs(10);
 
 /// Returns whether `statement` is a large query whose rows can be released to `sink` page by page.
 pub fn is_paged(statement: Statement<'_>, sink: &dyn RowSink) -> bool {
-    let Plan::Query(plan) = &statement.prepared.plan else { return false };
     sink.can_release()
         && statement.prepared.access.relations.writes.is_empty()
-        && plan.paged_rows().is_some_and(|rows| {
+        && statement.prepared.paged_rows().is_some_and(|rows| {
             rows >= PAGED_ROWS_MIN || basalt_runtime::buggify!("distribute: a small scan is paged")
         })
 }
@@ -55,6 +55,12 @@ fn reads_before_output(plan: &Physical) -> bool {
         | Physical::Window { input, .. } => reads_before_output(input),
         _ => false,
     }
+}
+
+/// Returns the definitions of the tables that `prepared` scans, and of their index tables.
+fn scanned_tables(prepared: &Prepared) -> Vec<TableRef> {
+    let tables = prepared.scans().map(|scan| &scan.table);
+    tables.flat_map(|table| table.index_tables().chain([table])).cloned().collect()
 }
 
 /// The progress of one attempt's result.
@@ -98,6 +104,9 @@ impl<'a> ResultStream<'a> {
                 basalt_runtime::sometimes!(
                     "statement: distributed rows are released before its end"
                 );
+                if !self.statement.side_effects.has_released_rows.get() {
+                    self.cache.released_tables.replace(scanned_tables(self.statement.prepared));
+                }
                 release(self.statement, sink);
                 self.released_at = instance.borrow().now.mono;
             }

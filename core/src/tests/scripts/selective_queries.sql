@@ -88,3 +88,12 @@ select o.id from orders o join item i on i.orders = o.id where o.id between 7 an
 select * from orders where (status = 'done' or total = 5) and (customer = 7 or created = 100);
 select * from orders where status = 'done' order by status, created limit 10;
 select * from customer where email = 'c7' or upper(email) = 'C8';
+-- Equalities and orders that follow from others.
+select c.name, p.sku from customer c, orders o, product p
+    where c.id = o.total and o.total = p.id and c.email = 'c1150' and p.price = 1;
+select o.total, c.name from orders o join customer c on c.id = o.customer order by c.id, 1 limit 4;
+select i.orders, o.total from item i join orders o on o.id = i.orders where i.line = 1
+    order by i.orders desc limit 3;
+-- Alternatives on several keys.
+select * from orders where customer = 1 or created = 9 or customer = 20 or created = 80 or id = 7
+    or customer = 31 or created = 200 or id = 300 or shipped = 55 or customer = 90 or shipped = 7;
