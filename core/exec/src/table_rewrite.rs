@@ -22,6 +22,7 @@ use crate::write::row_rules::RowRules;
 
 /// A conversion of a table's rows from its old definition to a new one.
 pub struct TableRewrite {
+    from: TableRef,
     from_layout: Arc<RowLayout>,
     into: TableRef,
     layout: Arc<RowLayout>,
@@ -66,6 +67,7 @@ impl TableRewrite {
             new,
             encoded: Vec::new(),
             is_attach: from.partitioning.ancestors != into.partitioning.ancestors,
+            from: from.clone(),
             from_layout,
             into,
             layout,
@@ -84,6 +86,24 @@ impl TableRewrite {
             .any(Expr::calls_user_code)
     }
 
+    /// Returns whether a `row` that keeps its values satisfies the new definition. Decodes only the
+    /// columns that the checks read.
+    fn is_valid(&self, row: RowRef<'_>, context: &ExecContext<'_>) -> SqlResult<bool> {
+        for (at, _) in self.into.columns.iter().enumerate().filter(|(_, of)| !of.nullable) {
+            if !row.has_bytes(at) || row.raw(at)?.is_none() {
+                return Ok(false);
+            }
+        }
+        let is_new = |at: ColumnIndex| usize::from(at) >= self.from.columns.len();
+        for check in self.checks.iter().filter(|check| check.generates.is_none_or(is_new)) {
+            let value = check.condition.eval(&row, &context.eval)?;
+            if check.generates.is_none() && value == Datum::Bool(false) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Converts one encoded row of the old definition, and returns the write that stores the new
     /// row. Returns `None` if rows are only validated.
     ///
@@ -98,8 +118,10 @@ impl TableRewrite {
         let reword = |error| constraint_errors::for_existing_row(error, self.is_attach);
         if self.columns.is_empty() {
             // Decode with the new layout, in which added columns have their missing values.
-            let mut row = RowRef::new(&self.layout, row)?.datums()?;
-            rules.complete_row(&mut row, context).map_err(reword)?;
+            let row = RowRef::new(&self.layout, row)?;
+            if !self.is_valid(row, context).map_err(reword)? {
+                rules.complete_row(&mut row.datums()?, context).map_err(reword)?;
+            }
             return Ok(None);
         }
         let old = RowRef::new(&self.from_layout, row)?;

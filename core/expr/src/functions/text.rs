@@ -133,10 +133,18 @@ fn single_char_or(mut mapped: impl Iterator<Item = char>, original: char) -> cha
 
 /// Converts `s` to lower case, one character at a time.
 pub(crate) fn lower(s: &str) -> String {
+    if s.is_ascii() {
+        charge(s.len() / 8);
+        return s.to_ascii_lowercase();
+    }
     s.chars().charging(CASE_STEPS).map(|c| single_char_or(c.to_lowercase(), c)).collect()
 }
 
 pub(crate) fn upper(s: &str) -> String {
+    if s.is_ascii() {
+        charge(s.len() / 8);
+        return s.to_ascii_uppercase();
+    }
     s.chars().charging(CASE_STEPS).map(|c| single_char_or(c.to_uppercase(), c)).collect()
 }
 
