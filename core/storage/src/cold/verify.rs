@@ -75,8 +75,19 @@ impl Table {
                 let value = index_value(bucket, key);
                 index.keys_of(self.layout(), row, key).map(move |key| (key, value.to_vec()))
             });
-            if contents(&stored.tree) != expected.collect() {
-                return Err(format!("the files of index {name} do not match those of the rows"));
+            let (found, expected) = (contents(&stored.tree), BTreeMap::from_iter(expected));
+            if found != expected {
+                let [extra, missing] = [(&found, &expected), (&expected, &found)].map(|(a, b)| {
+                    Vec::from_iter(a.iter().filter(|(key, value)| b.get(*key) != Some(value)))
+                });
+                return Err(format!(
+                    "the files of index {name} do not match those of the rows: of {} entries, {} \
+                     are missing, and there are {} others, such as {:02x?}",
+                    expected.len(),
+                    missing.len(),
+                    extra.len(),
+                    extra.first().or(missing.first()),
+                ));
             }
         }
         Ok(())
