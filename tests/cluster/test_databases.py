@@ -6,6 +6,7 @@ import pytest
 from tests.cluster.test_dump_restore import ADMIN_PASSWORD, three_replica_sets
 from tests.harness.cluster import PASSWORD, USER
 from tests.harness.process import run
+from tests.harness.wire import Connection, ServerError
 
 pytestmark = pytest.mark.needs("psql", "createdb", "dropdb", "pg_dump", "pg_dumpall")
 
@@ -64,6 +65,16 @@ def test_connection_limit_counts_all_instances_and_connect_is_checked(nodes):
     with pytest.raises(psycopg.OperationalError, match='permission denied for database "small"'):
         connect(nodes[0], "small")
     client(nodes[0], "dropdb", "small")
+
+
+def test_url_without_a_database(nodes):
+    port, current = nodes[0].pg, "SELECT current_database()"
+    assert Connection(port, database="").query(current) == [["basalt"]]
+    with psycopg.connect(f"postgres://admin:{ADMIN_PASSWORD}@127.0.0.1:{port}") as connection:
+        assert connection.execute(current).fetchone() == ("basalt",)
+    # Frameworks connect to a database with the name of their user to learn whether it exists.
+    with pytest.raises(ServerError, match="3D000"):
+        Connection(port, database=USER)
 
 
 def test_pg_dumpall_restores_every_database(nodes, tmp_path):

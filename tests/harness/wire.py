@@ -16,9 +16,9 @@ def message(tag, body):
     return tag + struct.pack("!I", len(body) + 4) + body
 
 
-def startup(user=USER):
-    """Returns a StartupMessage for protocol 3.0."""
-    body = struct.pack("!I", 196608) + f"user\0{user}\0database\0basalt\0\0".encode()
+def startup(user=USER, database="basalt"):
+    """Returns a StartupMessage for protocol 3.0. An empty `database` is the same as none."""
+    body = struct.pack("!I", 196608) + f"user\0{user}\0database\0{database}\0\0".encode()
     return struct.pack("!I", len(body) + 4) + body
 
 
@@ -34,11 +34,11 @@ class ServerError(Exception):
 class Connection:
     """A loopback connection authenticated with SCRAM-SHA-256."""
 
-    def __init__(self, port, seconds=30):
+    def __init__(self, port, seconds=30, database="basalt"):
         self.socket = socket.create_connection(("127.0.0.1", port), seconds)
         self.buffer = b""
         try:
-            self.socket.sendall(startup())
+            self.socket.sendall(startup(database=database))
             self.login()
         except BaseException:
             self.socket.close()

@@ -47,6 +47,8 @@ pub struct Startup {
     pub user: String,
     /// The requested database. Defaults to the user name.
     pub database: String,
+    /// Whether the client has named the database.
+    pub has_database: bool,
     /// The negotiated minor protocol version: 0 or 2.
     pub minor: u16,
     /// Run-time parameters in the order given: first the ones in `options`, then the ones sent as
@@ -323,13 +325,21 @@ fn startup(version: i32, body: &[u8], out: &mut Vec<u8>) -> SqlResult<Startup> {
         let message = "no PostgreSQL user name specified in startup packet";
         return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
     };
-    let database = parameters.database.filter(|d| !d.is_empty()).unwrap_or_else(|| user.clone());
+    let database = parameters.database.filter(|name| !name.is_empty());
+    let (has_database, database) = (database.is_some(), database.unwrap_or_else(|| user.clone()));
     let mut settings = match &parameters.options {
         Some(options) => command_line_settings(options)?,
         None => Vec::new(),
     };
     settings.append(&mut parameters.settings);
-    Ok(Startup { user, database, minor, settings, is_replication: parameters.is_replication })
+    Ok(Startup {
+        user,
+        database,
+        has_database,
+        minor,
+        settings,
+        is_replication: parameters.is_replication,
+    })
 }
 
 /// The name-value pairs of a startup packet, grouped by purpose.
@@ -495,6 +505,7 @@ mod tests {
         let expected = Startup {
             user: "bob".into(),
             database: "bob".into(),
+            has_database: false,
             minor: 0,
             settings: vec![
                 setting("geqo", "off"),

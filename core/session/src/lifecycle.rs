@@ -3,18 +3,18 @@
 
 use std::rc::Rc;
 
-use basalt_base::{SqlError, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_parser::identifiers::truncate_name;
 use basalt_pgwire::{ConnectionEvent, Startup, scram};
 use basalt_runtime::ConnKind;
 
 use super::client_stream::ClientStream;
-use super::engine::{Engine, InterruptReason, LockReleaseScope};
+use super::engine::{Engine, Interrupt, InterruptReason, LockReleaseScope};
 use super::handle::SessionHandle;
 use super::pid;
 use super::sessions::Sessions;
 use crate::audit::{LoginAttempt, LoginChannel};
-use crate::login::Credentials;
+use crate::login::{Credentials, SessionDatabase};
 use crate::message_loop::Session;
 
 /// The name of the superuser. Every connection on the admin socket is logged in as this user.
@@ -44,11 +44,8 @@ pub(super) async fn run<E: Engine>(
     handle.shared.logged_in();
     let (user, channel) = (login.user.clone(), channel(kind, &login.startup));
     let attempt = LoginAttempt { channel, user: &user, client: address.as_deref(), session: None };
-    // The admin socket ignores the user name, so that is no default for its database.
-    let is_named = kind != ConnKind::Admin || login.startup.database != login.startup.user;
-    let name = is_named.then(|| truncate_name(login.startup.database.clone()));
-    let opened =
-        engine.open_database(login.credentials.id, name.as_deref(), &handle.shared.interrupt);
+    let interrupt = &handle.shared.interrupt;
+    let opened = open_database(&*engine, kind, login.credentials.id, &login.startup, interrupt);
     let database = match Box::pin(opened).await {
         Ok(database) => database,
         Err(error) => {
@@ -192,4 +189,27 @@ fn challenge<E: Engine>(
 fn unexpected_event<T>(client: &mut ClientStream, item: &ConnectionEvent) -> Option<T> {
     client.fatal(&SqlError::internal(format!("unexpected event during login: {item:?}")));
     None
+}
+
+/// Opens the database that `startup` asks for, for a session of `user`.
+async fn open_database<E: Engine>(
+    engine: &E,
+    kind: ConnKind,
+    user: UserId,
+    startup: &Startup,
+    interrupt: &Interrupt,
+) -> SqlResult<SessionDatabase> {
+    let is_user_name = startup.database == startup.user;
+    // The admin socket ignores the user name, so that is no default for its database.
+    if kind != ConnKind::Admin || !is_user_name {
+        // Picodata's URLs name no database, and some drivers then send the user name. For any user
+        // but Picodata's `admin`, that is also how frameworks test whether their database exists.
+        let may_be_unnamed = !startup.has_database || is_user_name && startup.user == "admin";
+        let name = truncate_name(startup.database.clone());
+        match engine.open_database(user, Some(&name), interrupt).await {
+            Err(error) if may_be_unnamed && error.state == SqlState::InvalidCatalogName => {}
+            opened => return opened,
+        }
+    }
+    engine.open_database(user, None, interrupt).await
 }
