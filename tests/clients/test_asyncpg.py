@@ -58,6 +58,23 @@ async def item(connection):
     await connection.execute("DROP TABLE item")
 
 
+async def test_composite_types(connection):
+    await connection.execute("CREATE TYPE labeled AS (id int, labels text[])")
+    try:
+        value = await connection.fetchval("SELECT $1::labeled[]", [(1, ["a"]), (2, None)])
+        assert [dict(row) for row in value] == [
+            {"id": 1, "labels": ["a"]},
+            {"id": 2, "labels": None},
+        ]
+    finally:
+        await connection.execute("DROP TYPE labeled")
+
+
+async def test_row_identifiers(connection, item):
+    ctid = await connection.fetchval("SELECT ctid FROM item WHERE id = 7")
+    assert await connection.fetchval("DELETE FROM item WHERE ctid = $1 RETURNING id", ctid) == 7
+
+
 async def test_values(connection):
     for sql_type, value in VALUES.items():
         assert await connection.fetchval(f"SELECT $1::{sql_type}", value) == value, sql_type

@@ -221,6 +221,9 @@ def test_incremental_backup_is_restored(version, tmp_path):
         # Release 0.1 had no homes. Its tables stay sharded, which `reloptions` would now mention.
         if version == "1":
             target.live().admin("ALTER SYSTEM SET default_placement = sharded;\n")
+            # It also omitted constraint triggers from `pg_constraint`.
+            (query,) = (of for of in expected if "conrelid = 'shop.booking'" in of)
+            expected[query] = sorted([*expected[query], "TRIGGER DEFERRABLE"])
         basalt("restore", "--from", tmp_path / "history", *sockets(target))
         assert history_answers(target.live()) == expected
 

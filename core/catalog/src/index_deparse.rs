@@ -23,7 +23,12 @@ pub fn deparse_generation_expr(
     column: ColumnIndex,
     style: DeparseStyle,
 ) -> Option<String> {
-    match generation_expr(&table.columns[usize::from(column)]) {
+    let def = &table.columns[usize::from(column)];
+    match generation_expr(def) {
+        // The conversion to the type of a generated column is implied.
+        Ok(Some(Expr::Cast { ref input, explicit: false, .. })) if !def.hidden => {
+            Some(deparse_expr(table, input, style))
+        }
         Ok(value) => value.map(|value| deparse_expr(table, &value, style)),
         Err(error) => Some(error.message),
     }
@@ -55,9 +60,9 @@ fn has_collate_clause(table: &TableDef, column: ColumnIndex) -> bool {
 /// `table`. A plain column keeps its name, a function call is named after the function, and any
 /// other expression is named `expr`. Repeated names get a numeric suffix.
 pub fn column_names(table: &TableDef, columns: impl Iterator<Item = ColumnIndex>) -> Vec<String> {
-    deduplicate_names(columns.map(|column| match table.is_expression(column) {
-        false => table.columns[usize::from(column)].name.clone(),
-        true => called_function(table, column).unwrap_or_else(|| "expr".to_owned()),
+    deduplicate_names(columns.map(|column| match plain_column(table, column) {
+        Some(own) => table.columns[usize::from(own)].name.clone(),
+        None => called_function(table, column).unwrap_or_else(|| "expr".to_owned()),
     }))
 }
 
@@ -80,4 +85,26 @@ fn called_function(table: &TableDef, column: ColumnIndex) -> Option<String> {
     let (name, _) = text.split_once('(')?;
     let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     (is_name && text.ends_with(')')).then(|| name.to_ascii_lowercase())
+}
+
+/// Returns the column that the index key `key` consists of, apart from a `COLLATE` clause. Returns
+/// `None` for any other expression.
+pub fn plain_column(table: &TableDef, key: ColumnIndex) -> Option<ColumnIndex> {
+    if !table.is_expression(key) {
+        return Some(key);
+    }
+    let value = generation_expr(&table.columns[usize::from(key)]).ok()??;
+    let Expr::Collate { input, .. } = &value else { return None };
+    let Expr::Column { index, .. } = **input else { return None };
+    ColumnIndex::try_from(index).ok()
+}
+
+/// Returns the distinct columns from which a generated column or an index expression is computed.
+pub fn generation_inputs(table: &TableDef, column: ColumnIndex) -> Vec<ColumnIndex> {
+    let value = generation_expr(&table.columns[usize::from(column)]).ok().flatten();
+    let mut inputs =
+        Vec::from_iter(value.iter().flat_map(Expr::columns).map(|at| at as ColumnIndex));
+    inputs.sort_unstable();
+    inputs.dedup();
+    inputs
 }

@@ -169,6 +169,8 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(11_031, "max", &[SqlType::Citext], SqlType::Citext, AggKind::Max),
     row(4190, "min", &[SqlType::PgLsn], SqlType::PgLsn, AggKind::Min),
     row(4189, "max", &[SqlType::PgLsn], SqlType::PgLsn, AggKind::Max),
+    row(2798, "min", &[SqlType::Tid], SqlType::Tid, AggKind::Min),
+    row(2797, "max", &[SqlType::Tid], SqlType::Tid, AggKind::Max),
     row(5100, "min", &[SqlType::Xid8], SqlType::Xid8, AggKind::Min),
     row(5099, "max", &[SqlType::Xid8], SqlType::Xid8, AggKind::Max),
     row(2117, "max", &[INT2], INT2, AggKind::Max),

@@ -154,7 +154,13 @@ impl Deparser<'_> {
             Expr::IsDistinct { left, right, negated } => {
                 infix(left, &format!("IS {}DISTINCT FROM", not(*negated)), right)
             }
-            Expr::Case { .. } => self.case(expr),
+            Expr::Case { .. } => match expr.as_inlined_call() {
+                Some((oid, args)) if self.style != DeparseStyle::Plan => {
+                    let args: Vec<String> = args.iter().map(text).collect();
+                    format!("{}({})", stored_name::reference(oid, "function"), args.join(", "))
+                }
+                _ => self.case(expr),
+            },
             Expr::CaseOperand { .. } => "CASE_TEST_EXPR".to_owned(),
             Expr::Coalesce { args, .. } => format!("COALESCE({})", self.list(args, expr)),
             Expr::Greatest { args, .. } => format!("GREATEST({})", self.list(args, expr)),

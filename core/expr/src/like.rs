@@ -17,7 +17,9 @@ use std::borrow::Borrow;
 use std::cell::OnceCell;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::{Datum, SqlType};
 
+use crate::function::{Function, row};
 use crate::step_budget::StepBudget;
 
 /// Parses the operand of `ESCAPE`. Returns `None` for the empty string, which disables escaping.
@@ -190,6 +192,27 @@ fn dangling_escape() -> SqlError {
         SqlState::InvalidEscapeSequence,
         "LIKE pattern must not end with escape character",
     )
+}
+
+/// The functions that implement `LIKE` and `NOT LIKE` for `bytea`.
+pub(crate) static BYTEA_ROWS: &[Function] = &[
+    row(2005, "bytealike", &[SqlType::Bytea; 2], SqlType::Bool, |args, context| {
+        matches_bytes(args, context.budget).map(Datum::Bool)
+    }),
+    row(2006, "byteanlike", &[SqlType::Bytea; 2], SqlType::Bool, |args, context| {
+        matches_bytes(args, context.budget).map(|is_match| Datum::Bool(!is_match))
+    }),
+];
+
+/// Returns whether the first of two `bytea` values matches the second, with each byte as a
+/// character.
+fn matches_bytes(args: &[Datum], budget: &StepBudget) -> SqlResult<bool> {
+    let [Datum::Bytea(value), Datum::Bytea(pattern)] = args else {
+        return Err(SqlError::internal("the operands of LIKE are not bytea"));
+    };
+    let [value, pattern] =
+        [value, pattern].map(|bytes| bytes.iter().copied().map(char::from).collect::<String>());
+    matches(&value, &pattern, Some('\\'), budget)
 }
 
 #[cfg(test)]

@@ -102,6 +102,7 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::Inet, SqlType::Inet),
     (SqlType::PgLsn, SqlType::PgLsn),
     (SqlType::Xid8, SqlType::Xid8),
+    (SqlType::Tid, SqlType::Tid),
     (SqlType::Bit, SqlType::Bit),
     (SqlType::Varbit, SqlType::Varbit),
     (SqlType::Macaddr, SqlType::Macaddr),
@@ -221,6 +222,8 @@ static CALLS: &[OperatorEntry] = &[
     ("~*", Some(SqlType::Text), SqlType::Text, 1238), ("~*", Some(SqlType::Name), SqlType::Text, 1240), ("~*", Some(SqlType::Bpchar), SqlType::Text, 1656),
     ("!~*", Some(SqlType::Text), SqlType::Text, 1239), ("!~*", Some(SqlType::Name), SqlType::Text, 1241), ("!~*", Some(SqlType::Bpchar), SqlType::Text, 1657),
     ("^@", Some(SqlType::Text), SqlType::Text, 3696),
+    ("~~", Some(SqlType::Bytea), SqlType::Bytea, 2005), ("!~~", Some(SqlType::Bytea), SqlType::Bytea, 2006),
+    ("=", Some(SqlType::Xid), SqlType::Int4, 1319), ("<>", Some(SqlType::Xid), SqlType::Int4, 3309),
     ("-", Some(SqlType::PgLsn), SqlType::PgLsn, 3237), ("-", Some(SqlType::PgLsn), SqlType::Numeric, 5024),
     ("+", Some(SqlType::PgLsn), SqlType::Numeric, 5022), ("+", NUMERIC, SqlType::PgLsn, 5023),
     ("<<", INET, SqlType::Inet, 927), ("<<=", INET, SqlType::Inet, 928),
@@ -234,12 +237,8 @@ static CALLS: &[OperatorEntry] = &[
 
 /// The PostgreSQL operators on supported types that Basalt does not implement, as name and operand
 /// types.
-static UNSUPPORTED: &[(&str, SqlType, SqlType)] = &[
-    ("||", SqlType::Bytea, SqlType::Text),
-    ("||", SqlType::Text, SqlType::Bytea),
-    ("~~", SqlType::Bytea, SqlType::Bytea),
-    ("!~~", SqlType::Bytea, SqlType::Bytea),
-];
+static UNSUPPORTED: &[(&str, SqlType, SqlType)] =
+    &[("||", SqlType::Bytea, SqlType::Text), ("||", SqlType::Text, SqlType::Bytea)];
 
 /// Returns the operand types of the unimplemented operators called `name`.
 pub fn unsupported_overloads(name: &str) -> impl Iterator<Item = (SqlType, SqlType)> {

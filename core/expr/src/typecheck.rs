@@ -732,6 +732,12 @@ impl ExprBuilder {
         let locale = self.derive_locale([&input, &pattern])?;
         let operator = self.operator(name, Some(input.ty()), pattern.ty())?;
         let (input, pattern) = self.coerce_operands(&operator, input, pattern)?;
+        if let OperatorAction::Call(function) = operator.action {
+            return match escape {
+                Some(_) => Err(SqlError::unsupported("LIKE with ESCAPE for bytea")),
+                None => Ok(Expr::Call { function, args: vec![input, pattern] }),
+            };
+        }
         let escape = escape.map(|e| self.coerce_argument(e, SqlType::Text)).transpose()?;
         let like = Expr::Like {
             input: Box::new(input),

@@ -79,6 +79,7 @@ pub enum Definition {
     Database(crate::database_ast::DatabaseStmt),
     Replication(crate::replication_ast::ReplicationStmt),
     Schema(SchemaDefinition),
+    Statistics(StatisticsStmt),
     /// `ALTER TABLE … SET SCHEMA`.
     SetSchema {
         name: QualifiedName,
@@ -131,6 +132,7 @@ pub enum Definition {
     CreateSequence {
         name: QualifiedName,
         if_not_exists: bool,
+        is_temporary: bool,
         stmt: SequenceStmt,
     },
     AlterSequence {
@@ -166,6 +168,7 @@ pub type FunctionName = (QualifiedName, Option<Vec<ast::DataType>>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FunctionStmt {
     Create(Box<CreateFunctionStmt>),
+    CreateAggregate(Box<CreateAggregateStmt>),
     /// `DROP FUNCTION`.
     Drop {
         functions: Vec<FunctionName>,
@@ -192,12 +195,40 @@ pub enum FunctionStmt {
     },
 }
 
+/// `CREATE AGGREGATE`. The fields correspond to those of
+/// [`AggregateDef`](basalt_types::function_def::AggregateDef), and are `None` if omitted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CreateAggregateStmt {
+    pub name: QualifiedName,
+    pub or_replace: bool,
+    pub parameters: Vec<ParameterStmt>,
+    pub transition: Option<QualifiedName>,
+    pub state: Option<ast::DataType>,
+    pub initial: Option<String>,
+    pub finalizer: Option<QualifiedName>,
+    pub has_extra_arguments: bool,
+    pub combiner: Option<QualifiedName>,
+    pub parallel: ParallelSafety,
+}
+
+/// A statement on extended statistics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StatisticsStmt {
+    Create {
+        keys: Vec<ast::Expr>,
+        table: QualifiedName,
+    },
+    /// A statement on an existing object, with its command tag.
+    Other(&'static str),
+}
+
 /// The keyword with which a statement refers to functions or procedures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoutineKind {
     Function,
     Procedure,
-    /// Either a function or a procedure.
+    Aggregate,
+    /// Any of the other kinds.
     Routine,
 }
 

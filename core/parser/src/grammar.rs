@@ -3,8 +3,10 @@
 
 mod access_method;
 mod acl;
+mod aggregate;
 pub(crate) mod alter_index;
 mod alter_system;
+mod catalog_update;
 mod collation;
 mod comment;
 mod copy;
@@ -22,6 +24,7 @@ mod role;
 mod schema;
 mod sequence;
 mod session;
+mod statistics;
 mod trigger;
 pub mod unsupported;
 mod user_type;
@@ -57,6 +60,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     if let Some(body) = do_block::parse(cursor)? {
         return Ok(Some(Stmt::Do(body)));
     }
+    if let Some(body) = catalog_update::parse(cursor)? {
+        return Ok(Some(Stmt::Do(body)));
+    }
     let mut definition = schema::parse(cursor)?;
     for parse in [
         sequence::parse,
@@ -69,6 +75,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         replication::parse,
         collation::parse,
         extension::parse,
+        statistics::parse,
         comment::parse,
         trigger::parse,
         policy::parse,

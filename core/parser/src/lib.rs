@@ -27,6 +27,7 @@
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
 //! | [`conflict_target`], `like`, [`insert_overriding`], [`subscripts`] | clauses that sqlparser lacks |
 //! | [`sentinels`], `table_actions`, `nested_inserts` | further clauses, and actions of `ALTER TABLE` |
+//! | [`recursion_clauses`] | `SEARCH` and `CYCLE` |
 //! | [`other_dialects`] | rejection of clauses that sqlparser accepts but PostgreSQL lacks |
 //! | `locate` | the extent of a clause, such as a natural join, in the text |
 //! | [`identifiers`] | case folding, truncation and qualified names |
@@ -67,6 +68,7 @@ mod partition_clauses;
 mod plugin_ast;
 mod policy_ast;
 mod portable;
+pub mod recursion_clauses;
 pub mod replication_ast;
 mod select_into;
 pub mod sentinels;
@@ -191,7 +193,8 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     }
     let (tokens, partitioning) = extract_partitioning(tokens, &source)?;
     let (tokens, actions) = table_actions::extract(tokens, &source)?;
-    let tokens = token_rewrite::rewrite_tokens(sentinels::encode(tokens));
+    let tokens =
+        token_rewrite::rewrite_tokens(sentinels::encode(recursion_clauses::encode(tokens)));
     let tokens = subscripts::encode_targets(tokens, &source);
     let (tokens, overriding) = insert_overriding::extract(tokens);
     let (tokens, inference) = conflict_target::extract(tokens, &source)?;
@@ -262,7 +265,7 @@ fn parse_attach(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlResult<Opti
 pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
     let source = Source::new(text);
     let tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
-    let tokens = token_rewrite::rewrite_tokens(tokens);
+    let tokens = token_rewrite::rewrite_tokens(recursion_clauses::encode(tokens));
     let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let expression = cursor.with_sqlparser(Parser::parse_expr)?;
     if cursor.at_end() { Ok(expression) } else { Err(cursor.unexpected()) }

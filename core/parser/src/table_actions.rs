@@ -28,6 +28,8 @@ pub enum TableAction {
         constraint: String,
         deferral: Deferral,
     },
+    /// `ALTER CONSTRAINT … NOT VALID`, with the name of the constraint.
+    Invalidate(String),
     /// `ALTER COLUMN … DROP EXPRESSION`.
     DropExpression {
         column: String,
@@ -122,7 +124,12 @@ fn action(cursor: &mut Cursor<'_>) -> SqlResult<Option<TableAction>> {
     } else if let Some(parameters) = parameters(cursor)? {
         TableAction::Parameters(parameters.into_iter().map(|(name, _)| name).collect())
     } else if cursor.consume_keywords(&["ALTER", "CONSTRAINT"]) {
-        TableAction::SetDeferral { constraint: cursor.name()?, deferral: deferral(cursor)? }
+        let constraint = cursor.name()?;
+        if cursor.consume_keywords(&["NOT", "VALID"]) {
+            TableAction::Invalidate(constraint)
+        } else {
+            TableAction::SetDeferral { constraint, deferral: deferral(cursor)? }
+        }
     } else if cursor.consume_keyword("ALTER") {
         cursor.consume_keyword("COLUMN");
         return column_action(cursor.name()?, cursor);

@@ -66,6 +66,11 @@ impl<'a> Cursor<'a> {
         start..start + length
     }
 
+    /// Returns the text from the byte offset `start` to the end of the last consumed token.
+    pub fn text_from(&self, start: usize) -> &str {
+        self.source.part(self.range_from(start))
+    }
+
     /// Returns a syntax error at the next token.
     pub fn unexpected(&self) -> SqlError {
         error::unexpected(self.source, self.peek())

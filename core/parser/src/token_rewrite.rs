@@ -786,7 +786,11 @@ impl<'a> TokenRewriter<'a> {
     /// Returns whether sqlparser always parses the parenthesis at `open` as the start of a query,
     /// judging by the preceding keyword.
     fn begins_query(&self, open: usize) -> bool {
-        let before = if open == 0 { Keyword::AS } else { self.keyword(open - 1) };
+        let mut before = if open == 0 { Keyword::AS } else { self.keyword(open - 1) };
+        // `ALL` belongs to a set operation, or else it quantifies an operator.
+        if before == Keyword::ALL && open > 1 {
+            before = self.keyword(open - 2);
+        }
         matches!(
             before,
             Keyword::FROM
@@ -796,7 +800,6 @@ impl<'a> TokenRewriter<'a> {
                 | Keyword::UNION
                 | Keyword::EXCEPT
                 | Keyword::INTERSECT
-                | Keyword::ALL
                 | Keyword::MATERIALIZED
                 | Keyword::USING
         )

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_plan::Prepared;
+use basalt_plan::{Plan, Prepared};
 use basalt_types::{Datum, SqlType};
 
 use super::engine::Engine;
@@ -19,7 +19,8 @@ impl<E: Engine> Session<E> {
     pub(super) fn plan_parameterized(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
         let lifted = basalt_parser::parameterize(sql)?;
         let prepared = self.plan_now(&lifted.text, &lifted.types).ok()?;
-        if prepared.converts_params {
+        // An update of `pg_constraint` becomes a `DO` block, which cannot have parameters.
+        if prepared.converts_params || matches!(prepared.plan, Plan::Call(_)) {
             return None;
         }
         let constants = lifted.constants(&prepared.params, &self.text_context()).ok()?;

@@ -15,7 +15,7 @@ use basalt_plpgsql::{FunctionCall, Program, Returned, RoutineHost};
 use basalt_session::settings::CallerSettings;
 use basalt_session::{Engine, Role};
 use basalt_types::function_def::{FunctionDef, FunctionVolatility};
-use basalt_types::{Datum, SqlType, stored_name};
+use basalt_types::{Datum, SqlType};
 
 use super::frames::{Frame, Routine};
 use super::host::SqlHost;
@@ -48,31 +48,23 @@ impl SqlHost<'_> {
             return Ok(Datum::Int4(self.frames.current.triggers.cast_signed()));
         }
         let Routine { def, program, .. } = &*self.routine(function.oid, 0)?;
+        if let Some(aggregate) = &def.aggregate {
+            return self.call_aggregate(aggregate, function.args, arguments);
+        }
+        let arguments = &*self.arguments_in_domains(def, function.args, arguments)?;
         if def.is_strict && arguments.iter().any(Datum::is_null) {
             return Ok(if body.is_set { Datum::Array(Vec::new().into()) } else { Datum::Null });
         }
         let call = FunctionCall { arguments, types: function.args, result: body.row };
         let frame = Frame { owns_transaction: false, ..self.frames.current };
         match self.enter(def, frame, |host| program.call_function(host, &call))? {
-            Returned::Value(value) => {
-                self.check_domain(body, std::slice::from_ref(&value)).map(|()| value)
+            Returned::Value(mut value) => {
+                self.results_in_domains(def, body, std::slice::from_mut(&mut value)).map(|()| value)
             }
-            Returned::Set(rows, _) => {
-                self.check_domain(body, &rows).map(|()| Datum::Array(rows.into()))
+            Returned::Set(mut rows, _) => {
+                self.results_in_domains(def, body, &mut rows).map(|()| Datum::Array(rows.into()))
             }
         }
-    }
-
-    /// Fails with 23514 if one of the `results` of a call violates the domain of `body`. A NULL may
-    /// stand for the missing row of an outer join, and so is not checked.
-    fn check_domain(&mut self, body: UserBody, results: &[Datum]) -> SqlResult<()> {
-        let Some(domain) = body.domain else { return Ok(()) };
-        let text = format!("SELECT $1::{}", stored_name::reference(domain, "domain"));
-        let cast = self.prepare(&text, &[body.row])?;
-        for value in results.iter().filter(|value| !value.is_null()) {
-            self.evaluate(&cast, std::slice::from_ref(value))?;
-        }
-        Ok(())
     }
 
     /// Runs the function of a trigger.
@@ -149,7 +141,7 @@ impl SqlHost<'_> {
         Ok((def, program))
     }
 
-    fn find_function(&self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
+    pub(super) fn find_function(&self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
         let def = self
             .instance
             .borrow()

@@ -15,6 +15,7 @@
 //! | `hosted` | statements that call functions or fire triggers, and deferred triggers |
 //! | `frontend` | a host's use of the [statement runner](basalt_session::runner) |
 //! | `snapshots` | the snapshot of such a statement, and its restart at READ COMMITTED |
+//! | `aggregate`, `domains` | user-defined aggregates, and the domains of arguments and results |
 //! | `services` | subtransactions, cursors and messages for PL/pgSQL |
 //! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
 //! | [`body`] | one execution of a procedure |
@@ -24,8 +25,10 @@
 //! Procedural code runs at the coordinator of its transaction. Its statements go through the same
 //! engine as a client's, so they behave alike wherever their rows are.
 
+mod aggregate;
 mod body;
 pub mod call;
+mod domains;
 mod frames;
 mod frontend;
 mod function;

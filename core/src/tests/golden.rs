@@ -170,6 +170,45 @@ fn short_slices_do_not_change_dml_results() {
 }
 
 #[test]
+fn aggregates_script() {
+    check_on_one_and_three_sets("aggregates.txt", include_str!("scripts/aggregates.txt"));
+}
+
+#[test]
+fn computed_views_script() {
+    check_on_one_and_three_sets("computed_views.txt", include_str!("scripts/computed_views.txt"));
+}
+
+#[test]
+fn migration_objects_script() {
+    check_on_one_and_three_sets(
+        "migration_objects.txt",
+        include_str!("scripts/migration_objects.txt"),
+    );
+}
+
+#[test]
+fn recursion_clauses_script() {
+    check_on_one_and_three_sets(
+        "recursion_clauses.txt",
+        include_str!("scripts/recursion_clauses.txt"),
+    );
+}
+
+#[test]
+fn signature_domains_script() {
+    check_on_one_and_three_sets(
+        "signature_domains.txt",
+        include_str!("scripts/signature_domains.txt"),
+    );
+}
+
+#[test]
+fn system_columns_script() {
+    check_on_one_and_three_sets("system_columns.txt", include_str!("scripts/system_columns.txt"));
+}
+
+#[test]
 fn standard_bodies_script() {
     check_on_one_and_three_sets("standard_bodies.txt", include_str!("scripts/standard_bodies.txt"));
 }

@@ -7,7 +7,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::{SqlType, bit_string, inet, lsn, macaddr, money, point};
+use crate::{SqlType, bit_string, inet, lsn, macaddr, money, point, tid};
 
 /// The conversions between the bytes of a value and PostgreSQL's text and binary formats.
 pub struct ByteCodec {
@@ -35,6 +35,7 @@ impl SqlType {
             SqlType::Macaddr8 => &macaddr::MACADDR8,
             SqlType::Money => &money::CODEC,
             SqlType::Point => &point::CODEC,
+            SqlType::Tid => &tid::CODEC,
             SqlType::TsVector => &crate::text_search::TSVECTOR,
             SqlType::TsQuery => &crate::text_search::TSQUERY,
             SqlType::Hstore => &crate::text_search::HSTORE,

@@ -1,14 +1,14 @@
-//! Catalog definitions of user-defined functions and procedures.
+//! Catalog definitions of user-defined functions, procedures and aggregates.
 
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::{wire_struct, wire_tags};
 
-use super::stored_name::type_name;
+use super::stored_name::{reference, type_name};
 use super::typmod::format_type;
 use super::{quote_identifier, quote_literal};
 use crate::sql_type::SqlType;
 
-/// A user-defined function or procedure.
+/// A user-defined function, procedure or aggregate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FunctionDef {
     pub oid: u32,
@@ -36,6 +36,47 @@ pub struct FunctionDef {
     /// The `SET` clauses, which apply while the routine runs.
     pub settings: Vec<RoutineSetting>,
     pub hints: PlannerHints,
+    /// The support functions of an aggregate, which has no body. `None` for any other routine.
+    pub aggregate: Option<AggregateDef>,
+}
+
+/// The way in which an aggregate computes its result (PostgreSQL manual, "User-Defined
+/// Aggregates"). Each function is the OID of a built-in or a user-defined one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AggregateDef {
+    /// The function that computes the next state from the state and the inputs of a row.
+    pub transition: u32,
+    pub state: SqlType,
+    /// The text form of the first state, or `None` for NULL.
+    pub initial: Option<String>,
+    /// The function that computes the result from the last state, unless that state is the result.
+    pub finalizer: Option<u32>,
+    /// Whether the final function also takes a NULL for each input (`FINALFUNC_EXTRA`).
+    pub has_extra_arguments: bool,
+    /// The function that merges two states. It is only kept for dumps.
+    pub combiner: Option<u32>,
+}
+
+impl AggregateDef {
+    /// Returns the OIDs of the support functions.
+    pub fn functions(&self) -> impl Iterator<Item = u32> {
+        [self.transition].into_iter().chain(self.finalizer).chain(self.combiner)
+    }
+}
+
+/// The domain of a parameter or result, whose declared type is the domain's base type.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DomainRef {
+    pub oid: u32,
+    /// The domain's current name.
+    pub name: String,
+    /// The type modifier of the base type.
+    pub typmod: i32,
+}
+
+/// Formats `ty`, or its `domain` if it has one, as stored text.
+fn declared_type_name(ty: SqlType, domain: Option<&DomainRef>) -> String {
+    domain.map_or_else(|| type_name(ty, -1), |domain| reference(domain.oid, &domain.name))
 }
 
 /// The declarations of a function that only PostgreSQL's planner uses. They are kept for dumps.
@@ -73,6 +114,14 @@ pub struct Parameter {
     /// The SQL text of the default expression.
     pub default: Option<String>,
     pub mode: ParameterMode,
+    pub domain: Option<DomainRef>,
+}
+
+impl Parameter {
+    /// Returns the OID of the declared type, which may be a domain.
+    pub fn type_oid(&self) -> u32 {
+        self.domain.as_ref().map_or(self.ty.info().oid, |domain| domain.oid)
+    }
 }
 
 /// The direction in which a parameter is passed.
@@ -104,7 +153,7 @@ impl ParameterMode {
 pub const ROUTE_BY: &str = "basalt.route_by";
 
 /// The `RETURNS` clause of a function.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionReturn {
     /// Whether the function returns a set (`SETOF` or `TABLE`).
     pub is_set: bool,
@@ -114,6 +163,20 @@ pub struct FunctionReturn {
     pub columns: Vec<(String, SqlType)>,
     /// The stored reference to the relation whose row type the function returns, if any.
     pub relation: Option<String>,
+    /// The domain of `ty`, or of each of the `columns`. Missing entries stand for base types.
+    pub domains: Vec<Option<DomainRef>>,
+}
+
+impl FunctionReturn {
+    /// Returns the domain of the result column `at`. A single value is column 0.
+    pub fn domain(&self, at: usize) -> Option<&DomainRef> {
+        self.domains.get(at)?.as_ref()
+    }
+
+    /// Returns the domain of the result if it is a single value, and has one.
+    pub fn value_domain(&self) -> Option<&DomainRef> {
+        self.domain(0).filter(|_| self.columns.len() <= 1)
+    }
 }
 
 /// The volatility category of a function (PostgreSQL manual, "Function Volatility Categories").
@@ -160,12 +223,7 @@ impl FunctionDef {
             owner: UserId(0),
             version: CatalogVersion(0),
             parameters: Vec::new(),
-            returns: FunctionReturn {
-                is_set: false,
-                ty: None,
-                columns: Vec::new(),
-                relation: None,
-            },
+            returns: FunctionReturn::default(),
             volatility: FunctionVolatility::Volatile,
             is_strict: false,
             body: FunctionBody::Plpgsql,
@@ -175,6 +233,7 @@ impl FunctionDef {
             is_security_definer: false,
             settings: Vec::new(),
             hints: PlannerHints::default(),
+            aggregate: None,
         }
     }
 
@@ -201,6 +260,7 @@ impl FunctionDef {
     /// Returns the name of the routine's language.
     pub fn language(&self) -> &'static str {
         match self.body {
+            _ if self.aggregate.is_some() => "internal",
             FunctionBody::Plugin => "plugin",
             FunctionBody::Plpgsql => "plpgsql",
             FunctionBody::Text | FunctionBody::Return | FunctionBody::Atomic => "sql",
@@ -221,10 +281,18 @@ impl FunctionDef {
         if self.is_procedure { "procedure" } else { "function" }
     }
 
-    /// Returns the types of the parameters and of the result.
+    /// Returns the domains of the parameters and of the result.
+    pub fn domains(&self) -> impl Iterator<Item = &DomainRef> {
+        let parameters = self.parameters.iter().map(|parameter| &parameter.domain);
+        parameters.chain(&self.returns.domains).flatten()
+    }
+
+    /// Returns the types of the parameters, of the result and of an aggregate's state.
     pub fn signature_types(&self) -> impl Iterator<Item = SqlType> {
         let columns = self.returns.columns.iter().map(|(_, ty)| *ty);
-        self.parameters.iter().map(|parameter| parameter.ty).chain(self.returns.ty).chain(columns)
+        let state = self.aggregate.as_ref().map(|aggregate| aggregate.state);
+        let parameters = self.parameters.iter().map(|parameter| parameter.ty);
+        parameters.chain(self.returns.ty).chain(columns).chain(state)
     }
 
     /// Returns the signature for use in messages, such as `f(integer,text)`.
@@ -239,7 +307,7 @@ impl FunctionDef {
             style != ArgumentStyle::TypesOnly || parameter.mode != ParameterMode::Out
         };
         let shown = self.parameters.iter().filter(is_shown);
-        let shown = shown.map(|Parameter { name, ty, default, mode }| {
+        let shown = shown.map(|Parameter { name, ty, default, mode, domain }| {
             let mut text = String::new();
             if style != ArgumentStyle::TypesOnly
                 && (self.is_procedure || *mode != ParameterMode::In)
@@ -249,9 +317,10 @@ impl FunctionDef {
             if style != ArgumentStyle::TypesOnly && !name.is_empty() {
                 text += &format!("{} ", quote_identifier(name));
             }
-            text += &match style {
-                ArgumentStyle::TypesOnly => format_type(*ty, -1),
-                ArgumentStyle::Identity | ArgumentStyle::Full => type_name(*ty, -1),
+            text += &match (style, domain) {
+                (ArgumentStyle::TypesOnly, Some(domain)) => quote_identifier(&domain.name),
+                (ArgumentStyle::TypesOnly, None) => format_type(*ty, -1),
+                _ => declared_type_name(*ty, domain.as_ref()),
             };
             match default {
                 Some(default) if style == ArgumentStyle::Full => {
@@ -265,17 +334,19 @@ impl FunctionDef {
 
     /// Formats the result type as it appears after `RETURNS`.
     pub fn result(&self) -> String {
-        let FunctionReturn { is_set, ty, columns, relation } = &self.returns;
+        let FunctionReturn { is_set, ty, columns, relation, .. } = &self.returns;
         let set = if *is_set { "SETOF " } else { "" };
         match (ty, relation) {
-            (Some(ty), _) => format!("{set}{}", type_name(*ty, -1)),
+            (Some(ty), _) => format!("{set}{}", declared_type_name(*ty, self.returns.domain(0))),
             (None, Some(relation)) => format!("{set}{relation}"),
             (None, None) if self.has_output_parameters() => format!("{set}record"),
             (None, None) => {
-                let column = |(name, ty): &(String, SqlType)| {
-                    format!("{} {}", quote_identifier(name), type_name(*ty, -1))
+                let column = |(at, (name, ty)): (usize, &(String, SqlType))| {
+                    let ty = declared_type_name(*ty, self.returns.domain(at));
+                    format!("{} {ty}", quote_identifier(name))
                 };
-                format!("TABLE({})", columns.iter().map(column).collect::<Vec<_>>().join(", "))
+                let columns: Vec<String> = columns.iter().enumerate().map(column).collect();
+                format!("TABLE({})", columns.join(", "))
             }
         }
     }
@@ -361,8 +432,24 @@ wire_tags!(FunctionVolatility { Immutable = 0, Stable = 1, Volatile = 2 });
 wire_tags!(FunctionBody { Text = 0, Return = 1, Atomic = 2, Plugin = 3, Plpgsql = 4 });
 wire_tags!(ParameterMode { In = 0, Out = 1, InOut = 2, Variadic = 3 });
 wire_struct!(RoutineSetting { name, values });
-wire_struct!(Parameter { name, ty, default, mode });
-wire_struct!(FunctionReturn { is_set, ty, columns, relation });
+wire_struct!(DomainRef { oid, name, typmod });
+wire_struct!(Parameter {
+    name,
+    ty,
+    default,
+    mode,
+    #[since(2)]
+    domain
+});
+wire_struct!(FunctionReturn {
+    is_set,
+    ty,
+    columns,
+    relation,
+    #[since(2)]
+    domains
+});
+wire_struct!(AggregateDef { transition, state, initial, finalizer, has_extra_arguments, combiner });
 
 wire_struct!(FunctionDef {
     oid,
@@ -381,6 +468,8 @@ wire_struct!(FunctionDef {
     is_security_definer,
     settings,
     hints,
+    #[since(2)]
+    aggregate,
 });
 wire_tags!(ParallelSafety { Unsafe = 0, Restricted = 1, Safe = 2 });
 wire_struct!(PlannerHints { cost, rows, parallel, is_leakproof });

@@ -23,6 +23,7 @@
 //! | [`global_index`] | the hidden tables that enforce unique keys across buckets |
 //! | [`stored_key`] | the key of a table whose primary key lacks a distribution column |
 //! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
+//! | [`tid`] | the identifiers of rows |
 //! | [`stored_name`] | references to objects in stored SQL text |
 //! | [`identifier`], [`lock_tag`] | SQL quoting, and the tags of advisory and table locks |
 //!
@@ -90,6 +91,7 @@ pub mod stored_key;
 pub mod stored_name;
 pub mod text_format;
 pub mod text_search;
+pub mod tid;
 pub mod trigger;
 pub mod typmod;
 pub mod user_type;

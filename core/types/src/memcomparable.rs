@@ -679,7 +679,7 @@ mod tests {
             SqlType::Bit | SqlType::Varbit => prop::collection::vec(any::<bool>(), 0..17)
                 .prop_map(|bits| crate::bit_string::to_datum(&bits).unwrap())
                 .boxed(),
-            SqlType::Macaddr | SqlType::Macaddr8 | SqlType::Money => {
+            SqlType::Macaddr | SqlType::Macaddr8 | SqlType::Money | SqlType::Tid => {
                 let byte = prop_oneof![Just(0u8), Just(255), any::<u8>()];
                 prop::collection::vec(byte, ty.info().len as usize)
                     .prop_map(|bytes| Datum::Bytea(bytes.into()))

@@ -275,6 +275,11 @@ sql_types! {
     CitextArray = 119: row(11_001, "_citext", "citext[]", -1, 'A', false, 0),
     Hstore = 120: row(11_100, "hstore", "hstore", -1, 'U', false, 11_101),
     HstoreArray = 121: row(11_101, "_hstore", "hstore[]", -1, 'A', false, 0),
+    /// The identifier of a row. See [`super::tid`].
+    Tid = 122: row(27, "tid", "tid", 6, 'U', false, 1010),
+    TidArray = 123: row(1010, "_tid", "tid[]", -1, 'A', false, 0),
+    /// An operator OID that is displayed as a name.
+    Regoper = 124: row(2203, "regoper", "regoper", 4, 'N', false, 2208),
 }
 
 /// A range type with its multirange type and the type of their bounds.
@@ -355,6 +360,7 @@ impl SqlType {
             SqlType::RegdictionaryArray => Some(SqlType::Regdictionary),
             SqlType::CitextArray => Some(SqlType::Citext),
             SqlType::HstoreArray => Some(SqlType::Hstore),
+            SqlType::TidArray => Some(SqlType::Tid),
             SqlType::Int2Vector => Some(SqlType::Int2),
             SqlType::OidVector => Some(SqlType::Oid),
             SqlType::JsonArray => Some(SqlType::Json),
@@ -431,11 +437,18 @@ impl SqlType {
     #[inline]
     pub fn is_oid_alias(self) -> bool {
         use SqlType::{
-            Regclass, Regnamespace, Regoperator, Regproc, Regprocedure, Regrole, Regtype,
+            Regclass, Regnamespace, Regoper, Regoperator, Regproc, Regprocedure, Regrole, Regtype,
         };
         matches!(
             self,
-            Regclass | Regtype | Regproc | Regprocedure | Regoperator | Regnamespace | Regrole
+            Regclass
+                | Regtype
+                | Regproc
+                | Regprocedure
+                | Regoper
+                | Regoperator
+                | Regnamespace
+                | Regrole
         )
     }
 

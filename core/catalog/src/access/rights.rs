@@ -224,6 +224,9 @@ pub(super) fn denial_message(catalog: &Catalog, access: Access<'_>) -> String {
         Access::OwnType(def) => {
             format!("must be owner of {} {}", def.noun(), qualified_name(&def.schema, def.name()))
         }
+        Access::Execute(def) if def.aggregate.is_some() => {
+            format!("permission denied for aggregate {}", def.name)
+        }
         Access::Execute(def) => format!("permission denied for {} {}", def.noun(), def.name),
         Access::OwnFunction(def) => {
             format!("must be owner of {} {}", def.noun(), qualified_name(&def.schema, &def.name))

@@ -152,8 +152,9 @@ impl Resolver<'_> {
                     DropOptions { if_exists: *if_exists, cascade: *cascade },
                 );
             }
-            TableAlteration::ValidateConstraint(name) => {
-                return validate(builder, name);
+            TableAlteration::ValidateConstraint(name) => return set_validity(builder, name, true),
+            TableAlteration::InvalidateConstraint(name) => {
+                return set_validity(builder, name, false);
             }
             TableAlteration::SetDeferral { constraint, deferral } => {
                 set_deferral(table, constraint, *deferral)?
@@ -797,18 +798,18 @@ fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Implements `VALIDATE CONSTRAINT` by scheduling a check of the existing rows against the
-/// constraint `name`. Returns `false` if the constraint is already valid.
-fn validate(builder: &mut TableBuilder, name: &str) -> SqlResult<bool> {
+/// Marks the constraint `name` as valid or not. In the first case, schedules a check of the
+/// existing rows. Returns `false` if nothing changes.
+fn set_validity(builder: &mut TableBuilder, name: &str, is_valid: bool) -> SqlResult<bool> {
     let table = &mut builder.table;
     let checks = &mut table.constraints.checks;
     if let Some(check) = checks.iter_mut().find(|check| check.name == name) {
-        builder.needs_validation |= !check.is_validated;
-        return Ok(!std::mem::replace(&mut check.is_validated, true));
+        builder.needs_validation |= is_valid && !check.is_validated;
+        return Ok(std::mem::replace(&mut check.is_validated, is_valid) != is_valid);
     }
     let keys = &mut table.constraints.foreign_keys;
     if let Some(key) = keys.iter_mut().find(|key| key.name == name) {
-        return Ok(!std::mem::replace(&mut key.is_validated, true));
+        return Ok(std::mem::replace(&mut key.is_validated, is_valid) != is_valid);
     }
     if table.constraint_names().any(|existing| existing == name) {
         let message = format!(

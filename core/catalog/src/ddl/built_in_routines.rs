@@ -41,11 +41,10 @@ END";
 
 static ROUTINES: LazyLock<[Arc<FunctionDef>; 5]> = LazyLock::new(|| {
     use SqlType::{Int4, Text, Trigger, TsQuery};
-    let value =
-        |ty| FunctionReturn { is_set: false, ty: Some(ty), columns: Vec::new(), relation: None };
+    let value = |ty| FunctionReturn { ty: Some(ty), ..FunctionReturn::default() };
     let columns = [("word", Text), ("ndoc", Int4), ("nentry", Int4)];
     let columns = columns.map(|(name, ty)| (name.to_owned(), ty)).into();
-    let rows = FunctionReturn { is_set: true, ty: None, columns, relation: None };
+    let rows = FunctionReturn { is_set: true, columns, ..FunctionReturn::default() };
     [
         routine(3685, "ts_rewrite", &[TsQuery, Text], value(TsQuery), REWRITE),
         routine(3689, "ts_stat", &[Text], rows.clone(), STATISTICS),
@@ -63,7 +62,13 @@ fn routine(
     body: &str,
 ) -> Arc<FunctionDef> {
     let mode = ParameterMode::In;
-    let parameter = |ty: &SqlType| Parameter { name: String::new(), ty: *ty, default: None, mode };
+    let parameter = |ty: &SqlType| Parameter {
+        name: String::new(),
+        ty: *ty,
+        default: None,
+        mode,
+        domain: None,
+    };
     Arc::new(FunctionDef {
         oid,
         schema: "pg_catalog".to_owned(),
@@ -81,6 +86,7 @@ fn routine(
         is_security_definer: false,
         settings: Vec::new(),
         hints: Default::default(),
+        aggregate: None,
     })
 }
 

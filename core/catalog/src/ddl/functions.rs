@@ -7,9 +7,10 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire};
 use basalt_expr::Expr;
-use basalt_types::function_def::{FunctionDef, FunctionReturn};
+use basalt_types::function_def::{AggregateDef, FunctionDef, FunctionReturn, Parameter};
 use basalt_types::schema::{CheckDef, ColumnDef, TableRef};
 
+use super::namespaces::TEMPORARY_PREFIX;
 use super::{Resolver, SchemaOp, check_name};
 use crate::catalog::{Access, Catalog};
 
@@ -57,13 +58,16 @@ impl Functions {
 }
 
 /// Returns the OIDs of the relations, functions and types that the defaults and the SQL-standard body
-/// of `def` name. A body that is given as a string is resolved at run time and depends on nothing.
+/// of `def` name, of the domains in its signature, and of an aggregate's support functions. A body
+/// that is given as a string is resolved at run time and depends on nothing.
 pub fn bound_objects(def: &FunctionDef) -> impl Iterator<Item = u32> {
     let defaults = def.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
-    defaults.chain(def.has_standard_body().then_some(&def.query)).flat_map(|text| {
+    let named = defaults.chain(def.has_standard_body().then_some(&def.query)).flat_map(|text| {
         let literals = super::sequences::referenced_sequences(text).map(|id| id.0);
         basalt_types::stored_name::referenced_oids(text).chain(literals)
-    })
+    });
+    let support = def.aggregate.iter().flat_map(AggregateDef::functions);
+    named.chain(def.domains().map(|domain| domain.oid)).chain(support)
 }
 
 impl Wire for Functions {
@@ -88,15 +92,21 @@ impl Resolver<'_> {
         or_replace: bool,
     ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
-        let namespace = catalog.namespaces.require(&def.schema)?;
-        catalog.check(self.requester, Access::CreateIn(namespace))?;
+        let temp_schema = self.prepare_schema(&def.schema)?.map(SchemaOp::PutNamespace);
         check_name(&def.name)?;
         for ty in def.signature_types() {
             self.check_type_usage(ty)?;
         }
+        def.domains().try_for_each(|domain| self.check_type_oid(domain.oid))?;
         let mut existing = catalog.functions.named(&def.schema, &def.name);
         let existing = existing.find(|existing| existing.types() == def.types());
         let (oid, owner) = match existing {
+            // Calls are resolved by base types, so they could not choose between the two.
+            Some(existing) if !input_types(existing).eq(input_types(def)) => {
+                let feature = "overloading a function by a domain and its base type";
+                return Err(SqlError::unsupported(feature)
+                    .with_detail(format!("Function {} exists.", existing.signature())));
+            }
             Some(existing) if or_replace => {
                 catalog.check(self.requester, Access::OwnFunction(existing))?;
                 check_replaceable(existing, def)?;
@@ -113,7 +123,8 @@ impl Resolver<'_> {
             None => (self.allocate_oid(), self.requester),
         };
         let def = FunctionDef { oid, owner, version: self.version, ..def.clone() };
-        Ok(Some(SchemaOp::PutFunction(def.into())))
+        let ops = temp_schema.into_iter().chain([SchemaOp::PutFunction(def.into())]);
+        Ok(SchemaOp::batch(ops.collect()))
     }
 
     pub(super) fn alter_functions_owner(
@@ -148,6 +159,11 @@ impl Resolver<'_> {
             ));
         };
         catalog.check(self.requester, Access::OwnFunction(def))?;
+        let is_temporary = |schema: &str| schema.starts_with(TEMPORARY_PREFIX);
+        if def.schema != to.schema && (is_temporary(&def.schema) || is_temporary(&to.schema)) {
+            let message = "cannot move objects into or out of temporary schemas";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
         catalog.check(self.requester, Access::CreateIn(catalog.namespaces.require(&to.schema)?))?;
         check_name(&to.name)?;
         let (schema, name) = (to.schema.clone(), to.name.clone());
@@ -166,6 +182,11 @@ impl Resolver<'_> {
         }
         Ok(Some(SchemaOp::PutFunction(moved.into())))
     }
+}
+
+/// Returns the OIDs of the declared types of the input parameters of `def`.
+fn input_types(def: &FunctionDef) -> impl Iterator<Item = u32> {
+    def.inputs().map(Parameter::type_oid)
 }
 
 /// Fails with 0A000 if `new` can return other results than `existing`, and a stored expression has a
@@ -216,9 +237,12 @@ fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()>
         Err(SqlError::new(SqlState::InvalidFunctionDefinition, message)
             .with_hint(format!("Use DROP {kind} {} first.", existing.signature())))
     };
-    if existing.is_procedure != new.is_procedure {
+    if existing.is_procedure != new.is_procedure
+        || existing.aggregate.is_some() != new.aggregate.is_some()
+    {
+        let kind = if existing.aggregate.is_some() { "an aggregate" } else { "a" };
         return Err(SqlError::new(SqlState::WrongObjectType, "cannot change routine kind")
-            .with_detail(format!("\"{}\" is a {}.", existing.name, existing.noun())));
+            .with_detail(format!("\"{}\" is {kind} {}.", existing.name, existing.noun())));
     }
     // The columns of a table's row type may have changed since the function was created.
     let shape = |returns: &FunctionReturn| {
@@ -226,7 +250,9 @@ fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()>
             .relation
             .as_deref()
             .and_then(|text| basalt_types::stored_name::referenced_oids(text).next());
-        (returns.is_set, returns.ty, relation.ok_or_else(|| returns.columns.clone()))
+        let domains = returns.domains.iter().enumerate();
+        let domains = Vec::from_iter(domains.filter_map(|(at, of)| Some((at, of.as_ref()?.oid))));
+        (returns.is_set, returns.ty, domains, relation.ok_or_else(|| returns.columns.clone()))
     };
     if shape(&existing.returns) != shape(&new.returns) {
         return invalid("cannot change return type of existing function".into());

@@ -105,9 +105,9 @@ impl Namespaces {
 }
 
 impl Resolver<'_> {
-    /// Checks that the user may create a relation in the schema `name`. Returns the definition of
+    /// Checks that the user may create an object in the schema `name`. Returns the definition of
     /// the schema if it must be created too, as a session's temporary schema is along with its
-    /// first table or view.
+    /// first object.
     pub(super) fn prepare_schema(&mut self, name: &str) -> SqlResult<Option<Namespace>> {
         let access = match name {
             _ if name.starts_with(TEMPORARY_PREFIX) => Some(Access::CreateTemporary),

@@ -143,6 +143,8 @@ impl References {
 
     fn add_function(&mut self, def: &FunctionDef) {
         def.signature_types().for_each(|ty| self.add_type(ty));
+        self.oids.extend(def.domains().map(|domain| domain.oid));
+        self.oids.extend(def.aggregate.iter().flat_map(|aggregate| aggregate.functions()));
         let defaults = def.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
         let body = def.has_standard_body().then_some(&def.query);
         defaults.chain(body).chain(&def.returns.relation).for_each(|text| self.add_text(text));

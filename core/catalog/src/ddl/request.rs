@@ -486,6 +486,8 @@ pub enum TableAlteration {
         cascade: bool,
     },
     ValidateConstraint(String),
+    /// `ALTER CONSTRAINT … NOT VALID`, after which `VALIDATE CONSTRAINT` checks the rows again.
+    InvalidateConstraint(String),
     /// `ALTER CONSTRAINT`, which changes when a foreign key is checked.
     SetDeferral {
         constraint: String,
@@ -956,6 +958,8 @@ wire_enum!(TableAlteration {
     13 = AddConstraint(constraint),
     14 = DropConstraint { name, if_exists, cascade },
     15 = ValidateConstraint(name),
+    #[since(2)]
+    73 = InvalidateConstraint(name),
     30 = SetPopulated(is_populated),
     19 = AlterIdentity { column, identity, options },
     20 = SetDistribution(distribution),

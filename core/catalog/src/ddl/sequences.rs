@@ -18,7 +18,6 @@ use super::{
     AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, ObjectName, OwnedBy, Resolver,
     SchemaOp,
 };
-use crate::catalog::Access;
 
 /// The columns of a sequence relation: the three that PostgreSQL has, and a hidden key that
 /// distributes sequences across buckets.
@@ -133,7 +132,7 @@ impl Resolver<'_> {
         let CreateSequenceRequest { schema, name, if_not_exists, owner, options, owned_by } =
             request;
         let catalog = self.catalog;
-        catalog.check(self.requester, Access::CreateIn(catalog.namespaces.require(schema)?))?;
+        let temp_schema = self.prepare_schema(schema)?.map(SchemaOp::PutNamespace);
         if catalog.tables.relation(schema, name).is_some() {
             return self.handle_duplicate_relation(name, *if_not_exists);
         }
@@ -144,7 +143,8 @@ impl Resolver<'_> {
         if let Some(owned_by) = owned_by {
             self.set_owned_by(&mut relation, owned_by)?;
         }
-        Ok(Some(SchemaOp::CreateTable(Arc::new(relation))))
+        let ops = temp_schema.into_iter().chain([SchemaOp::CreateTable(Arc::new(relation))]);
+        Ok(SchemaOp::batch(ops.collect()))
     }
 
     pub(super) fn alter_sequence(

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_types::composite::{CompositeDef, CompositeType};
-use basalt_types::function_def::FunctionDef;
+use basalt_types::function_def::{DomainRef, FunctionDef};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, binary_format, stored_name};
@@ -59,6 +59,7 @@ impl Resolver<'_> {
     /// Adds to `op` the updates of all objects that use a type that it alters.
     pub(super) fn with_type_dependents(&self, op: SchemaOp) -> SqlResult<SchemaOp> {
         let (catalog, version) = (self.catalog, self.version);
+        let op = self.with_renamed_domains(op);
         let altered = AlteredTypes::by(&op, catalog)?;
         if altered.0.is_empty() {
             return Ok(op);
@@ -92,6 +93,28 @@ impl Resolver<'_> {
             }
         }
         Ok(SchemaOp::batch(ops).unwrap_or(op))
+    }
+
+    /// Adds to `op` the updates of the functions whose signatures name a domain that it renames.
+    fn with_renamed_domains(&self, op: SchemaOp) -> SchemaOp {
+        let mut updates = Vec::new();
+        for change in op.ops() {
+            let SchemaOp::PutType(new) = change else { continue };
+            let is_outdated = |of: &DomainRef| of.oid == new.oid() && of.name != new.name();
+            for def in self.catalog.functions.iter().filter(|def| def.domains().any(is_outdated)) {
+                let mut def = FunctionDef { version: self.version, ..FunctionDef::clone(def) };
+                let parameters = def.parameters.iter_mut().map(|parameter| &mut parameter.domain);
+                let domains = parameters.chain(&mut def.returns.domains).flatten();
+                for domain in domains.filter(|domain| domain.oid == new.oid()) {
+                    new.name().clone_into(&mut domain.name);
+                }
+                updates.push(SchemaOp::PutFunction(def.into()));
+            }
+        }
+        if updates.is_empty() {
+            return op;
+        }
+        SchemaOp::batch([op.ops(), &updates].concat()).unwrap_or(op)
     }
 }
 
@@ -239,7 +262,8 @@ impl AlteredTypes {
     fn function(&self, mut def: FunctionDef) -> SqlResult<FunctionDef> {
         let parameters = def.parameters.iter_mut().map(|parameter| &mut parameter.ty);
         let columns = def.returns.columns.iter_mut().map(|(_, ty)| ty);
-        for ty in parameters.chain(&mut def.returns.ty).chain(columns) {
+        let state = def.aggregate.as_mut().map(|aggregate| &mut aggregate.state);
+        for ty in parameters.chain(&mut def.returns.ty).chain(columns).chain(state) {
             *ty = self.ty(*ty)?;
         }
         Ok(def)

@@ -9,6 +9,7 @@ use basalt_expr::Expr;
 use basalt_plan::hosted::ConflictTarget;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{ConflictUpdate, Insert, Merge, MergeAction, OnConflict, Plan, Update};
+use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::TriggerEvent;
 
@@ -21,6 +22,10 @@ use crate::operator::{ExecNode, Row, eval_exprs, open};
 use crate::prefetch::{self, Lookahead, announce_nextval};
 use crate::vectorized_plan::BatchOutput;
 use crate::{CommandTag, ExecContext, RowSink, next_batch, next_encoded_batch};
+
+/// The values of `xmax`, which follows the columns of the row that an upsert passes to `RETURNING`.
+const XMAX_OF_INSERTED_ROW: Datum = Datum::Oid(0);
+const XMAX_OF_UPDATED_ROW: Datum = Datum::Oid(1);
 
 /// An executing `INSERT`, `UPDATE`, `DELETE` or `MERGE`.
 pub struct DmlExec<'p> {
@@ -313,7 +318,10 @@ impl<'p> DmlExec<'p> {
                         both.append(&mut row);
                         return self.resolve_conflict(update, both, writes, context, sink);
                     }
-                    (insertion, _) => matches!(insertion, Insertion::Written),
+                    (insertion, _) => {
+                        row.extend(self.returning.map(|_| XMAX_OF_INSERTED_ROW));
+                        matches!(insertion, Insertion::Written)
+                    }
                 }
             }
             Command::Merge(plan) => return self.merge_row(plan, &row, writes, context),
@@ -406,6 +414,7 @@ impl<'p> DmlExec<'p> {
         let existing = &input[..self.writer.rules.table.columns.len()];
         let mut new = assign(existing, &update.assignments, input, context)?;
         if self.writer.change(Some(existing), Some(&mut new), writes, context)? {
+            new.extend(self.returning.map(|_| XMAX_OF_UPDATED_ROW));
             self.send_returning(&new, context, sink)?;
         }
         Ok(())

@@ -160,6 +160,8 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(4085, "regnamespaceout", &[OID], REGNAMESPACE),
     Function::catalog(2214, "regoperatorin", &[TEXT], SqlType::Regoperator),
     Function::catalog(2215, "regoperatorout", &[OID], SqlType::Regoperator),
+    Function::catalog(2216, "regoperin", &[TEXT], SqlType::Regoper),
+    Function::catalog(2217, "regoperout", &[OID], SqlType::Regoper),
     Function::catalog(2943, "txid_current", &[], INT8),
     Function::catalog(5059, "pg_current_xact_id", &[], SqlType::Xid8),
     Function::catalog(4098, "regrolein", &[TEXT], REGROLE),

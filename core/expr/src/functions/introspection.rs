@@ -55,6 +55,7 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(15_721, "_pg_numeric_precision_radix", &[OID, INT4], INT4),
     Function::catalog(15_722, "_pg_numeric_scale", &[OID, INT4], INT4),
     Function::catalog(15_723, "_pg_datetime_precision", &[OID, INT4], INT4),
+    Function::catalog(15_726, "_pg_interval_type", &[OID, INT4], TEXT),
     Function::catalog(15_724, "_pg_index_position", &[OID, SqlType::Int2], INT4),
     row(1268, "parse_ident", &[TEXT, BOOL], TEXTS, |a, _| parse_ident(text(a, 0)?, a[1] == Datum::Bool(true))),
     row(15_725, "parse_ident", &[TEXT], TEXTS, |a, _| parse_ident(text(a, 0)?, true)),

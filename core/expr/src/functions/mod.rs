@@ -29,6 +29,7 @@ mod replication;
 mod series;
 mod session;
 mod size_functions;
+pub mod system_columns;
 mod text;
 pub(crate) mod text_search;
 mod time;
@@ -87,6 +88,9 @@ pub(super) static TABLES: &[&[Function]] = &[
     text_search::vectors::ROWS,
     hash::ROWS,
     size_functions::ROWS,
+    system_columns::ROWS,
+    super::like::BYTEA_ROWS,
+    super::user_function::ROWS,
 ];
 
 /// Returns the internal error for an argument whose datum does not match its declared type.

@@ -58,7 +58,10 @@ fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
         }
         return Ok(CommentOn::Constraint { constraint, table: cursor.qualified_name()? });
     }
-    if ["FUNCTION", "PROCEDURE", "ROUTINE"].iter().any(|word| cursor.consume_keyword(word)) {
+    if ["FUNCTION", "PROCEDURE", "ROUTINE", "AGGREGATE"]
+        .iter()
+        .any(|word| cursor.consume_keyword(word))
+    {
         return Ok(CommentOn::Function(signature(cursor)?));
     }
     if cursor.consume_keyword("COLLATION") {

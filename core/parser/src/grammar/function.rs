@@ -1,4 +1,4 @@
-//! Parsing of `CREATE`, `ALTER` and `DROP` for functions and procedures.
+//! Parsing of `CREATE`, `ALTER` and `DROP` for functions, procedures and aggregates.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParallelSafety, ParameterMode};
@@ -6,6 +6,7 @@ use sqlparser::ast::{DataType, Ident, ObjectName};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
+use super::aggregate;
 use super::schema::role;
 use crate::ast::{
     CreateFunctionStmt, Definition, FunctionName, FunctionStmt, FunctionText, ParameterStmt,
@@ -22,11 +23,17 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         ("FUNCTION", RoutineKind::Function),
         ("PROCEDURE", RoutineKind::Procedure),
         ("ROUTINE", RoutineKind::Routine),
+        ("AGGREGATE", RoutineKind::Aggregate),
     ] {
         let may_create = kind != RoutineKind::Routine;
         let or_replace = may_create && cursor.consume_keywords(&["CREATE", "OR", "REPLACE", word]);
         let stmt = if or_replace || may_create && cursor.consume_keywords(&["CREATE", word]) {
-            FunctionStmt::Create(Box::new(create(cursor, or_replace, kind)?))
+            match kind {
+                RoutineKind::Aggregate => {
+                    FunctionStmt::CreateAggregate(Box::new(aggregate::create(cursor, or_replace)?))
+                }
+                _ => FunctionStmt::Create(Box::new(create(cursor, or_replace, kind)?)),
+            }
         } else if cursor.consume_keywords(&["DROP", word]) {
             drop_functions(cursor, kind)?
         } else if cursor.consume_keywords(&["ALTER", word]) {
@@ -116,9 +123,12 @@ pub(super) fn unknown_language(name: &str) -> SqlError {
     SqlError::unsupported(format_args!("a function in {name}"))
 }
 
-/// Parses a list of parameters after its opening parenthesis.
-fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Vec<ParameterStmt>> {
+/// Parses a list of parameters after its opening parenthesis. An aggregate without any has `(*)`.
+pub(super) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Vec<ParameterStmt>> {
     let mut all = Vec::new();
+    if cursor.consume_token(&Token::Mul) {
+        return cursor.expect_token(&Token::RParen).map(|()| all);
+    }
     while !cursor.consume_token(&Token::RParen) {
         if !all.is_empty() {
             cursor.expect_token(&Token::Comma)?;
@@ -152,7 +162,7 @@ fn parameter_mode(cursor: &mut Cursor<'_>) -> Option<ParameterMode> {
 }
 
 /// Parses a type. `table.column%TYPE` becomes a custom type with the modifier `%TYPE`.
-fn signature_type(cursor: &mut Cursor<'_>) -> SqlResult<DataType> {
+pub(super) fn signature_type(cursor: &mut Cursor<'_>) -> SqlResult<DataType> {
     if cursor.consume_keyword("TRIGGER") {
         return Ok(DataType::Custom(ObjectName::from(vec![Ident::new("trigger")]), Vec::new()));
     }

@@ -28,7 +28,6 @@ const STATEMENTS: &[&str] = &[
 /// The object types for which `CREATE`, `ALTER` and `DROP` are all unsupported.
 const OBJECTS: &[&str] = &[
     "ACCESS METHOD",
-    "AGGREGATE",
     "CAST",
     "CONVERSION",
     "EVENT TRIGGER",
@@ -38,7 +37,6 @@ const OBJECTS: &[&str] = &[
     "PROCEDURAL LANGUAGE",
     "RULE",
     "SERVER",
-    "STATISTICS",
     "TABLESPACE",
     "TEXT SEARCH",
     "TRANSFORM",
@@ -72,9 +70,8 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("CREATE TABLE", "OF", "a typed table"),
     ("", "WHERE CURRENT OF", "WHERE CURRENT OF"),
     ("", "ROWS FROM (", "this form of ROWS FROM"),
-    ("WITH", ") SEARCH DEPTH FIRST", "SEARCH"),
-    ("WITH", ") SEARCH BREADTH FIRST", "SEARCH"),
-    ("WITH", ") CYCLE", "CYCLE"),
+    ("CREATE AGGREGATE", "ORDER BY", "a user-defined ordered-set aggregate"),
+    ("CREATE AGGREGATE", "ORDER BY _", "a user-defined ordered-set aggregate"),
     ("", "XMLELEMENT ( NAME _", "XMLELEMENT"),
     ("", "XMLFOREST (", "XMLFOREST"),
     ("", "XMLPI ( NAME _", "XMLPI"),

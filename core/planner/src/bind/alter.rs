@@ -647,6 +647,9 @@ impl AlterTableState {
     /// Adds the alteration for `action`. An action that has no effect is only validated.
     fn apply(&mut self, action: &TableAction) -> SqlResult<()> {
         match action.clone() {
+            TableAction::Invalidate(constraint) => {
+                self.alterations.push(TableAlteration::InvalidateConstraint(constraint));
+            }
             TableAction::SetDeferral { constraint, deferral } => {
                 self.alterations.push(TableAlteration::SetDeferral { constraint, deferral });
             }

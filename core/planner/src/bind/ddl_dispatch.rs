@@ -4,11 +4,12 @@
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{Definition, RoleName, SchemaDefinition};
+use basalt_parser::{Definition, RoleName, SchemaDefinition, StatisticsStmt};
 use basalt_plan::Ddl;
+use sqlparser::ast::OnCommit;
 
 use super::view::AlterViewTarget;
-use super::{BindContext, Binder};
+use super::{BindContext, Binder, ExprBinder};
 
 impl Binder<'_> {
     pub fn definition(&mut self, definition: &Definition) -> SqlResult<Ddl> {
@@ -51,9 +52,11 @@ impl Binder<'_> {
             Definition::ReassignOwned { from, to } => self.reassign_owned(from, to),
             Definition::DropOwned { roles, cascade } => self.drop_owned(roles, *cascade),
             Definition::Comment(stmt) => self.comment(stmt),
-            Definition::CreateSequence { name, if_not_exists, stmt } => {
-                self.create_sequence(name, *if_not_exists, stmt)
+            Definition::CreateSequence { name, if_not_exists, is_temporary, stmt } => {
+                let temporary = is_temporary.then_some(OnCommit::PreserveRows);
+                self.create_sequence(name, *if_not_exists, temporary, stmt)
             }
+            Definition::Statistics(stmt) => self.statistics_statement(stmt),
             Definition::Trigger(stmt) => self.trigger_statement(stmt),
             Definition::Attach(stmt) => self.attach_statement(stmt),
             Definition::Policy(stmt) => self.policy_statement(stmt),
@@ -89,6 +92,20 @@ impl Binder<'_> {
         let alterations = if stays { Vec::new() } else { vec![alteration] };
         let request = self.alter_request(&table, if_exists, alterations);
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
+    }
+
+    /// Checks a statement on extended statistics, which has no effect.
+    fn statistics_statement(&mut self, stmt: &StatisticsStmt) -> SqlResult<Ddl> {
+        let tag = match stmt {
+            StatisticsStmt::Create { keys, table } => {
+                let relation = self.relation(table)?;
+                let (_, scope) = self.scan(relation, None)?;
+                self.exprs(keys, &mut ExprBinder::new(&scope, "statistics expressions"))?;
+                "CREATE STATISTICS"
+            }
+            StatisticsStmt::Other(tag) => tag,
+        };
+        Ok(Ddl::skipped(tag, "extended statistics have no effect, and are not stored".into()))
     }
 
     fn schema_definition(&self, definition: &SchemaDefinition) -> SqlResult<Ddl> {

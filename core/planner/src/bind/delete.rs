@@ -39,7 +39,12 @@ impl Binder<'_> {
             source = self.filter(source, &scope, condition, "WHERE")?;
         }
         let returning = match &delete.returning {
-            Some(items) => Some(self.returning(items, &scope)?),
+            Some(items) => Some(self.returning(
+                items,
+                &scope,
+                table.columns.len(),
+                &target.computed_columns(),
+            )?),
             None => None,
         };
         if let Some(secured) = self.secured_target(&target) {

@@ -4,10 +4,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::cast::CastContext;
 use basalt_expr::operator::LikeForm;
-use basalt_expr::tree::{CaseArm, Truth};
+use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::SLICE;
 use basalt_parser::{fold, in_list_elements, object_name};
-use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
     self, AccessExpr, BinaryOperator, CaseWhen, Ident, Spanned, Subscript, UnaryOperator, Value,
@@ -18,8 +17,9 @@ use super::arguments::Arguments;
 use super::extension::has_user_schema;
 use super::query::strip_parens;
 use super::row_comparison::check_same_width;
-use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
+use super::scope::{ColumnLookup, Scope, ambiguous, no_column};
 use super::stored_expression::column_type_mismatch;
+use super::system_columns::{is_stored, is_system_column, system_column, unsupported_reference};
 use super::user_type::ResolvedType;
 use super::{Binder, ExprBinder, set_returning, type_names};
 
@@ -227,6 +227,11 @@ impl Binder<'_> {
             if let Some(outer) = self.outer_column(parts, at, lookup)? {
                 return Ok(outer);
             }
+            if fold(name) == "ctid"
+                && let Some(value) = self.outer_row_identifier(schema.as_deref(), &table_name)
+            {
+                return value;
+            }
             let [row @ .., _] = parts else {
                 return Err(SqlError::internal("qualified name has too few parts"));
             };
@@ -423,6 +428,7 @@ impl Binder<'_> {
                 if name == "#=" {
                     value = value.and_then(|row| self.with_field_checks(row));
                 }
+                value = value.and_then(|condition| self.with_key_conditions(condition));
                 return value.map_err(|error| match error.state {
                     SqlState::UndefinedFunction | SqlState::AmbiguousFunction => {
                         self.with_operator_position(error, span, right_span)
@@ -864,115 +870,6 @@ pub(super) fn column_ref(at: &mut ExprBinder<'_>, index: usize, span: Span) -> E
     }
     let column = &at.scope.columns[index];
     Expr::Column { index, ty: column.ty, typmod: column.typmod }
-}
-
-/// Returns a `0A000` error if an unresolved name would be a system column in PostgreSQL, and
-/// `None` otherwise.
-fn unsupported_reference(name: &str, scope: &Scope) -> Option<SqlError> {
-    if is_system_column(name) && scope.tables.iter().any(|table| is_stored(table, scope)) {
-        return Some(system_column(name));
-    }
-    None
-}
-
-fn is_stored(table: &ScopeTable, scope: &Scope) -> bool {
-    !table.key.is_empty() && scope.columns[table.first].origin.is_some()
-}
-
-/// Returns whether `name` is one of PostgreSQL's system columns for tuple location and MVCC.
-fn is_system_column(name: &str) -> bool {
-    matches!(name, "ctid" | "xmin" | "xmax" | "cmin" | "cmax")
-}
-
-fn system_column(name: &str) -> SqlError {
-    SqlError::unsupported(format_args!("the system column {name}"))
-}
-
-impl Binder<'_> {
-    /// Binds `ident` as a system column of the only table in scope that has it. Returns `None` if
-    /// there is no such table.
-    fn unqualified_system_column(
-        &mut self,
-        at: &mut ExprBinder<'_>,
-        ident: &Ident,
-    ) -> Option<SqlResult<Expr>> {
-        let (scope, name) = (at.scope, fold(ident));
-        let catalog = self.context.catalog;
-        let is_view = |id| catalog.table(id).is_some_and(|of| of.view().is_some());
-        let has_system_columns = |entry: &&ScopeTable| {
-            entry.count > 0
-                && (scope.tables.len() == 1 || entry.row_type.is_some_and(|id| !is_view(id)))
-        };
-        let tables = scope.tables.iter().filter(has_system_columns);
-        let mut values =
-            tables.filter_map(|entry| self.system_column_value(at, &name, entry.first, ident.span));
-        let value = values.next()?;
-        if values.next().is_some() {
-            let (error, span) = ambiguous(ident);
-            return Some(Err(self.with_position(error, span)));
-        }
-        Some(value)
-    }
-
-    /// Like [`constant_system_column`], but also for the `tableoid` of a partitioned table.
-    fn system_column_value(
-        &mut self,
-        at: &mut ExprBinder<'_>,
-        name: &str,
-        first: usize,
-        span: Span,
-    ) -> Option<SqlResult<Expr>> {
-        let mut value = constant_system_column(at, name, first, span)?;
-        self.require_system_column(at.scope, first);
-        let is_stored = at.scope.table_at(first).is_some_and(|entry| !entry.key.is_empty());
-        let table =
-            at.scope.columns[first].origin.and_then(|(id, _)| self.context.catalog.table(id));
-        if let (Ok(Expr::Case { arms, .. }), Some(table)) =
-            (&mut value, table.filter(|of| is_stored && of.is_partitioned()))
-        {
-            match self.leaf_oid(&table) {
-                Ok(oid) => arms[0].then = basalt_catalog::ddl::remap_columns(oid, |at| first + at),
-                Err(error) => return Some(Err(error)),
-            }
-        }
-        Some(value)
-    }
-}
-
-/// Binds a reference to the system column `name` if it is constant for a table: `tableoid`, or
-/// `xmin` of a `pg_catalog` table. Returns `None` for any other name.
-///
-/// `first` is the index of the table's first column in the scope of `at`, and `span` locates the
-/// reference for errors. Like the table's other columns, the value is NULL in a row that an outer
-/// join has null-extended.
-fn constant_system_column(
-    at: &mut ExprBinder<'_>,
-    name: &str,
-    first: usize,
-    span: Span,
-) -> Option<SqlResult<Expr>> {
-    let (value, ty) = match (name, at.scope.columns[first].origin) {
-        ("tableoid", Some((table, _))) => (table.0, SqlType::Oid),
-        ("tableoid", None)
-            if matches!(at.clause, "check constraints" | "transform expressions") =>
-        {
-            return Some(Err(SqlError::unsupported(format_args!("tableoid in {}", at.clause))));
-        }
-        ("tableoid", None) => {
-            let message = "column \"tableoid\" does not exist";
-            return Some(Err(SqlError::new(SqlState::UndefinedColumn, message)));
-        }
-        ("xmin", Some((table, _))) if pg_catalog::is_table(table.0) => (1, SqlType::Xid),
-        _ => return None,
-    };
-    let key = at.scope.tables.iter().find(|entry| entry.first == first);
-    let never_null = key.and_then(|entry| entry.key.first().copied()).unwrap_or(first);
-    let input = Box::new(column_ref(at, never_null, span));
-    let arm = CaseArm {
-        when: Expr::IsNull { input, negated: true },
-        then: Expr::constant(Datum::Oid(value), ty),
-    };
-    Some(Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty }))
 }
 
 fn is_empty_array(mut expr: &ast::Expr) -> bool {

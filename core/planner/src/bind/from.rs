@@ -386,7 +386,9 @@ impl Binder<'_> {
             )?;
             let bound =
                 self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
-            return self.aliased(bound, &name.name, alias);
+            let (plan, mut scope) = self.aliased(bound, &name.name, alias)?;
+            scope.omit_from_star(self.ctes[at].hidden_columns);
+            return Ok((plan, scope));
         }
         if let (None, Some(bound)) = (&name.schema, self.transition_table(&name.name)?) {
             return self.aliased(bound, &name.name, alias);

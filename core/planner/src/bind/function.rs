@@ -17,6 +17,7 @@ use sqlparser::tokenizer::Span;
 
 use super::arguments::Arguments;
 use super::expr::row_fields;
+use super::hypothetical_set::is_hypothetical_set;
 use super::row_functions::is_json_record_function;
 use super::subquery::PendingMark;
 use super::{
@@ -80,6 +81,10 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let name = object_name(&call.name)?;
+        let aggregate = self.user_aggregate_value(call, &name, at);
+        if let Some(value) = aggregate.map_err(|error| self.with_position(error, name.span))? {
+            return Ok(value);
+        }
         // The call is resolved first, so that an unknown aggregate is reported as such.
         self.call(call, &name, at)
             .and_then(|value| self.check_call_order(call, &name).map(|()| value))
@@ -101,7 +106,8 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::SyntaxError, message));
             }
         };
-        if is_aggregate(&name.name) && self.may_be_built_in(name) {
+        let is_hypothetical = !has_order && is_hypothetical_set(&name.name);
+        if (is_aggregate(&name.name) || is_hypothetical) && self.may_be_built_in(name) {
             return Ok(());
         }
         let message =
@@ -158,8 +164,8 @@ impl Binder<'_> {
                 && self.is_user_call(name, &arguments, at)?
         };
         if !is_user_defined && is_window_function(&name.name) {
-            if !call.within_group.is_empty() {
-                return Err(SqlError::unsupported(format_args!("{} WITHIN GROUP", name.name)));
+            if !call.within_group.is_empty() && is_hypothetical_set(&name.name) {
+                return self.hypothetical_set(call, &name.name, &arguments, at);
             }
             let message = format!("window function {} requires an OVER clause", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
@@ -386,7 +392,7 @@ impl Binder<'_> {
         }
     }
 
-    fn aggregate(
+    pub(super) fn aggregate(
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
@@ -426,6 +432,9 @@ impl Binder<'_> {
         arguments: &Arguments<'_>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<AggregateCall> {
+        if let Some(types) = at.user_aggregate_inputs.take() {
+            return self.collect_inputs(call, arguments, &types, at);
+        }
         if let ("count", true, [arg]) = (&*name.name, arguments.distinct, &arguments.exprs[..])
             && let Some(fields) = self.row_constructor(arg, at)?
         {
@@ -497,7 +506,7 @@ impl Binder<'_> {
         Ok(AggregateCall { aggregate, args, distinct, filter, order })
     }
 
-    fn aggregate_filter(
+    pub(super) fn aggregate_filter(
         &mut self,
         call: &ast::Function,
         at: &mut ExprBinder<'_>,
@@ -526,7 +535,7 @@ impl Binder<'_> {
         Ok(AggregateCall { aggregate, args, distinct: true, filter, order: Vec::new() })
     }
 
-    fn aggregate_order(
+    pub(super) fn aggregate_order(
         &mut self,
         arguments: &Arguments<'_>,
         uncoerced: &[Expr],

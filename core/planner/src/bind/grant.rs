@@ -3,9 +3,10 @@
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::DdlRequest;
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{AccessStmt, GrantObjects, RoleName};
+use basalt_parser::{AccessStmt, GrantClause, GrantObjects, RoleName};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
+use basalt_types::extension::Extension;
 use basalt_types::privilege::AclKind;
 use basalt_types::{SqlType, quote_identifier};
 
@@ -17,10 +18,25 @@ impl Binder<'_> {
         let AccessStmt::Privileges { grant, on } = stmt else { return Ok(stmt.clone()) };
         let on = match on {
             GrantObjects::Qualified(kind, names) => {
-                let oids = names.iter().map(|name| self.granted_object(*kind, name));
+                let is_provided = |name: &&QualifiedName| {
+                    let relation = self.find_relation(name).filter(|_| *kind != AclKind::Type);
+                    relation.is_some_and(|of| Extension::of_oid(of.id().0).is_some())
+                };
+                let own: Vec<_> = names.iter().filter(|name| !is_provided(name)).collect();
+                check_provided(grant, own.len() < names.len())?;
+                let oids = own.into_iter().map(|name| self.granted_object(*kind, name));
                 GrantObjects::Resolved(*kind, oids.collect::<SqlResult<_>>()?)
             }
             GrantObjects::Functions(names) => {
+                let is_provided = |name: &QualifiedName| {
+                    self.sql_functions(name).is_empty()
+                        && name.schema.as_deref() != Some(super::CATALOG_SCHEMA)
+                        && self.is_extension_function_name(&name.name)
+                };
+                let own: Vec<_> =
+                    names.iter().filter(|(name, _)| !is_provided(name)).cloned().collect();
+                check_provided(grant, own.len() < names.len())?;
+                let names = &own;
                 let is_built_in = |name: &QualifiedName| {
                     self.sql_functions(name).is_empty() && super::function::is_built_in(&name.name)
                 };
@@ -78,6 +94,16 @@ impl Binder<'_> {
     fn roles(&self, names: &[RoleName]) -> SqlResult<Vec<UserId>> {
         names.iter().map(|name| self.role(name)).collect()
     }
+}
+
+/// Checks a `grant` that `has_provided` objects, which belong to extensions. Every role may use
+/// those, so only revoking that from `PUBLIC` (`0A000`) would change anything.
+fn check_provided(grant: &GrantClause, has_provided: bool) -> SqlResult<()> {
+    let is_public = |role: &RoleName| matches!(role, RoleName::Named(name) if name == "public");
+    if has_provided && grant.action.is_revoke && grant.grantees.iter().any(is_public) {
+        return Err(built_in_object());
+    }
+    Ok(())
 }
 
 fn built_in_object() -> SqlError {

@@ -1,6 +1,7 @@
 //! Binding of `INSERT`, including `ON CONFLICT`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::index_deparse::plain_column;
 use basalt_expr::Expr;
 use basalt_parser::conflict_target::{self, ConflictInference};
 use basalt_parser::insert_overriding::{self, Overriding};
@@ -10,6 +11,7 @@ use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
+use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
     self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, Spanned, TableObject,
 };
@@ -23,6 +25,7 @@ use super::privileges::arbiter_columns;
 use super::scope::{Scope, ScopeTable};
 use super::sequence::check_not_identity;
 use super::statement::{BoundConflict, BoundInsert};
+use super::system_columns::add_xmax;
 use super::updatable_view::DmlTarget;
 use super::update::generated_columns;
 use super::values::{ValuesRow, values_plan};
@@ -49,7 +52,16 @@ impl Binder<'_> {
         let mut scope = target.protect(target_scope(&visible, &alias)?);
         target.apply_view_order(&mut scope);
         let returning = match &insert.returning {
-            Some(items) => Some(self.returning(items, &scope)?),
+            Some(items) => {
+                let (width, mut derived) = (table.columns.len(), target.computed_columns());
+                add_xmax(&mut scope);
+                // Only an upsert can update a row, and it passes `xmax` after the row's columns.
+                derived.push(match on_conflict {
+                    BoundConflict::Update { .. } => Expr::column(width, SqlType::Xid),
+                    _ => Expr::constant(Datum::Oid(0), SqlType::Xid),
+                });
+                Some(self.returning(items, &scope, width, &derived)?)
+            }
             None => None,
         };
         let rows: &[CheckedRow] = match on_conflict {
@@ -119,6 +131,8 @@ impl Binder<'_> {
             Some(values) => {
                 let values = &*self.without_stars(values)?;
                 let width = values.rows.first().map_or(0, |row| row.content.len());
+                target
+                    .check_assignable(targets.columns.iter().copied().take(width), "insert into")?;
                 self.require_inserts(target, targets.columns.iter().copied().take(width));
                 self.list_columns(target, insert, width);
                 Ok((self.insert_values(table, targets, values)?, Vec::new()))
@@ -170,7 +184,8 @@ impl Binder<'_> {
                 ));
             }
             let mut at = ExprBinder::new(&scope, "VALUES");
-            at.allows_marks = true;
+            // As in PostgreSQL, a single row is bound like a select list.
+            (at.allows_marks, at.allows_sets) = (true, values.rows.len() == 1);
             let exprs = self.values_row(table, targets, &row.content, &mut at)?;
             rows.push(ValuesRow::new(exprs, &mut at));
         }
@@ -226,6 +241,10 @@ impl Binder<'_> {
         let table = &target.table;
         let mut bound = self.untyped_query(query)?;
         targets.check_width(bound.columns.len())?;
+        target.check_assignable(
+            targets.columns.iter().copied().take(bound.columns.len()),
+            "insert into",
+        )?;
         self.require_inserts(target, targets.columns.iter().copied().take(bound.columns.len()));
         self.list_columns(target, insert, bound.columns.len());
         let scope = Scope::default();
@@ -239,11 +258,10 @@ impl Binder<'_> {
                 continue;
             }
             targets.check_explicit_value(column)?;
-            if bound.columns[index].ty == basalt_types::SqlType::Unknown {
+            if bound.columns[index].ty == SqlType::Unknown {
                 let context = basalt_expr::CastContext::Assignment;
                 // The fields of an interval determine how its literal is read.
-                let typmod =
-                    if column.ty == basalt_types::SqlType::Interval { column.typmod } else { -1 };
+                let typmod = if column.ty == SqlType::Interval { column.typmod } else { -1 };
                 self.coerce_output(&mut bound, index, column.ty, typmod, context)?;
             }
             let source = &bound.columns[index];
@@ -333,6 +351,11 @@ impl Binder<'_> {
         if arbiters().any(|index| index.exclusion.is_some()) {
             let message = "ON CONFLICT DO UPDATE not supported with exclusion constraints";
             return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        if table.columns.len() > target.table.columns.len() {
+            return Err(SqlError::unsupported(
+                "ON CONFLICT DO UPDATE on a view with computed columns",
+            ));
         }
         self.access.read(table.id);
         scope.append(target.protect(target_scope(table, "excluded")?))?;
@@ -509,20 +532,11 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
     };
     // A column without `COLLATE` also matches a key that gives it another collation.
     let uncollated =
-        |key| if sorted.contains(&key) { key } else { collated_column(table, key).unwrap_or(key) };
+        |key| if sorted.contains(&key) { key } else { plain_column(table, key).unwrap_or(key) };
     let exact = table.indexes.iter().position(|index| matches(index, &|key| key));
     exact
         .or_else(|| table.indexes.iter().position(|index| matches(index, &uncollated)))
         .map(Arbiter::Index)
-}
-
-/// Returns the column `c` if the index key `key` is the expression `c COLLATE name`.
-fn collated_column(table: &TableRef, key: ColumnIndex) -> Option<ColumnIndex> {
-    let column = &table.columns[usize::from(key)];
-    let value = Expr::from_bytes(column.generated.clone().filter(|_| column.hidden)?).ok()?;
-    let Expr::Collate { input, .. } = &value else { return None };
-    let Expr::Column { index, .. } = **input else { return None };
-    ColumnIndex::try_from(index).ok()
 }
 
 /// Returns a scope with the columns of a DML target table, qualified by `name`.

@@ -46,6 +46,7 @@ mod function;
 mod gin_index;
 mod grant;
 mod group_by;
+mod hypothetical_set;
 mod index_options;
 mod insert;
 mod locking;
@@ -74,6 +75,7 @@ mod row_security;
 mod row_values;
 mod rows_from;
 mod scope;
+mod search_and_cycle;
 mod select;
 mod sequence;
 mod set_returning;
@@ -85,12 +87,14 @@ mod stored_expression;
 mod stored_text;
 mod subquery;
 mod subscription;
+mod system_columns;
 mod temporary_tables;
 mod trigger;
 mod truncate;
 mod type_names;
 mod updatable_view;
 mod update;
+mod user_aggregate;
 mod user_call;
 mod user_type;
 mod values;
@@ -196,6 +200,8 @@ pub struct Binder<'a> {
     forbids_inlining: bool,
     /// Whether no user code can run, so that even simple PL/pgSQL functions are inlined.
     needs_inlining: bool,
+    /// Whether the inlined calls of `IMMUTABLE` functions are [marked](basalt_expr::user_function).
+    marks_inlined_calls: bool,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
     ctes: Vec<BoundCte>,
     /// The scopes of the enclosing queries, innermost last.
@@ -287,6 +293,9 @@ struct BoundCte {
     uses: usize,
     /// The privileges that the CTE needs. They are checked only if it is referenced.
     required: Vec<Required>,
+    /// The number of trailing columns that `*` omits. `SEARCH` and `CYCLE` add such columns to the
+    /// working table.
+    hidden_columns: usize,
 }
 
 /// An uncorrelated subquery or CTE, which can be evaluated independently of the main query.
@@ -326,6 +335,10 @@ pub struct ExprBinder<'s> {
     /// Whether the clause may contain subqueries that are evaluated per row, which requires adding
     /// a mark join to its input.
     allows_marks: bool,
+    /// Whether the clause may contain set-returning functions, although it is not a select list.
+    allows_sets: bool,
+    /// The parameter types of the user-defined aggregate whose arguments are bound next.
+    user_aggregate_inputs: Option<Vec<SqlType>>,
     /// Whether the clause is a column default, in which only a function's body may be a query.
     is_default: bool,
     /// The window function calls collected so far. Entry `i` is the placeholder column
@@ -358,6 +371,8 @@ impl<'s> ExprBinder<'s> {
             groupings: Vec::new(),
             marks: Vec::new(),
             allows_marks: false,
+            allows_sets: false,
+            user_aggregate_inputs: None,
             is_default: false,
             windows: Vec::new(),
             named_windows: &[],
@@ -392,6 +407,7 @@ impl<'a> Binder<'a> {
             needs_host: false,
             forbids_inlining: false,
             needs_inlining: false,
+            marks_inlined_calls: false,
             ctes: Vec::new(),
             outer: Vec::new(),
             siblings: Vec::new(),
@@ -549,7 +565,7 @@ impl<'a> Binder<'a> {
                 let message = "cannot create relations in temporary schemas of other sessions";
                 return Err(self.error_at(SqlState::InvalidTableDefinition, message, name.span));
             }
-            // A function there would take precedence in every `SECURITY DEFINER` routine.
+            // A type there would take precedence in every `SECURITY DEFINER` routine.
             if is_temporary(schema) {
                 return Err(SqlError::unsupported("a temporary object of this kind"));
             }

@@ -76,6 +76,7 @@ impl Binder<'_> {
             relations: 0,
             uses: 0,
             required: Vec::new(),
+            hidden_columns: 0,
         })
     }
 }

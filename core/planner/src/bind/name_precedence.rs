@@ -132,6 +132,16 @@ impl Binder<'_> {
         if arguments.star || !self.has_user_overload(name) {
             return Ok(false);
         }
+        let args = self.trial_arguments(arguments, at)?;
+        self.prefers_user_function(name, &args, arguments.notation())
+    }
+
+    /// Binds `arguments` in a copy of the clause `at`, in order to learn their types.
+    pub(super) fn trial_arguments(
+        &mut self,
+        arguments: &Arguments<'_>,
+        at: &ExprBinder<'_>,
+    ) -> SqlResult<Vec<Expr>> {
         let mut trial = ExprBinder::new(at.scope, at.clause);
         (trial.aggregates, trial.allows_marks) = (Some(Vec::new()), true);
         trial.named_windows = at.named_windows;
@@ -141,7 +151,7 @@ impl Binder<'_> {
         self.subqueries.truncate(subqueries);
         // The work doubles with each level of nested calls.
         self.charge_inlined_nodes(TRIAL_NODES + args.iter().map(Expr::node_count).sum::<usize>())?;
-        self.prefers_user_function(name, &args, arguments.notation())
+        Ok(args)
     }
 
     /// Returns the name of the user-defined type that `ty`, which is not an array, means although it

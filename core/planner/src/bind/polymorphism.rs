@@ -140,9 +140,9 @@ impl Binder<'_> {
         }
         let mut def = Arc::unwrap_or_clone(def);
         let columns = def.returns.columns.iter_mut().map(|(_, ty)| ty);
-        for ty in
-            def.parameters.iter_mut().map(|of| &mut of.ty).chain(&mut def.returns.ty).chain(columns)
-        {
+        let state = def.aggregate.as_mut().map(|aggregate| &mut aggregate.state);
+        let parameters = def.parameters.iter_mut().map(|of| &mut of.ty);
+        for ty in parameters.chain(&mut def.returns.ty).chain(columns).chain(state) {
             let message = "could not determine polymorphic type because input has type unknown";
             *ty = match *ty {
                 SqlType::Composite(row) => {

@@ -39,6 +39,16 @@ pub struct BoundCall {
 }
 
 impl Binder<'_> {
+    /// Converts `value` to the domain of `parameter`, if it has one.
+    fn in_parameter_domain(&mut self, value: Expr, parameter: &Parameter) -> SqlResult<Expr> {
+        let def =
+            parameter.domain.as_ref().and_then(|of| self.context.catalog.user_type_by_oid(of.oid));
+        let Some(domain) = def.as_ref().and_then(|def| def.domain()) else { return Ok(value) };
+        let context = basalt_expr::CastContext::Implicit;
+        let value = self.exprs.coerce(value, parameter.ty, domain.typmod, context)?;
+        self.coerce_to_domain(value, domain)
+    }
+
     /// Binds `CALL`.
     pub(super) fn call_statement(&mut self, call: &ast::Function) -> SqlResult<BoundStatement> {
         let name = object_name(&call.name)?;
@@ -69,7 +79,9 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message)
                 .with_hint("To call a function, use SELECT."));
         }
-        let inputs = args.into_iter().zip(&def.parameters);
+        let args = args.into_iter().zip(&def.parameters);
+        let args = args.map(|(value, parameter)| self.in_parameter_domain(value, parameter));
+        let inputs = args.collect::<SqlResult<Vec<Expr>>>()?.into_iter().zip(&def.parameters);
         let inputs = inputs.filter(|(_, parameter)| parameter.mode != ParameterMode::Out);
         let column = |(name, ty): &(String, SqlType)| ResultColumn {
             name: name.clone(),
@@ -215,8 +227,9 @@ pub(super) fn output_columns(parameters: &[Parameter]) -> FunctionReturn {
         "" => (format!("column{}", at + 1), parameter.ty),
         name => (name.to_owned(), parameter.ty),
     };
+    let domains = outputs.clone().map(|parameter| parameter.domain.clone()).collect();
     let columns = outputs.enumerate().map(column).collect();
-    FunctionReturn { is_set: false, ty: None, columns, relation: None }
+    FunctionReturn { columns, domains, ..FunctionReturn::default() }
 }
 
 /// Returns the names of the input parameters of `def`.

@@ -10,6 +10,7 @@ use basalt_catalog::access::Required;
 use basalt_expr::typecheck::check_sort_collation;
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
+use basalt_parser::recursion_clauses::RecursionClauses;
 use basalt_parser::{Exclusion, fold, other_dialects, with_ties};
 use basalt_plan::logical::{CteScan, SetKind, SortKey};
 use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, Windows};
@@ -127,7 +128,8 @@ impl Binder<'_> {
             (self.expanded_relations, self.access.relations.required.len());
         let recursive = if is_recursive { self.recursive_cte(cte, &name) } else { Ok(None) };
         let bound = match recursive {
-            Ok(None) => self.cte(cte),
+            Ok(None) if RecursionClauses::of(&cte.query).is_empty() => self.cte(cte),
+            Ok(None) => Err(self.not_recursive(cte)),
             Ok(Some(bound)) => Ok(bound),
             Err(error) => Err(error),
         };
@@ -137,7 +139,9 @@ impl Binder<'_> {
         let relations =
             std::mem::replace(&mut self.expanded_relations, relations_before) - relations_before;
         let is_volatile = bound.plan.is_volatile();
-        let is_correlated = outermost < self.outer.len();
+        // The working table of an enclosing recursive query changes in each iteration.
+        let is_correlated =
+            outermost < self.outer.len() || self.reads_working_table(&mut bound.plan);
         let subquery = (!is_correlated).then(|| {
             let (kind, body) = (SubqueryKind::Rows, SubqueryBody::Query(bound.plan.clone()));
             self.subqueries.push(BoundSubquery { kind, body, is_shared: false });
@@ -164,6 +168,7 @@ impl Binder<'_> {
             relations,
             uses: 0,
             required: distinct(self.access.relations.required.split_off(required_before)),
+            hidden_columns: 0,
         })
     }
 

@@ -8,6 +8,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, overload};
+use basalt_parser::recursion_clauses::RecursionClauses;
 use basalt_parser::{CreateViewStmt, Source, Stmt, parse_only};
 use basalt_plan::logical::{CteScan, RecursiveCte, WORKING_TABLE};
 use basalt_plan::{Ddl, Logical};
@@ -50,7 +51,8 @@ impl Binder<'_> {
         else {
             return Ok(None);
         };
-        if cte.query.order_by.is_some() || cte.query.limit_clause.is_some() {
+        let clauses = RecursionClauses::of(&cte.query);
+        if cte.query.order_by.is_some() && clauses.is_empty() || cte.query.limit_clause.is_some() {
             return Err(SqlError::unsupported("ORDER BY or LIMIT in a recursive query"));
         }
         if !cte.query.locks.is_empty() {
@@ -62,12 +64,19 @@ impl Binder<'_> {
                 self.with_depth_check(|binder| binder.body(left, QueryModifiers::default()))?;
             self.resolve_unknown(&mut first)?;
             self.alias_cte_columns(cte, &mut first)?;
-            let (mut next, param, uses) = self.recursive_term(right, name, &first)?;
+            let traversal = self.traversal(&clauses, &first)?;
+            let own_columns = first.columns.len();
+            let right = &*traversal.with_previous_state(right, name)?;
+            self.begin_traversal(&traversal, &mut first)?;
+            let hidden_columns = first.columns.len() - own_columns;
+            let (mut next, param, uses) =
+                self.recursive_term(right, name, &first, hidden_columns)?;
             if uses == 0 {
                 return self.set_operation(SetOperator::Union, *set_quantifier, first, next);
             }
             self.coerce_recursive_term(&first, &mut next, name)
                 .map_err(|error| self.with_position(error, right.span()))?;
+            self.continue_traversal(&traversal, &mut next)?;
             let (width, expected) = (next.columns.len(), first.columns.len());
             assert_eq!(width, expected, "columns of a recursive query");
             // An unchecked value in one column can reach any other in the next iteration.
@@ -85,13 +94,23 @@ impl Binder<'_> {
         bound.map(Some)
     }
 
-    /// Binds the recursive term with `name` in scope as the working table. Returns the bound term,
-    /// the parameter index of the working table, and the number of references to it (0 or 1).
+    /// Returns whether `plan` reads the working table of a recursive query that is being bound.
+    pub(super) fn reads_working_table(&self, plan: &mut Logical) -> bool {
+        self.ctes.iter().any(|cte| match &cte.bound.plan {
+            Logical::CteScan(scan) => scan.param >= WORKING_TABLE && plan.reads_cte(scan.param),
+            _ => false,
+        })
+    }
+
+    /// Binds the recursive term with `name` in scope as the working table, whose last
+    /// `hidden_columns` are not part of `*`. Returns the bound term, the parameter index of the
+    /// working table, and the number of references to it (0 or 1).
     fn recursive_term(
         &mut self,
         term: &SetExpr,
         name: &str,
         first: &BoundQuery,
+        hidden_columns: usize,
     ) -> SqlResult<(BoundQuery, usize, usize)> {
         let param = WORKING_TABLE + self.recursive_cte_count;
         self.recursive_cte_count += 1;
@@ -110,6 +129,7 @@ impl Binder<'_> {
             relations: 0,
             uses: 0,
             required: Vec::new(),
+            hidden_columns,
         });
         let next = self.with_depth_check(|binder| binder.body(term, QueryModifiers::default()));
         let uses = self.ctes.pop().map_or(0, |table| table.uses);

@@ -10,11 +10,11 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::Expr;
 use basalt_expr::window::WindowFunction;
+use basalt_expr::{Expr, user_function};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::window::WindowKind;
-use basalt_types::function_def::FunctionDef;
+use basalt_types::function_def::{FunctionDef, FunctionVolatility};
 use sqlparser::ast;
 
 use super::arguments::Arguments;
@@ -74,7 +74,16 @@ impl Binder<'_> {
         at.call_domains.extend(domain.map(|domain| (name.span, domain)));
         // A clause that allows no subquery may be stored, or evaluated without a host.
         call.checked_domain.take_if(|_| !at.allows_marks);
-        self.sql_call_value(call, at)
+        let is_marked = self.marks_inlined_calls
+            && self.function_stack.is_empty()
+            && call.def.volatility == FunctionVolatility::Immutable;
+        if !is_marked {
+            return self.sql_call_value(call, at);
+        }
+        // The mark has a copy of the arguments.
+        self.charge_inlined_nodes(call.args.iter().map(Expr::node_count).sum())?;
+        let (oid, args) = (call.def.oid, call.args.clone());
+        Ok(user_function::mark_inlined(oid, args, self.sql_call_value(call, at)?))
     }
 
     /// Resolves a call as [`Binder::sql_call`] does. Also returns the OID of the domain that its
@@ -111,7 +120,10 @@ impl Binder<'_> {
             self.has_unchecked_domain = true;
             call.checked_domain = def.domain().filter(|of| !of.checks.is_empty()).map(|of| of.oid);
         }
-        Ok((call, domain))
+        let declared = call.def.returns.value_domain().map(|domain| domain.oid);
+        // The NULL of a strict function has not been checked.
+        self.has_unchecked_domain |= declared.is_some();
+        Ok((call, domain.or(declared)))
     }
 
     fn call_domain(

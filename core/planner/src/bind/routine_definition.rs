@@ -1,4 +1,4 @@
-//! `CREATE`, `ALTER` and `DROP` of functions and procedures.
+//! `CREATE`, `ALTER` and `DROP` of functions, procedures and aggregates.
 
 use std::sync::Arc;
 
@@ -12,8 +12,10 @@ use basalt_parser::{
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::function_def::{
-    FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY, RoutineSetting,
+    DomainRef, FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY,
+    RoutineSetting,
 };
+use basalt_types::user_type::DomainDef;
 use basalt_types::{SqlType, stored_name};
 use sqlparser::ast;
 
@@ -24,6 +26,7 @@ impl Binder<'_> {
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
         match stmt {
             FunctionStmt::Create(create) => self.create_function(create),
+            FunctionStmt::CreateAggregate(create) => self.create_aggregate(create),
             FunctionStmt::Drop { functions, if_exists, cascade, kind } => {
                 let (oids, notices) = self.functions_named(functions, *if_exists, *kind)?;
                 let cascade = *cascade;
@@ -32,12 +35,16 @@ impl Binder<'_> {
                 let tag = match kind {
                     RoutineKind::Function => "DROP FUNCTION",
                     RoutineKind::Procedure => "DROP PROCEDURE",
+                    RoutineKind::Aggregate => "DROP AGGREGATE",
                     RoutineKind::Routine => "DROP ROUTINE",
                 };
                 Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
             }
             FunctionStmt::Alter { function, options, kind } => {
                 let mut def = Arc::unwrap_or_clone(self.function_named(function, *kind)?);
+                if def.aggregate.is_some() {
+                    return Err(is_an_aggregate(&def));
+                }
                 options.iter().try_for_each(|option| self.apply_option(&mut def, option))?;
                 self.route(&def)?;
                 Ok(Ddl::new(alter_tag(*kind), DdlRequest::CreateFunction { def, or_replace: true }))
@@ -137,13 +144,14 @@ impl Binder<'_> {
     }
 
     /// Binds a `parameter` that follows the parameters `before`.
-    fn parameter(
+    pub(super) fn parameter(
         &mut self,
         parameter: &ParameterStmt,
         before: &[Parameter],
     ) -> SqlResult<Parameter> {
         let ParameterStmt { name, mode, .. } = parameter;
-        let (ty, is_input) = (self.signature_type(&parameter.ty)?, *mode != ParameterMode::Out);
+        let (ty, domain) = self.signature_type(&parameter.ty)?;
+        let is_input = *mode != ParameterMode::Out;
         let default = match &parameter.default {
             Some(_) if !is_input => {
                 return Err(invalid_definition("only input parameters can have default values"));
@@ -169,7 +177,7 @@ impl Binder<'_> {
         }
         let is_array =
             ty.element().is_some() || matches!(ty, SqlType::AnyArray | SqlType::AnyCompatibleArray);
-        if *mode == ParameterMode::Variadic && !is_array {
+        if *mode == ParameterMode::Variadic && (!is_array || domain.is_some()) {
             return Err(invalid_definition("VARIADIC parameter must be an array"));
         }
         // An input and an output parameter may have the same name.
@@ -182,7 +190,7 @@ impl Binder<'_> {
                 "parameter name \"{name}\" used more than once"
             )));
         }
-        Ok(Parameter { name: name.clone(), ty, default, mode: *mode })
+        Ok(Parameter { name: name.clone(), ty, default, mode: *mode, domain })
     }
 
     fn create_function(&mut self, stmt: &CreateFunctionStmt) -> SqlResult<Ddl> {
@@ -206,8 +214,9 @@ impl Binder<'_> {
             }
             None => return Err(invalid_definition("no function body specified")),
         };
+        let (schema, temporary) = self.new_routine_schema(&stmt.name)?;
         let mut def = FunctionDef {
-            schema: self.creation_schema(&stmt.name)?,
+            schema,
             name: stmt.name.name.clone(),
             owner: self.context.user,
             parameters,
@@ -221,7 +230,7 @@ impl Binder<'_> {
         self.check_body(&mut def)?;
         let tag = if def.is_procedure { "CREATE PROCEDURE" } else { "CREATE FUNCTION" };
         let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
-        Ok(Ddl::new(tag, request))
+        Ok(Ddl { temporary, ..Ddl::new(tag, request) })
     }
 
     /// Validates a body in SQL, and resolves the names in an SQL-standard one.
@@ -286,13 +295,18 @@ impl Binder<'_> {
             }
             Some(ReturnsStmt::Columns(columns)) => {
                 for (name, ty) in columns {
-                    outputs.columns.push((name.clone(), self.signature_type(ty)?));
+                    let (ty, domain) = self.signature_type(ty)?;
+                    outputs.columns.push((name.clone(), ty));
+                    outputs.domains.push(domain);
                 }
                 return Ok(FunctionReturn { is_set: true, ..outputs });
             }
             Some(ReturnsStmt::Type { is_set, ty }) => (*is_set, Some(self.signature_type(ty)?)),
             None => (false, None),
         };
+        let (declared, domain) = declared.unzip();
+        let domains =
+            if outputs.columns.is_empty() { vec![domain.flatten()] } else { outputs.domains };
         let (ty, columns) = match (outputs.columns.as_slice(), declared) {
             ([], None) => return Err(invalid_definition("function result type must be specified")),
             ([], Some(ty)) => (ty, Vec::new()),
@@ -312,38 +326,36 @@ impl Binder<'_> {
                 let columns =
                     row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
                 let relation = Some(stored_name::reference(row.def().oid, &row.def().name));
-                FunctionReturn { is_set, ty: None, columns, relation }
+                FunctionReturn { is_set, columns, relation, ..FunctionReturn::default() }
             }
             ty => FunctionReturn {
                 is_set,
                 ty: columns.is_empty().then_some(ty),
                 columns,
                 relation: None,
+                domains,
             },
         })
     }
 
-    fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<SqlType> {
+    /// Resolves the type of a parameter or result. For a domain, also returns its base type.
+    pub(super) fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<DeclaredType> {
         if let ast::DataType::Custom(name, modifiers) = type_name {
             if modifiers == &["%TYPE"] {
-                return self.column_type(name).map(SqlType::uncollated);
+                return self.column_type(name);
             }
             let name = object_name(name)?;
             let is_pseudo = |ty: &SqlType| ty.is_signature_only() && ty.info().name == name.name;
             if let Some(ty) = SqlType::ALL.into_iter().find(is_pseudo) {
-                return Ok(ty);
+                return Ok((ty, None));
             }
         }
-        match self.resolve_type(type_name)? {
-            named if named.domain.is_some() => {
-                Err(SqlError::unsupported("a domain in a function signature"))
-            }
-            named => Ok(named.ty),
-        }
+        let named = self.resolve_type(type_name)?;
+        declared_type(named.ty, named.domain.as_deref())
     }
 
     /// Resolves `table.column%TYPE`.
-    fn column_type(&mut self, name: &ast::ObjectName) -> SqlResult<SqlType> {
+    fn column_type(&mut self, name: &ast::ObjectName) -> SqlResult<DeclaredType> {
         let [table @ .., column] = name.0.as_slice() else {
             return Err(SqlError::internal("empty name"));
         };
@@ -353,7 +365,8 @@ impl Binder<'_> {
         };
         match self.relation(&object_name(&ast::ObjectName(table.to_vec()))?)? {
             Relation::Table(table) => {
-                Ok(table.columns[usize::from(self.target_column(&table, column)?)].ty)
+                let column = &table.columns[usize::from(self.target_column(&table, column)?)];
+                declared_type(column.ty, column.domain.as_deref())
             }
             Relation::Virtual(_) => {
                 Err(SqlError::unsupported("%TYPE of a system catalog's column"))
@@ -370,7 +383,11 @@ impl Binder<'_> {
         if_exists: bool,
         kind: RoutineKind,
     ) -> SqlResult<(Vec<u32>, Vec<String>)> {
-        let noun = if kind == RoutineKind::Procedure { "procedure" } else { "function" };
+        let noun = match kind {
+            RoutineKind::Procedure => "procedure",
+            RoutineKind::Aggregate => "aggregate",
+            RoutineKind::Function | RoutineKind::Routine => "function",
+        };
         let (mut oids, mut notices) = (Vec::new(), Vec::new());
         'functions: for (name, types) in functions {
             let mut overloads = self.sql_functions(name);
@@ -387,18 +404,34 @@ impl Binder<'_> {
                     }
                 }
                 // A procedure may also be named with the types of its output parameters.
-                let has_inputs = overloads.iter().any(|def| def.types() == expected);
+                let oids = || {
+                    expected.iter().map(|(ty, of)| of.as_ref().map_or(ty.info().oid, |of| of.oid))
+                };
+                let takes = |def: &FunctionDef| def.inputs().map(Parameter::type_oid).eq(oids());
+                let has_inputs = overloads.iter().any(|def| takes(def));
                 overloads.retain(|def| match has_inputs {
-                    true => def.types() == expected,
-                    false => def.parameters.iter().map(|parameter| &parameter.ty).eq(&expected),
+                    true => takes(def),
+                    false => def.parameters.iter().map(Parameter::type_oid).eq(oids()),
                 });
-                let types: Vec<&str> = expected.iter().map(|ty| ty.info().sql_name).collect();
+                let types = expected
+                    .iter()
+                    .map(|(ty, of)| of.as_ref().map_or(ty.info().sql_name, |of| &of.name));
+                let types: Vec<&str> = types.collect();
                 display_name = format!("{}({})", name.name, types.join(","));
             }
             let is_other_kind =
-                |def: &FunctionDef| kind != RoutineKind::Routine && def.noun() != noun;
-            if types.is_some() && overloads.first().is_some_and(|def| is_other_kind(def)) {
-                let message = format!("{display_name} is not a {noun}");
+                |def: &FunctionDef| kind != RoutineKind::Routine && kind_of(def) != kind;
+            if let Some(def) = overloads.first().filter(|def| types.is_some() && is_other_kind(def))
+            {
+                let message = match (kind, kind_of(def)) {
+                    (RoutineKind::Function, RoutineKind::Aggregate) => {
+                        return Err(is_an_aggregate(def));
+                    }
+                    (RoutineKind::Aggregate, _) => {
+                        format!("function {display_name} is not an aggregate")
+                    }
+                    _ => format!("{display_name} is not a {noun}"),
+                };
                 return Err(SqlError::new(SqlState::WrongObjectType, message));
             }
             overloads.retain(|def| !is_other_kind(def));
@@ -432,7 +465,33 @@ impl Binder<'_> {
     }
 }
 
-fn invalid_definition(message: impl Into<String>) -> SqlError {
+/// A base type, and the domain over it that a signature names, if any.
+pub(super) type DeclaredType = (SqlType, Option<DomainRef>);
+
+fn declared_type(ty: SqlType, domain: Option<&DomainDef>) -> SqlResult<DeclaredType> {
+    if domain.is_some() && ty.is_row() {
+        return Err(SqlError::unsupported(
+            "a domain over a composite type in a function signature",
+        ));
+    }
+    let domain =
+        domain.map(|of| DomainRef { oid: of.oid, name: of.name.clone(), typmod: of.typmod });
+    Ok((ty.uncollated(), domain))
+}
+
+fn kind_of(def: &FunctionDef) -> RoutineKind {
+    match def.aggregate {
+        Some(_) => RoutineKind::Aggregate,
+        None if def.is_procedure => RoutineKind::Procedure,
+        None => RoutineKind::Function,
+    }
+}
+
+fn is_an_aggregate(def: &FunctionDef) -> SqlError {
+    SqlError::new(SqlState::WrongObjectType, format!("\"{}\" is an aggregate function", def.name))
+}
+
+pub(super) fn invalid_definition(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::InvalidFunctionDefinition, message)
 }
 
@@ -440,6 +499,7 @@ fn alter_tag(kind: RoutineKind) -> &'static str {
     match kind {
         RoutineKind::Function => "ALTER FUNCTION",
         RoutineKind::Procedure => "ALTER PROCEDURE",
+        RoutineKind::Aggregate => "ALTER AGGREGATE",
         RoutineKind::Routine => "ALTER ROUTINE",
     }
 }
@@ -462,6 +522,9 @@ fn check_pseudo_types(def: &FunctionDef) -> SqlResult<()> {
     }
     if def.is_procedure && def.signature_types().any(SqlType::is_polymorphic) {
         return Err(SqlError::unsupported("a polymorphic procedure"));
+    }
+    if def.is_procedure && def.returns.domains.iter().any(Option::is_some) {
+        return Err(SqlError::unsupported("a domain as an output parameter of a procedure"));
     }
     super::polymorphism::check_result(def)
 }

@@ -21,26 +21,32 @@ use sqlparser::ast::SelectItem;
 
 use super::scope::Scope;
 use super::statement::{BoundConflictUpdate, BoundReturning};
+use super::updatable_view::expand_columns;
 use super::{Binder, ExprBinder, OUTER_PARAM};
 
 impl Binder<'_> {
-    /// Binds a `RETURNING` list over the rows of `scope`.
+    /// Binds a `RETURNING` list over the rows of `scope`. Its columns from `width` on, as far as
+    /// there are `derived` values, are not in the written row, and have those values.
     pub(super) fn returning(
         &mut self,
         items: &[SelectItem],
         scope: &Scope,
+        width: usize,
+        derived: &[Expr],
     ) -> SqlResult<BoundReturning> {
         let mut at = ExprBinder::new(scope, "RETURNING");
         at.allows_marks = true;
         let (mut exprs, columns) = self.returning_list(items, &mut at)?;
-        if at.marks.is_empty() {
-            return Ok(BoundReturning { exprs, columns, query: None });
+        let mut query = None;
+        if !at.marks.is_empty() {
+            let RowQuery { arguments, plan } = self.row_query(scope);
+            let input = Box::new(at.attach_subplans(*plan, &mut exprs));
+            let plan = Box::new(Logical::Project { input, exprs });
+            exprs = arguments.iter().map(|argument| argument.value.clone()).collect();
+            query = Some(RowQuery { arguments, plan });
         }
-        let RowQuery { arguments, plan } = self.row_query(scope);
-        let input = Box::new(at.attach_subplans(*plan, &mut exprs));
-        let plan = Box::new(Logical::Project { input, exprs });
-        let exprs = arguments.iter().map(|argument| argument.value.clone()).collect();
-        Ok(BoundReturning { exprs, columns, query: Some(RowQuery { arguments, plan }) })
+        exprs.iter_mut().for_each(|expr| expand_columns(expr, width, derived));
+        Ok(BoundReturning { exprs, columns, query })
     }
 
     /// Completes a `DO UPDATE` action. The subqueries of its `assignments` are in `set`, and those of

@@ -190,6 +190,14 @@ impl Scope {
         (table.first..table.first + table.count).filter(declared).collect()
     }
 
+    /// Makes `*` omit the last `count` columns of the only table in scope.
+    pub fn omit_from_star(&mut self, count: usize) {
+        if let (1.., [table]) = (count, &mut self.tables[..]) {
+            self.star.truncate(table.count - count);
+            table.star_order.clone_from(&self.star);
+        }
+    }
+
     /// Formats the column at index `at` as `table.column` for an error message.
     pub fn display(&self, at: usize) -> String {
         let name = self.columns.get(at).map_or("?column?", |c| c.name.as_str());

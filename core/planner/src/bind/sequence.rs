@@ -39,9 +39,10 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         if_not_exists: bool,
+        temporary: Option<sqlparser::ast::OnCommit>,
         stmt: &SequenceStmt,
     ) -> SqlResult<Ddl> {
-        let schema = self.creation_schema(name)?;
+        let (schema, temporary) = self.new_table_schema(name, temporary)?;
         let request = CreateSequenceRequest {
             schema,
             name: name.name.clone(),
@@ -50,7 +51,7 @@ impl Binder<'_> {
             options: sequence_options(stmt)?,
             owned_by: self.owned_by(stmt)?,
         };
-        Ok(Ddl::new("CREATE SEQUENCE", DdlRequest::CreateSequence(request)))
+        Ok(Ddl { temporary, ..Ddl::new("CREATE SEQUENCE", DdlRequest::CreateSequence(request)) })
     }
 
     pub(super) fn alter_sequence(

@@ -188,15 +188,15 @@ impl Binder<'_> {
             ));
         }
         let is_in_list = matches!(at.clause, "SELECT" | "ORDER BY") && at.aggregates.is_some();
-        if !is_in_list && at.clause != "GROUP BY" {
+        if !is_in_list && !at.allows_sets && at.clause != "GROUP BY" {
             return Err(srf_not_allowed(at.clause));
         }
         let rows = bind(self)?;
 
         let ty = rows.ty;
         // `ORDER BY` and `GROUP BY` reuse an identical call from the select list.
-        let existing =
-            at.set_calls.iter().position(|existing| at.clause != "SELECT" && *existing == rows);
+        let may_reuse = matches!(at.clause, "ORDER BY" | "GROUP BY");
+        let existing = at.set_calls.iter().position(|existing| may_reuse && *existing == rows);
         let place = existing.unwrap_or(at.set_calls.len());
         if existing.is_none() {
             at.set_calls.push(rows);

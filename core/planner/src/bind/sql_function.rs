@@ -38,7 +38,8 @@ use super::polymorphism::Polymorphs;
 use super::query::{BoundQuery, as_dml};
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::subquery::{Correlation, OuterScope};
-use super::{Binder, ExprBinder, OUTER_PARAM};
+use super::user_call::set_result_domains;
+use super::{Binder, ExprBinder, OUTER_PARAM, is_temporary};
 
 /// The maximum nesting depth of inlined calls.
 const CALL_DEPTH_MAX: usize = 32;
@@ -87,9 +88,11 @@ impl Binder<'_> {
             def.name == name.name && name.schema.as_ref().is_none_or(|schema| *schema == def.schema)
         });
         let own = match &name.schema {
-            Some(schema) => catalog.functions(schema, &name.name),
+            Some(schema) => catalog.functions(self.resolve_schema_alias(schema), &name.name),
+            // A temporary function would take precedence in every `SECURITY DEFINER` routine.
             None => {
-                self.schemas().flat_map(|schema| catalog.functions(schema, &name.name)).collect()
+                let schemas = self.schemas().filter(|schema| !is_temporary(schema));
+                schemas.flat_map(|schema| catalog.functions(schema, &name.name)).collect()
             }
         };
         built_in.cloned().chain(own).collect()
@@ -112,6 +115,10 @@ impl Binder<'_> {
             let message = format!("{} is a procedure", call.def.signature());
             return Err(SqlError::new(SqlState::WrongObjectType, message)
                 .with_hint("To call a procedure, use CALL."));
+        }
+        if call.def.aggregate.is_some() {
+            let message = "aggregate functions are not allowed in functions in FROM";
+            return Err(SqlError::new(SqlState::GroupingError, message));
         }
         Ok(call)
     }
@@ -186,6 +193,9 @@ impl Binder<'_> {
         }
         self.record_reference(name, def.oid);
         self.access.relations.definitions.push(def.version);
+        // Whether the call is inlined depends on the constraints of its domains.
+        let domains = def.domains().filter_map(|of| self.context.catalog.user_type_by_oid(of.oid));
+        self.access.relations.definitions.extend(domains.map(|domain| domain.version));
         self.access.relations.calls.push(def.oid);
         self.require(Requirement::Execute(def.oid));
         Ok(SqlCall { def, args: all, result_sources, polymorphic_arguments, checked_domain: None })
@@ -374,6 +384,7 @@ impl Binder<'_> {
         if let (true, Some(alias), [column]) = (is_scalar, alias, bound.columns.as_mut_slice()) {
             column.name = basalt_parser::fold(&alias.name);
         }
+        set_result_domains(&mut bound, &def);
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
         scope.tables.iter_mut().for_each(|table| table.is_scalar = is_scalar);
         Ok((plan, scope))

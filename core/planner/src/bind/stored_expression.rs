@@ -151,8 +151,10 @@ impl Binder<'_> {
             singular: "column generation expression",
             plural: "column generation expressions",
         };
-        let bound = self.computed_expression(expr, table, label)?;
-        let column = &table.columns[at];
+        self.marks_inlined_calls = true;
+        let bound = self.computed_expression(expr, table, label);
+        self.marks_inlined_calls = false;
+        let (bound, column) = (bound?, &table.columns[at]);
         let mut nested = None;
         bound.walk(&mut |part| {
             if let Expr::Column { index, .. } = part
@@ -167,7 +169,7 @@ impl Binder<'_> {
             let error = SqlError::new(SqlState::InvalidObjectDefinition, message);
             return Err(error.with_detail(detail));
         }
-        if !is_immutable(&bound) {
+        if !is_declared_immutable(&bound) {
             return Err(not_immutable("generation expression is not immutable"));
         }
         let from = bound.ty();
@@ -177,7 +179,7 @@ impl Binder<'_> {
             _ => error,
         })?;
         // The cast to the column's type must be immutable too.
-        if is_immutable(&value) {
+        if is_declared_immutable(&value) {
             Ok(value)
         } else {
             Err(not_immutable("generation expression is not immutable"))
@@ -196,6 +198,7 @@ impl Binder<'_> {
         self.access.relations.calls.extend(&calls);
         calls.sort_unstable();
         calls.dedup();
+        self.reject_temporary_calls(calls.iter().copied())?;
         Ok((bound?, calls))
     }
 
@@ -238,6 +241,19 @@ impl Binder<'_> {
         }
         Ok(bound)
     }
+}
+
+/// Like [`is_immutable`], but trusts the declaration of each marked call whose body is at least
+/// stable. That is safe for a generated column, whose value only the writing statement computes.
+fn is_declared_immutable(expr: &Expr) -> bool {
+    let mut trusted = expr.clone();
+    trusted.rewrite(&mut |part| {
+        let is_trusted = part.as_inlined_call().is_some() && !part.is_volatile();
+        if let (true, Expr::Case { arms, ty, .. }) = (is_trusted, part) {
+            arms[0].then = Expr::null(*ty);
+        }
+    });
+    is_immutable(&trusted)
 }
 
 /// Returns the type and text of `node` if it is a literal of an OID alias type.

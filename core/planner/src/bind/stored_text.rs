@@ -99,6 +99,7 @@ impl Binder<'_> {
         let parsed = parse_expression(text)?;
         let value = binder.expr(&parsed, &mut ExprBinder::new(&scope, "DEFAULT"))?;
         binder.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
+        self.reject_temporary_calls(binder.access.relations.calls.iter().copied())?;
         binder.check_object_literals(StoredAs::Text)?;
         Ok(binder.apply_edits(0..text.len()))
     }

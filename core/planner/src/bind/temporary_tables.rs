@@ -1,4 +1,4 @@
-//! Schema resolution for temporary tables.
+//! Schema resolution for temporary relations and routines.
 //!
 //! `pg_temp` is an alias for the session's temporary schema. Once that schema exists, it is on the
 //! search path, which never has that of another session.
@@ -63,6 +63,32 @@ impl<'a> Binder<'a> {
             ast::OnCommit::Drop => OnCommit::Drop,
         };
         Ok((self.temporary_schema().to_owned(), Some(on_commit)))
+    }
+
+    /// Returns the schema in which to create the routine `name`, and its `ON COMMIT` action if that
+    /// is the temporary schema.
+    pub(super) fn new_routine_schema(
+        &self,
+        name: &QualifiedName,
+    ) -> SqlResult<(String, Option<OnCommit>)> {
+        match name.schema {
+            Some(_) => self.new_table_schema(name, None),
+            None => Ok((self.creation_schema(name)?, None)),
+        }
+    }
+
+    /// Fails with 0A000 if one of the functions `oids` is temporary. A column, constraint or domain
+    /// that calls it could keep it from being dropped at the end of its session.
+    pub(super) fn reject_temporary_calls(
+        &self,
+        oids: impl IntoIterator<Item = u32>,
+    ) -> SqlResult<()> {
+        let mut functions =
+            oids.into_iter().filter_map(|oid| self.context.catalog.function_by_oid(oid));
+        if functions.any(|def| is_temporary(&def.schema)) {
+            return Err(SqlError::unsupported("a temporary function in this definition"));
+        }
+        Ok(())
     }
 
     /// Returns whether `schema` exists, is not temporary, and grants `USAGE` to the user.

@@ -8,13 +8,15 @@
 //!
 //! The user needs the statement's privileges on the view, and the view's owner needs them on the
 //! base table.
+//!
+//! A view column that is not a column of the base table is *computed*. Such columns follow those of
+//! the base table in the statement's scope. They can be read, but not assigned.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
-use basalt_parser::{Stmt, fold, is_only, object_name, parse_cached};
+use basalt_parser::{Source, Stmt, fold, is_only, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
 use basalt_plan::row_security::{CheckedRow, PolicyCheck};
@@ -57,6 +59,8 @@ struct ViewLayer {
     condition: Option<AstExpr>,
     /// The base table's column indexes in the view's column order.
     order: Vec<ColumnIndex>,
+    /// The values of the columns that the view computes, over the columns of `source`.
+    computed: Vec<Expr>,
 }
 
 impl DmlTarget {
@@ -77,6 +81,47 @@ impl DmlTarget {
         }
         let declared = self.table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
         declared.map(|(at, _)| at as ColumnIndex).collect()
+    }
+
+    /// Returns the values of the computed columns, over the columns of the base table.
+    pub fn computed_columns(&self) -> Vec<Expr> {
+        let mut values = Vec::new();
+        for mut value in self.views.iter().flat_map(|layer| &layer.computed).cloned() {
+            expand_columns(&mut value, self.table.columns.len(), &values);
+            values.push(value);
+        }
+        values
+    }
+
+    /// Returns the number of expression nodes in [`DmlTarget::computed_columns`], without building
+    /// them.
+    fn computed_size(&self) -> usize {
+        let mut sizes: Vec<usize> = Vec::new();
+        for value in self.views.iter().flat_map(|layer| &layer.computed) {
+            let mut size = 0;
+            value.walk(&mut |part| {
+                let at = if let Expr::Column { index, .. } = part { *index } else { 0 };
+                size += at.checked_sub(self.table.columns.len()).map_or(1, |at| sizes[at]);
+            });
+            sizes.push(size);
+        }
+        sizes.iter().sum()
+    }
+
+    /// Fails with 0A000 if one of the `columns` is computed. `action` is "insert into" or "update".
+    pub fn check_assignable(
+        &self,
+        mut columns: impl Iterator<Item = ColumnIndex>,
+        action: &str,
+    ) -> SqlResult<()> {
+        let Some(at) = columns.find(|at| usize::from(*at) >= self.table.columns.len()) else {
+            return Ok(());
+        };
+        let (column, view) = (&self.visible.columns[usize::from(at)].name, &self.visible.name);
+        let message = format!("cannot {action} column \"{column}\" of view \"{view}\"");
+        Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(
+            "View columns that are not columns of their base relation are not updatable.",
+        ))
     }
 
     /// Returns the relations on which the statement needs privileges, from the one that it names
@@ -133,12 +178,7 @@ impl Binder<'_> {
         if super::trigger::has_instead_trigger(view, action) {
             return Ok(DmlTarget::from_table(view.clone()));
         }
-        let not_updatable = |reason: &str| {
-            let message = format!("cannot {action} view \"{}\"", view.name);
-            SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
-                .with_detail(format!("Views {reason} are not automatically updatable."))
-                .with_hint("Modify the view's base tables instead.")
-        };
+        let not_updatable = |reason: &str| not_updatable(&view.name, action, reason);
         let Some(def) = view.view() else {
             return Err(SqlError::internal("relation is not a view"));
         };
@@ -171,16 +211,66 @@ impl Binder<'_> {
         } else {
             return Err(not_updatable(single));
         };
-        let (visible, order) = apply_view_names(view, &target.visible, select)?;
+        let ViewColumns { visible, order, computed } =
+            apply_view_names(view, &target.visible, select);
+        let computed = self.within_view(view, def, |binder| {
+            binder.computed_values(&computed, &target.visible, alias.as_ref())
+        })?;
+        let computed = computed.map_err(not_updatable)?;
+        let width = target.table.columns.len();
+        if action != "delete from" && order.iter().all(|at| usize::from(*at) >= width) {
+            return Err(not_updatable("that have no updatable columns"));
+        }
         target.views.push(ViewLayer {
             view: view.clone(),
             source: std::mem::replace(&mut target.visible, visible),
             alias: alias.clone(),
             condition: select.selection.clone(),
             order: order.clone(),
+            computed,
         });
         target.order = order;
+        // Each level of views can double the size of the values.
+        self.charge_inlined_nodes(target.computed_size())?;
         Ok(target)
+    }
+
+    /// Binds the select list `items` of a view over the columns of `source`, which it calls
+    /// `alias`. The inner error is the reason why such a view is not updatable.
+    ///
+    /// # Errors
+    /// `0A000` if an item has a correlated subquery.
+    fn computed_values(
+        &mut self,
+        items: &[&AstExpr],
+        source: &TableRef,
+        alias: Option<&ast::TableAlias>,
+    ) -> SqlResult<Result<Vec<Expr>, &'static str>> {
+        if items.is_empty() {
+            return Ok(Ok(Vec::new()));
+        }
+        let (_, scope) = self.scan(Relation::Table(source.clone()), alias)?;
+        let mut at = ExprBinder::new(&scope, "SELECT");
+        (at.aggregates, at.allows_marks) = (Some(Vec::new()), true);
+        let mut values = Vec::with_capacity(items.len());
+        for item in items {
+            let value = self.expr(item, &mut at)?;
+            values.push(self.exprs.output(value)?);
+        }
+        Ok(if at.aggregates.is_some_and(|calls| !calls.is_empty()) {
+            Err("that return aggregate functions")
+        } else if !at.windows.is_empty() {
+            Err("that return window functions")
+        } else if !at.set_calls.is_empty() {
+            Err("that return set-returning functions")
+        } else if at.marks.is_empty() {
+            Ok(values)
+        } else {
+            return Err(SqlError::unsupported(
+                "modifying a view that computes a column with a correlated subquery",
+            )
+            .with_hint("Modify the view's base tables instead."));
+        })
     }
 
     /// Returns the relation to which DML on a view with the query `text` is redirected, or `None`
@@ -198,12 +288,18 @@ impl Binder<'_> {
         let Relation::Table(base) = self.find_relation(&object_name(name).ok()?)? else {
             return None;
         };
-        let position = |item| base.column(&plain_column(item)?);
-        let positions: BTreeSet<ColumnIndex> =
-            select.projection.iter().filter_map(position).collect();
         let keeps_names = alias.as_ref().is_none_or(|alias| alias.columns.is_empty());
-        let is_plain = positions.len() == select.projection.len() && from.joins.is_empty();
-        (keeps_names && is_plain).then_some(base.id)
+        let is_computed =
+            |item: &&SelectItem| plain_column(item).is_none_or(|of| base.column(&of).is_none());
+        let computed: Vec<_> =
+            select.projection.iter().filter(is_computed).filter_map(item_expr).collect();
+        if !keeps_names || !from.joins.is_empty() || computed.len() == select.projection.len() {
+            return None;
+        }
+        let source = Source::new(text);
+        let values = Binder::new(self.context, &source, Vec::new())
+            .with_resolved_names(|binder| binder.computed_values(&computed, &base, alias.as_ref()));
+        values.is_ok_and(|values| values.is_ok()).then_some(base.id)
     }
 
     /// Returns a plan of the rows that a DML statement on `target` can modify: a scan of the base
@@ -224,24 +320,25 @@ impl Binder<'_> {
         let (plan, _) = self.base_rows(&target.table, None)?;
         let mut plan = own_rows(self.pending_target(plan, target), &target.table, target.is_only);
         for layer in &target.views {
-            let (Some(condition), Some(def)) = (&layer.condition, layer.view.view()) else {
-                continue;
-            };
+            let Some(def) = layer.view.view() else { continue };
             let (_, scope) =
                 self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
-            plan = self.within_view(&layer.view, def, |binder| {
+            if let Some(condition) = &layer.condition {
                 let mut at = ExprBinder::new(&scope, "WHERE");
-                let mut condition = binder.condition(condition, &mut at)?;
+                let mut condition = self
+                    .within_view(&layer.view, def, |binder| binder.condition(condition, &mut at))?;
                 let input = Box::new(at.attach_subplans(plan, [&mut condition]));
-                let filtered = Logical::Filter { input, conditions: condition.conjuncts() };
-                if filtered.width() == scope.columns.len() {
-                    return Ok(filtered);
-                }
-                // Project away the columns that subqueries in the condition added.
-                let exprs = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
-                Ok(Logical::Project { input: Box::new(filtered), exprs })
-            })?;
-            plan = behind_barrier(plan, def);
+                plan = Logical::Filter { input, conditions: condition.conjuncts() };
+            }
+            // This also removes the columns that subqueries in the condition have added.
+            if plan.width() > scope.columns.len() || !layer.computed.is_empty() {
+                let kept = (0..scope.columns.len()).map(|at| scope_expr(&scope, at));
+                let exprs = kept.chain(layer.computed.iter().cloned()).collect();
+                plan = Logical::Project { input: Box::new(plan), exprs };
+            }
+            if layer.condition.is_some() {
+                plan = behind_barrier(plan, def);
+            }
         }
         let (_, mut scope) = self.scan(Relation::Table(target.visible.clone()), alias)?;
         target.apply_view_order(&mut scope);
@@ -264,8 +361,17 @@ impl Binder<'_> {
                 self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
             let mut at = ExprBinder::new(&scope, "WHERE");
             at.allows_marks = true;
-            let condition =
+            let mut condition =
                 self.within_view(&layer.view, def, |binder| binder.condition(condition, &mut at))?;
+            let width = target.table.columns.len();
+            if scope.columns.len() > width {
+                if !at.marks.is_empty() {
+                    let feature =
+                        "a check option with a subquery, over a view with computed columns";
+                    return Err(SqlError::unsupported(feature));
+                }
+                expand_columns(&mut condition, width, &target.computed_columns());
+            }
             let violation =
                 format!("new row violates check option for view \"{}\"", layer.view.name);
             let test = self.policy_test(condition, &mut at);
@@ -356,55 +462,84 @@ fn plain_select(query: &Query) -> Result<&Select, &'static str> {
         Err("containing GROUP BY")
     } else if select.having.is_some() {
         Err("containing HAVING")
+    } else if !select.named_window.is_empty() {
+        Err("that return window functions")
     } else {
         Ok(select)
     }
 }
 
-/// Maps an updatable view onto `inner`, the relation that its query `select` reads. Returns a copy
-/// of `inner`'s definition with the view's id, name and column names, and the index in that copy of
-/// each view column. Columns that the view omits are hidden.
-///
-/// # Errors
-/// `0A000` if a view column is computed or repeats another.
-fn apply_view_names(
-    view: &TableRef,
-    inner: &TableRef,
-    select: &Select,
-) -> SqlResult<(TableRef, Vec<ColumnIndex>)> {
+/// Returns the `55000` error for a `view` that is not updatable for `reason`, which is a fragment
+/// of the error detail.
+fn not_updatable(view: &str, action: &str, reason: &str) -> SqlError {
+    SqlError::new(
+        SqlState::ObjectNotInPrerequisiteState,
+        format!("cannot {action} view \"{view}\""),
+    )
+    .with_detail(format!("Views {reason} are not automatically updatable."))
+    .with_hint("Modify the view's base tables instead.")
+}
+
+/// Replaces each reference in `expr` to a column from `width` on with its entry in `values`.
+pub(super) fn expand_columns(expr: &mut Expr, width: usize, values: &[Expr]) {
+    match expr {
+        Expr::Column { index, .. } if (width..width + values.len()).contains(index) => {
+            *expr = values[*index - width].clone();
+        }
+        _ => expr.children_mut().into_iter().for_each(|child| expand_columns(child, width, values)),
+    }
+}
+
+/// The columns of an updatable view, mapped onto the relation that its query reads.
+struct ViewColumns<'q> {
+    /// A copy of that relation's definition with the view's id, name and column names, followed by
+    /// the computed columns. Columns that the view omits are hidden.
+    visible: TableRef,
+    /// The index in `visible` of each view column.
+    order: Vec<ColumnIndex>,
+    /// The expressions of the computed columns. A column that repeats another counts as computed.
+    computed: Vec<&'q AstExpr>,
+}
+
+/// Maps `view` onto `inner`, the relation that its query `select` reads.
+fn apply_view_names<'q>(view: &TableRef, inner: &TableRef, select: &'q Select) -> ViewColumns<'q> {
     let without_name = |column: &ColumnDef| match column.hidden {
         true => column.clone(),
         false => ColumnDef { name: String::new(), hidden: true, ..column.clone() },
     };
     let mut columns: Vec<ColumnDef> = inner.columns.iter().map(without_name).collect();
-    let mut order = Vec::new();
+    let (mut order, mut computed) = (Vec::new(), Vec::new());
     let declared = view.columns.iter().filter(|column| !column.hidden);
     for (item, column) in select.projection.iter().zip(declared) {
         let is_new =
             |at: &ColumnIndex| !inner.columns[usize::from(*at)].hidden && !order.contains(at);
         let position = plain_column(item).and_then(|name| inner.column(&name)).filter(is_new);
         let Some(position) = position else {
-            let message =
-                format!("changing the rows of view \"{}\", which has computed columns", view.name);
-            return Err(
-                SqlError::unsupported(message).with_hint("Modify the view's base tables instead.")
-            );
+            order.push(columns.len() as ColumnIndex);
+            columns.push(ColumnDef::plain(&column.name, column.ty, column.typmod));
+            computed.extend(item_expr(item));
+            continue;
         };
         let visible = &mut columns[usize::from(position)];
         (visible.name, visible.hidden) = (column.name.clone(), false);
         order.push(position);
     }
     let (id, schema, name) = (view.id, view.schema.clone(), view.name.clone());
-    let visible = TableDef { id, schema, name, columns, ..TableDef::clone(inner) };
-    Ok((Arc::new(visible), order))
+    let visible = Arc::new(TableDef { id, schema, name, columns, ..TableDef::clone(inner) });
+    ViewColumns { visible, order, computed }
+}
+
+/// Returns the expression of a select list item. Stored text has no other items, such as `*`.
+fn item_expr(item: &SelectItem) -> Option<&AstExpr> {
+    match item {
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+        _ => None,
+    }
 }
 
 /// Returns the column name if a select list item is a plain column reference.
 fn plain_column(item: &SelectItem) -> Option<String> {
-    let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
-        return None;
-    };
-    match expr {
+    match item_expr(item)? {
         AstExpr::Identifier(ident) => Some(fold(ident)),
         AstExpr::CompoundIdentifier(idents) => idents.last().map(fold),
         _ => None,

@@ -51,10 +51,16 @@ impl Binder<'_> {
         let mut at = ExprBinder::new(&scope, "UPDATE");
         at.allows_marks = true;
         let mut assignments = self.assignments(visible, &update.assignments, &mut at)?;
+        target.check_assignable(assignments.iter().map(|(column, _)| *column), "update")?;
         self.require_updates(&target, &assignments);
         source = at.attach_subplans(source, assignments.iter_mut().map(|(_, value)| value));
         let returning = match &update.returning {
-            Some(items) => Some(self.returning(items, &scope)?),
+            Some(items) => Some(self.returning(
+                items,
+                &scope,
+                table.columns.len(),
+                &target.computed_columns(),
+            )?),
             None => None,
         };
         let mut policies = Vec::new();

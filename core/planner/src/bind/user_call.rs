@@ -8,7 +8,7 @@ use basalt_parser::{Stmt, fold, parse_cached, split_statements};
 use basalt_plan::logical::{ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::composite::{CompositeField, CompositeType};
-use basalt_types::function_def::{FunctionBody, FunctionDef, FunctionVolatility};
+use basalt_types::function_def::{DomainRef, FunctionBody, FunctionDef, FunctionVolatility};
 use basalt_types::{SqlType, quote_identifier};
 use sqlparser::ast::{Query, Statement, TableAlias};
 
@@ -24,7 +24,8 @@ impl Binder<'_> {
         let needs_own_snapshot =
             self.calls_volatile_functions && def.volatility == FunctionVolatility::Volatile;
         let is_simple = !self.forbids_inlining
-&& !needs_own_snapshot
+            && !needs_own_snapshot
+            && !def.domains().any(|domain| self.restricts_values(domain))
             && !self.has_inlined_enough()
             && !matches!(def.body, FunctionBody::Plugin | FunctionBody::Plpgsql)
             && !def.is_procedure
@@ -38,6 +39,13 @@ impl Binder<'_> {
         is_simple && !mentions_itself(def) && is_one_query(&def.query)
     }
 
+    /// Returns whether `domain` rejects or changes any value of its base type.
+    fn restricts_values(&self, domain: &DomainRef) -> bool {
+        let def = self.context.catalog.user_type_by_oid(domain.oid);
+        let def = def.as_ref().and_then(|def| def.domain());
+        def.is_none_or(|def| !def.nullable || !def.checks.is_empty() || def.typmod >= 0)
+    }
+
     /// Returns whether `value` calls a routine that is declared `VOLATILE` and is not inlined.
     pub(super) fn calls_volatile_routine(&self, value: &Expr) -> bool {
         value.has_call(|function| {
@@ -48,7 +56,7 @@ impl Binder<'_> {
     }
 
     /// Returns the type of the result of `def`, or of each of its rows.
-    fn result_type(&mut self, def: &FunctionDef) -> SqlResult<SqlType> {
+    pub(super) fn result_type(&mut self, def: &FunctionDef) -> SqlResult<SqlType> {
         if let Some(row) = self.returned_row_type(def) {
             return Ok(SqlType::Composite(row));
         }
@@ -70,7 +78,7 @@ impl Binder<'_> {
         }
     }
 
-    fn user_call(&mut self, call: SqlCall, row: SqlType) -> Expr {
+    pub(super) fn user_call(&mut self, call: SqlCall, row: SqlType) -> Expr {
         let SqlCall { def, args, checked_domain: domain, .. } = call;
         let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
         self.calls_user_code = true;
@@ -160,7 +168,8 @@ impl Binder<'_> {
             .cloned()
             .or(alias.map(|alias| fold(&alias.name)))
             .unwrap_or_else(|| def.name.clone());
-        let bound = self.expand_rows(plan, &name)?;
+        let mut bound = self.expand_rows(plan, &name)?;
+        set_result_domains(&mut bound, &def);
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
         scope
             .tables
@@ -224,6 +233,13 @@ impl Binder<'_> {
         let columns = named.iter().map(column).collect();
         let exprs = named.into_iter().map(|(_, value)| value).collect();
         Ok(BoundQuery { plan: Logical::Project { input: Box::new(plan), exprs }, columns })
+    }
+}
+
+/// Gives the columns of `rows`, the result of `def` in `FROM`, their declared domains.
+pub(super) fn set_result_domains(rows: &mut BoundQuery, def: &FunctionDef) {
+    for (column, domain) in rows.columns.iter_mut().zip(&def.returns.domains) {
+        column.domain = domain.as_ref().map(|domain| domain.oid);
     }
 }
 

@@ -21,8 +21,8 @@ use super::ExprBinder;
 /// One bound row of a `VALUES` list.
 pub(super) struct ValuesRow {
     pub exprs: Vec<Expr>,
-    /// A single-row plan that computes the results of the subqueries in this row's expressions, or
-    /// `None` if no subquery needs a plan node of its own.
+    /// A plan that computes the results of the subqueries and set-returning functions in this row's
+    /// expressions, or `None` if none needs a plan node of its own.
     marks: Option<Box<Logical>>,
 }
 
@@ -30,7 +30,7 @@ impl ValuesRow {
     /// Creates a row from `exprs`, taking the pending subqueries that were collected in `at` while
     /// they were bound.
     pub fn new(mut exprs: Vec<Expr>, at: &mut ExprBinder<'_>) -> ValuesRow {
-        let marks = (!at.marks.is_empty())
+        let marks = (!at.marks.is_empty() || !at.set_calls.is_empty())
             .then(|| Box::new(at.attach_subplans(Logical::one_row(), &mut exprs)));
         ValuesRow { exprs, marks }
     }

@@ -9,7 +9,7 @@
 //! omitted, because PostgreSQL's tools would reject them.
 
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
-use basalt_catalog::access::{Acl, AclItem, AclObject};
+use basalt_catalog::access::{Acl, AclItem, AclObject, DefaultAcl};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::{PUBLIC, Users};
 use basalt_types::Datum;
@@ -152,4 +152,13 @@ fn parse_item(users: &Users, item: &str) -> SqlResult<AclItem> {
         None => users.require(name).map(|role| role.id),
     };
     Ok(AclItem { grantee: id(&item[..at])?, grantor: id(grantor)?, privileges, grantable })
+}
+
+/// Iterates over the default privileges of the database, each with its OID in `pg_default_acl`.
+pub(super) fn default_acls(catalog: &Catalog) -> impl Iterator<Item = (u32, DefaultAcl, &Acl)> {
+    let stored = catalog.acls.iter().filter_map(|(object, acl)| match object {
+        AclObject::Default(scope) => Some((scope, acl)),
+        _ => None,
+    });
+    (1..).zip(stored).map(|(oid, (scope, acl))| (oid, scope, acl))
 }

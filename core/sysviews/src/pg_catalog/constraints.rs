@@ -1,17 +1,18 @@
-//! `pg_constraint`: primary key, unique, check and foreign key constraints. A constraint that is
-//! backed by an index has the same OID as the index.
+//! `pg_constraint`: primary key, unique, exclusion, check and foreign key constraints, and
+//! constraint triggers. A constraint has the same OID as its index or trigger.
 
 use basalt_expr::Expr;
 use basalt_expr::deparse::DeparseStyle;
-use basalt_types::Datum;
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableDef,
 };
+use basalt_types::trigger::TriggerDef;
 use basalt_types::user_type::TypeDef;
+use basalt_types::{Datum, SqlType};
 
 use super::deparse::{condition, domain_condition};
 use super::relations::{all_indexes, key_attnums};
-use super::{IndexInfo, schema_oid};
+use super::{IndexInfo, operators, schema_oid};
 use crate::virtual_table::{VirtualTableContext, array, letter, text, user_tables};
 
 /// The fields of a `pg_constraint` row that vary between constraints.
@@ -33,6 +34,8 @@ struct ConstraintRow<'a> {
     /// The condition of a `CHECK` constraint as `pg_get_expr` prints it, or NULL for other
     /// constraints.
     condition: Datum,
+    /// The operators of an exclusion constraint, or NULL for other constraints.
+    operators: Datum,
 }
 
 pub(super) fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -46,6 +49,8 @@ pub(super) fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let keys =
             table.constraints.foreign_keys.iter().map(|key| foreign_key_constraint(table, key));
         rows.extend(keys.map(|key| row(view, &key)));
+        let triggers = table.constraints.triggers.iter();
+        rows.extend(triggers.filter_map(|of| Some(row(view, &trigger_constraint(table, of)?))));
     }
     for def in view.ring.catalog.types.iter() {
         let Some(domain) = def.domain() else { continue };
@@ -74,6 +79,7 @@ fn domain_constraint<'a>(
         columns: Datum::Null,
         foreign_key: None,
         condition: text(domain_condition(view.ring, check, DeparseStyle::Definition)),
+        operators: Datum::Null,
     }
 }
 
@@ -95,6 +101,12 @@ fn index_constraint<'a>(table: &'a TableDef, index: &IndexInfo<'a>) -> Constrain
         columns: key_attnums(table, index),
         foreign_key: None,
         condition: Datum::Null,
+        operators: index.exclusion.map_or(Datum::Null, |exclusion| {
+            let mut elements = Vec::from_iter(&exclusion.elements);
+            elements.sort_unstable_by_key(|element| element.position);
+            let keys = index.columns.iter().map(|key| (table, key.column));
+            array(elements.iter().zip(keys).map(|(of, key)| operator_oid(&of.operator, key, key)))
+        }),
     }
 }
 
@@ -120,6 +132,7 @@ fn check_constraint<'a>(
         ),
         foreign_key: None,
         condition: text(condition(view.ring, table, check, DeparseStyle::Definition)),
+        operators: Datum::Null,
     }
 }
 
@@ -137,7 +150,56 @@ fn foreign_key_constraint<'a>(table: &'a TableDef, key: &'a ForeignKeyDef) -> Co
         columns: attnums(table, &key.columns),
         foreign_key: Some(key),
         condition: Datum::Null,
+        operators: Datum::Null,
     }
+}
+
+/// Returns the constraint of a constraint trigger, or `None` for any other trigger.
+fn trigger_constraint<'a>(
+    table: &'a TableDef,
+    trigger: &'a TriggerDef,
+) -> Option<ConstraintRow<'a>> {
+    Some(ConstraintRow {
+        oid: trigger.oid,
+        name: &trigger.name,
+        kind: 't',
+        is_validated: true,
+        deferral: trigger.constraint?,
+        schema: &table.schema,
+        table: table.id.0,
+        domain: 0,
+        index: 0,
+        columns: Datum::Null,
+        foreign_key: None,
+        condition: Datum::Null,
+        operators: Datum::Null,
+    })
+}
+
+/// Returns the OID of the operator `name` for a column of the `left` table and one of the `right`,
+/// or 0 if `pg_operator` lists none.
+fn operator_oid(
+    name: &str,
+    left: (&TableDef, ColumnIndex),
+    right: (&TableDef, ColumnIndex),
+) -> Datum {
+    let [left, right] =
+        [left, right].map(|(table, at)| match table.columns[usize::from(at)].ty.uncollated() {
+            SqlType::Varchar => SqlType::Text.info().oid,
+            ty => ty.info().oid,
+        });
+    Datum::Oid(
+        operators::find(name, left, right).or(operators::find(name, left, left)).unwrap_or(0),
+    )
+}
+
+/// Returns `conpfeqop`, `conppeqop` and `conffeqop` for the foreign `key` from `child` to `parent`.
+fn equality_operators(key: &ForeignKeyDef, parent: &TableDef, child: &TableDef) -> [Datum; 3] {
+    let sides = [(parent, &key.referenced), (child, &key.columns)];
+    [(0, 1), (0, 0), (1, 1)].map(|(left, right)| {
+        let ((left, a), (right, b)) = (sides[left], sides[right]);
+        array(a.iter().zip(b).map(|(a, b)| operator_oid("=", (left, *a), (right, *b))))
+    })
 }
 
 fn attnums(table: &TableDef, columns: &[ColumnIndex]) -> Datum {
@@ -162,6 +224,7 @@ fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
     let table = view.ring.catalog.tables.get(basalt_base::TableId(c.table));
     let parent = key.and_then(|key| view.ring.catalog.tables.get(key.references));
     let source = table.and_then(|table| table.partitioning.source_of(c.oid));
+    let is_partitioned = table.is_some_and(|table| table.is_partitioned());
     let action = |action: Option<ReferentialAction>| {
         letter(match action {
             None => ' ',
@@ -190,10 +253,13 @@ fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
         letter(key.map_or(' ', |key| if key.match_full { 'f' } else { 's' })),
         Datum::Bool(source.is_none()),
         Datum::Int4(source.is_some().into()),
-        Datum::Bool(c.kind != 'c'),
+        Datum::Bool(c.kind != 'c' && source.is_none() && !(c.kind == 'f' && is_partitioned)),
         c.columns.clone(),
         key.zip(parent).map_or(Datum::Null, |(key, parent)| attnums(parent, &key.referenced)),
     ];
+    if let (Some(key), Some(parent), Some(child)) = (key, parent, table) {
+        row.extend(equality_operators(key, parent, child));
+    }
     row.resize(23, Datum::Null);
     let with_list = key.filter(|key| !key.delete_sets.is_empty());
     row.push(
@@ -201,7 +267,6 @@ fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
             .zip(table)
             .map_or(Datum::Null, |(key, table)| attnums(table, &key.columns_set_on_delete())),
     );
-    row.resize(25, Datum::Null);
-    row.push(c.condition.clone());
+    row.extend([c.operators.clone(), c.condition.clone()]);
     row
 }

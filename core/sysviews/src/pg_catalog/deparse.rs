@@ -55,6 +55,9 @@ pub fn constraint_definition(
             let parent = ring.catalog.tables.get(key.references)?;
             return Some(foreign_key(table, key, parent, &name(parent)));
         }
+        if let Some(trigger) = constraints.triggers.iter().find(|trigger| trigger.oid == oid) {
+            return Some(format!("TRIGGER{}", deferral_clause(trigger.constraint?)));
+        }
         let check = constraints.checks.iter().find(|check| check.id.0 == oid)?;
         Some(check_constraint(ring, table, check, pretty))
     })
@@ -161,11 +164,7 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
     if !key.delete_sets.is_empty() {
         text += &format!(" ({})", names(table, &key.columns_set_on_delete()));
     }
-    text += match key.deferral {
-        Deferral::NotDeferrable => "",
-        Deferral::InitiallyImmediate => " DEFERRABLE",
-        Deferral::InitiallyDeferred => " DEFERRABLE INITIALLY DEFERRED",
-    };
+    text += deferral_clause(key.deferral);
     if !key.is_validated {
         text += " NOT VALID";
     }
@@ -220,11 +219,7 @@ fn decode_condition(ring: &RingState, check: &CheckDef) -> CodecResult<Expr> {
 /// Formats the constraint that `index` enforces on `table` as SQL, such as `PRIMARY KEY (a, b)` or
 /// `UNIQUE (a)`.
 fn key_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) -> String {
-    let deferrable = match index.deferral {
-        Deferral::NotDeferrable => "",
-        Deferral::InitiallyImmediate => " DEFERRABLE",
-        Deferral::InitiallyDeferred => " DEFERRABLE INITIALLY DEFERRED",
-    };
+    let deferrable = deferral_clause(index.deferral);
     if index.exclusion.is_some() {
         return exclusion_constraint(table, index, style) + deferrable;
     }
@@ -254,4 +249,13 @@ fn exclusion_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseS
         index.predicate.and_then(|at| index_deparse::deparse_generation_expr(table, at, style));
     text.extend(predicate.map(|predicate| format!(" WHERE ({predicate})")));
     text
+}
+
+/// Returns the end of the definition of a constraint that is checked as `deferral` says.
+fn deferral_clause(deferral: Deferral) -> &'static str {
+    match deferral {
+        Deferral::NotDeferrable => "",
+        Deferral::InitiallyImmediate => " DEFERRABLE",
+        Deferral::InitiallyDeferred => " DEFERRABLE INITIALLY DEFERRED",
+    }
 }

@@ -1,21 +1,41 @@
 //! The rows of `pg_depend`, from which `pg_dump` derives the order in which objects are created,
-//! refreshed and dropped.
+//! refreshed and dropped, and those of `pg_shdepend`.
 
 use std::collections::BTreeSet;
 
-use basalt_base::TableId;
+use basalt_base::{TableId, UserId};
+use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::sequences::referenced_sequences;
-use basalt_catalog::ddl::{PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, literal_objects};
-use basalt_types::function_def::FunctionDef;
-use basalt_types::schema::{CheckDef, TableDef, ViewDef};
-use basalt_types::user_type::{DomainDef, TypeKind};
+use basalt_catalog::ddl::{
+    PG_AUTHID, PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, literal_objects,
+};
+use basalt_catalog::index_deparse::{generation_inputs, plain_column};
+use basalt_catalog::replication::PublicationDef;
+use basalt_catalog::roles::{ADMIN, PUBLIC};
+use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
+use basalt_types::extension::Extension;
+use basalt_types::function_def::{FunctionBody, FunctionDef};
+use basalt_types::schema::{CheckDef, ColumnIndex, TableDef, ViewDef};
+use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, stored_name};
 
+use super::acl::default_acls;
+use super::constraints::check_columns;
+use super::operator_classes::operator_class;
+use super::publications::publications;
 use super::relations::{default_oid, rule_oid};
-use super::{schema_oid, visible_indexes};
+use super::types_and_functions::{PLPGSQL, all_parameters, result_oid};
+use super::{IndexInfo, schema_oid, visible_indexes};
 use crate::virtual_table::{VirtualTableContext, letter, user_relations};
 
+const PG_DEFAULT_ACL: u32 = 826;
+const PG_DATABASE: u32 = 1262;
+const PG_LANGUAGE: u32 = 2612;
+const PG_OPCLASS: u32 = 2616;
+const PG_PUBLICATION: u32 = 6104;
+const PG_PUBLICATION_REL: u32 = 6106;
+const PG_PUBLICATION_NAMESPACE: u32 = 6237;
 const PG_TYPE: u32 = 1247;
 const PG_PROC: u32 = 1255;
 const PG_COLLATION: u32 = 3456;
@@ -43,26 +63,29 @@ impl Address {
     fn column(table: &TableDef, position: u16) -> Address {
         Address { class: PG_CLASS, oid: table.id.0, column: table.attnum(position).into() }
     }
+
+    fn of_type(def: &TypeDef) -> Address {
+        Address::new(if def.collation().is_some() { PG_COLLATION } else { PG_TYPE }, def.oid())
+    }
+
+    /// Returns the values of `classid`, `objid` and `objsubid`.
+    fn columns(self) -> [Datum; 3] {
+        [Datum::Oid(self.class), Datum::Oid(self.oid), Datum::Int4(self.column)]
+    }
 }
 
 /// Returns the rows of `pg_depend`.
 pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let catalog = &view.ring.catalog;
     let mut all = Dependencies { catalog, rows: Vec::new() };
-    for relation in user_relations(view) {
-        all.add_relation(relation);
-    }
-    for domain in catalog.types.iter().filter_map(|def| def.domain()) {
-        all.add_domain(domain);
-    }
-    for def in catalog.types.iter() {
-        if let TypeKind::Composite(def) = &def.kind {
-            let used = def.fields.iter().filter_map(|field| field.ty.definition_oid());
-            all.add_normal(Address::new(PG_TYPE, def.oid), used);
+    user_relations(view).for_each(|relation| all.add_relation(relation));
+    catalog.types.iter().for_each(|def| all.add_type(def));
+    catalog.functions.iter().for_each(|function| all.add_function(function));
+    publications(view).for_each(|publication| all.add_publication(publication));
+    for (oid, scope, _) in default_acls(catalog) {
+        if let Some(schema) = scope.schema {
+            all.add(Address::new(PG_DEFAULT_ACL, oid), Address::new(PG_NAMESPACE, schema.0), 'a');
         }
-    }
-    for function in catalog.functions.iter() {
-        all.add_function(function);
     }
     for (class, oid) in super::extensions::members() {
         if let Some(def) = catalog.extension_of(oid) {
@@ -70,6 +93,59 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         }
     }
     all.rows
+}
+
+/// Returns the rows of `pg_shdepend` for the databases, and for the objects of the current one.
+pub(super) fn shared_dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let (catalog, mut rows) = (&view.ring.catalog, Vec::new());
+    let mut add = |at: Address, role: UserId, kind: char| {
+        // Built-in roles cannot be dropped, so nothing is recorded for them.
+        if ![ADMIN, PUBLIC].contains(&role) && !catalog.users.name(role).starts_with("pg_") {
+            let database = if at.class == PG_DATABASE { 0 } else { catalog.database_id().0 };
+            let (object, role) = (at.columns(), [PG_AUTHID, role.0].map(Datum::Oid));
+            rows.push([&[Datum::Oid(database)][..], &object, &role, &[letter(kind)]].concat());
+        }
+    };
+    let mut objects: Vec<(Address, UserId, AclObject)> = Vec::new();
+    for def in catalog.databases.iter() {
+        objects.push((Address::new(PG_DATABASE, def.id.0), def.owner, AclObject::Database(def.id)));
+    }
+    for def in catalog.namespaces.iter() {
+        objects.push((Address::new(PG_NAMESPACE, def.id.0), def.owner, AclObject::Schema(def.id)));
+    }
+    for def in catalog.types.iter() {
+        objects.push((Address::of_type(def), def.owner, AclObject::Type(def.oid())));
+    }
+    for def in catalog.functions.iter() {
+        objects.push((Address::new(PG_PROC, def.oid), def.owner, AclObject::Function(def.oid)));
+    }
+    for (oid, scope, _) in default_acls(catalog) {
+        objects.push((Address::new(PG_DEFAULT_ACL, oid), scope.creator, AclObject::Default(scope)));
+    }
+    for table in user_relations(view) {
+        let own = Address::new(PG_CLASS, table.id.0);
+        objects.push((own, table.owner, AclObject::Relation(table.id)));
+        let column = |id: u32| {
+            (Address { column: id as i32, ..own }, table.owner, AclObject::Column(table.id, id))
+        };
+        objects.extend(table.column_ids().map(column));
+        for policy in &table.security.policies {
+            policy
+                .roles
+                .iter()
+                .for_each(|role| add(Address::new(PG_POLICY, policy.oid), *role, 'r'));
+        }
+    }
+    publications(view).for_each(|def| add(Address::new(PG_PUBLICATION, def.oid), def.owner, 'o'));
+    for (at, owner, object) in objects {
+        if at.column == 0 {
+            add(at, owner, 'o');
+        }
+        let items = catalog.acls_of(object).stored(object).into_iter().flat_map(|acl| &acl.items);
+        let roles: BTreeSet<UserId> = items.flat_map(|item| [item.grantee, item.grantor]).collect();
+        roles.into_iter().filter(|role| *role != owner).for_each(|role| add(at, role, 'a'));
+    }
+    rows
 }
 
 struct Dependencies<'a> {
@@ -80,76 +156,223 @@ struct Dependencies<'a> {
 impl Dependencies<'_> {
     /// Adds a row. `kind` is its `deptype`.
     fn add(&mut self, dependent: Address, referenced: Address, kind: char) {
-        let columns =
-            |at: Address| [Datum::Oid(at.class), Datum::Oid(at.oid), Datum::Int4(at.column)];
-        let addresses = [dependent, referenced].into_iter().flat_map(columns);
-        self.rows.push(addresses.chain([letter(kind)]).collect());
+        self.rows.push([&dependent.columns()[..], &referenced.columns(), &[letter(kind)]].concat());
     }
 
     /// Adds a normal dependency on each of the user-defined relations, types and functions `oids`.
     fn add_normal(&mut self, dependent: Address, oids: impl IntoIterator<Item = u32>) {
         let catalog = self.catalog;
         for oid in oids.into_iter().collect::<BTreeSet<u32>>() {
-            let class = match oid {
-                _ if catalog.by_id(TableId(oid)).is_some() => PG_CLASS,
-                _ if catalog.functions.by_oid(oid).is_some() => PG_PROC,
-                _ if catalog.types.by_oid(oid).is_some_and(|def| def.collation().is_some()) => {
-                    PG_COLLATION
-                }
-                _ if catalog.types.by_oid(oid).is_some() => PG_TYPE,
-                _ => continue,
+            let referenced = match catalog.types.by_oid(oid) {
+                _ if catalog.by_id(TableId(oid)).is_some() => Address::new(PG_CLASS, oid),
+                _ if catalog.functions.by_oid(oid).is_some() => Address::new(PG_PROC, oid),
+                Some(def) => Address::of_type(def),
+                None => continue,
             };
-            self.add(dependent, Address::new(class, oid), 'n');
+            self.add(dependent, referenced, 'n');
+        }
+    }
+
+    /// Adds a normal dependency on each of the objects `oids` in the catalog `class` that is
+    /// user-defined or belongs to an extension.
+    fn add_unless_built_in(
+        &mut self,
+        dependent: Address,
+        class: u32,
+        oids: impl IntoIterator<Item = u32>,
+    ) {
+        for oid in oids.into_iter().collect::<BTreeSet<u32>>() {
+            if oid >= TableId::FIRST_USER.0 || Extension::of_oid(oid).is_some() {
+                self.add(dependent, Address::new(class, oid), 'n');
+            }
+        }
+    }
+
+    /// Adds the dependencies of a column, field or domain on its type `ty` and its collation. The
+    /// type is the base type of `domain` if there is one.
+    fn add_value_type(&mut self, dependent: Address, ty: SqlType, domain: Option<u32>) {
+        self.add_unless_built_in(dependent, PG_TYPE, [domain.unwrap_or(ty.info().oid)]);
+        self.add_unless_built_in(dependent, PG_COLLATION, [ty.collation_oid()]);
+    }
+
+    /// Adds a dependency of the `kind` on each of the `columns` of `table`.
+    fn add_columns(
+        &mut self,
+        dependent: Address,
+        table: &TableDef,
+        columns: impl IntoIterator<Item = ColumnIndex>,
+        kind: char,
+    ) {
+        for column in columns.into_iter().collect::<BTreeSet<_>>() {
+            self.add(dependent, Address::column(table, column), kind);
+        }
+    }
+
+    fn add_schema(&mut self, dependent: Address, schema: &str) {
+        self.add(dependent, Address::new(PG_NAMESPACE, schema_oid(self.catalog, schema)), 'n');
+    }
+
+    /// Adds the dependencies of an index, constraint or trigger of `table` that is a copy of its
+    /// parent table's, if it is one.
+    fn add_partition_copy(&mut self, copy: Address, table: &TableDef) {
+        if let Some(source) = table.partitioning.source_of(copy.oid) {
+            self.add(copy, Address::new(copy.class, source), 'P');
+            self.add(copy, Address::new(PG_CLASS, table.id.0), 'S');
         }
     }
 
     fn add_relation(&mut self, relation: &TableDef) {
         let own = Address::new(PG_CLASS, relation.id.0);
-        if let Some(owner) = relation.sequence().and_then(|sequence| sequence.owner)
-            && let Some(table) = self.catalog.by_id(owner.table)
-        {
-            let column = Address::column(table, owner.column);
-            self.add(own, column, if owner.identity { 'i' } else { 'a' });
+        self.add_schema(own, &relation.schema);
+        if let Some(sequence) = relation.sequence() {
+            if let Some(owner) = sequence.owner
+                && let Some(table) = self.catalog.by_id(owner.table)
+            {
+                self.add_columns(
+                    own,
+                    table,
+                    [owner.column],
+                    if owner.identity { 'i' } else { 'a' },
+                );
+            }
+            return;
+        }
+        let row_type = Address::new(PG_TYPE, relation.id.0);
+        self.add(row_type, own, 'i');
+        self.add(Address::new(PG_TYPE, relation.id.0 + ROW_ARRAY_OID_OFFSET), row_type, 'i');
+        if let Some(parent) = relation.partitioning.parent() {
+            self.add(own, Address::new(PG_CLASS, parent.0), 'a');
+        }
+        for key in relation.partition_columns() {
+            let columns = source_columns(relation, *key).into_iter();
+            columns.for_each(|column| self.add(Address::column(relation, column), own, 'i'));
         }
         if let Some(query) = relation.query() {
-            // `pg_dump` finds the materialized views to refresh in order by their own rows.
-            let schema = Address::new(PG_NAMESPACE, schema_oid(self.catalog, &relation.schema));
-            self.add(own, schema, 'n');
             self.add_rule(relation, query);
         }
-        // A foreign key depends on the referenced index, which in turn depends on its constraint,
-        // so that a parallel restore creates them in order.
-        for key in visible_indexes(relation).iter().filter(|index| index.is_constraint) {
-            self.add(Address::new(PG_CLASS, key.oid), Address::new(PG_CONSTRAINT, key.oid), 'i');
-        }
-        for key in &relation.constraints.foreign_keys {
-            let index = Address::new(PG_CLASS, key.index.0);
-            self.add(Address::new(PG_CONSTRAINT, key.id.0), index, 'n');
-        }
-        self.add_checks(&relation.constraints.checks);
+        visible_indexes(relation).iter().for_each(|index| self.add_index(relation, index));
+        self.add_constraints(relation);
         for trigger in &relation.constraints.triggers {
-            self.add(Address::new(PG_TRIGGER, trigger.oid), own, 'a');
-            self.add_normal(Address::new(PG_TRIGGER, trigger.oid), [trigger.function]);
+            let at = Address::new(PG_TRIGGER, trigger.oid);
+            self.add(at, own, 'a');
+            self.add_normal(at, [trigger.function]);
+            self.add_columns(
+                at,
+                relation,
+                trigger.columns.iter().filter_map(|of| relation.column(of)),
+                'n',
+            );
+            self.add_partition_copy(at, relation);
+            if trigger.constraint.is_some() {
+                self.add(Address::new(PG_CONSTRAINT, trigger.oid), own, 'a');
+                self.add(Address::new(PG_CONSTRAINT, trigger.oid), at, 'i');
+            }
         }
         for policy in &relation.security.policies {
             self.add(Address::new(PG_POLICY, policy.oid), own, 'a');
             self.add_normal(Address::new(PG_POLICY, policy.oid), policy.sources().map(|id| id.0));
         }
-        for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
-            let ty = column.domain.as_ref().map(|domain| domain.oid).into_iter();
-            self.add_normal(
-                Address::column(relation, position as u16),
-                ty.chain(column.ty.definition_oid()),
+        for (position, _) in (0..).zip(&relation.columns).filter(|(_, column)| !column.hidden) {
+            self.add_column(relation, position);
+        }
+    }
+
+    fn add_column(&mut self, table: &TableDef, position: ColumnIndex) {
+        let (column, own) =
+            (&table.columns[usize::from(position)], Address::column(table, position));
+        self.add_value_type(own, column.ty, column.domain.as_ref().map(|domain| domain.oid));
+        let default = Address::new(PG_ATTRDEF, default_oid(table, position.into()));
+        if column.generated.is_some() {
+            self.add(default, own, 'i');
+            self.add_columns(default, table, generation_inputs(table, position), 'n');
+            self.add_normal(default, column.calls.iter().copied());
+        } else if let (Some(text), None) = (&column.default, column.identity) {
+            self.add(default, own, 'a');
+            self.add_normal(default, referenced(text).chain(column.calls.iter().copied()));
+        }
+    }
+
+    fn add_index(&mut self, table: &TableDef, index: &IndexInfo<'_>) {
+        let own = Address::new(PG_CLASS, index.oid);
+        let keys = index.columns.iter().map(|key| key.column);
+        let listed: Vec<ColumnIndex> = keys.clone().chain(index.include.iter().copied()).collect();
+        let plain = || listed.iter().filter_map(|column| plain_column(table, *column));
+        let mut computed = Vec::from_iter(listed.iter().copied().chain(index.predicate));
+        computed.retain(|column| plain_column(table, *column).is_none());
+        let holder = if index.is_constraint { Address::new(PG_CONSTRAINT, index.oid) } else { own };
+        self.add_columns(holder, table, plain(), 'a');
+        if plain().next().is_none() {
+            self.add(holder, Address::new(PG_CLASS, table.id.0), 'a');
+        }
+        // A foreign key depends on the referenced index, which in turn depends on its constraint,
+        // so that a parallel restore creates them in order.
+        if index.is_constraint {
+            self.add(own, holder, 'i');
+            self.add_partition_copy(holder, table);
+        }
+        self.add_partition_copy(own, table);
+        self.add_columns(
+            own,
+            table,
+            computed.iter().flat_map(|of| generation_inputs(table, *of)),
+            'a',
+        );
+        let definition = |column: ColumnIndex| &table.columns[usize::from(column)];
+        self.add_normal(own, computed.iter().flat_map(|of| definition(*of).calls.iter().copied()));
+        let types = keys.map(|column| definition(column).ty);
+        let classes = types.clone().enumerate().map(|(at, ty)| operator_class(ty, index, at));
+        self.add_unless_built_in(own, PG_OPCLASS, classes);
+        self.add_unless_built_in(own, PG_COLLATION, types.map(SqlType::collation_oid));
+    }
+
+    /// Adds the dependencies of the foreign keys and `CHECK` constraints of `table`.
+    fn add_constraints(&mut self, table: &TableDef) {
+        for key in &table.constraints.foreign_keys {
+            let own = Address::new(PG_CONSTRAINT, key.id.0);
+            self.add_columns(own, table, key.columns.iter().copied(), 'a');
+            self.add(own, Address::new(PG_CLASS, key.index.0), 'n');
+            if let Some(parent) = self.catalog.by_id(key.references) {
+                self.add_columns(own, parent, key.referenced.iter().copied(), 'n');
+            }
+            self.add_partition_copy(own, table);
+        }
+        for check in &table.constraints.checks {
+            let (own, columns) = (Address::new(PG_CONSTRAINT, check.id.0), check_columns(check));
+            if columns.is_empty() {
+                self.add(own, Address::new(PG_CLASS, table.id.0), 'a');
+            }
+            for kind in ['a', 'n'] {
+                self.add_columns(own, table, columns.iter().map(|at| *at as ColumnIndex), kind);
+            }
+        }
+        self.add_checks(&table.constraints.checks);
+    }
+
+    fn add_publication(&mut self, publication: &PublicationDef) {
+        let whole = Address::new(PG_PUBLICATION, publication.oid);
+        for (id, published) in &publication.tables {
+            let (own, table) =
+                (Address::new(PG_PUBLICATION_REL, published.oid), Address::new(PG_CLASS, id.0));
+            self.add(own, whole, 'a');
+            self.add(own, table, 'a');
+            for column in published.columns.iter().flatten() {
+                self.add(own, Address { column: *column as i32, ..table }, 'n');
+            }
+        }
+        for (schema, oid) in &publication.schemas {
+            self.add(Address::new(PG_PUBLICATION_NAMESPACE, *oid), whole, 'a');
+            self.add(
+                Address::new(PG_PUBLICATION_NAMESPACE, *oid),
+                Address::new(PG_NAMESPACE, schema.0),
+                'a',
             );
-            let text = column.default.iter().filter(|_| column.identity.is_none());
-            let used = text.flat_map(|text| referenced(text)).chain(column.calls.iter().copied());
-            self.add_normal(Address::new(PG_ATTRDEF, default_oid(relation, position)), used);
         }
     }
 
     fn add_rule(&mut self, view: &TableDef, query: &ViewDef) {
         let rule = Address::new(PG_REWRITE, rule_oid(view));
         self.add(rule, Address::new(PG_CLASS, view.id.0), 'i');
+        self.add(rule, Address::new(PG_CLASS, view.id.0), 'n');
         self.add_normal(rule, query.sources.iter().map(|source| source.0));
         // A query that groups by a primary key may select the table's other columns. This can also
         // match a string literal, but a spurious dependency is harmless.
@@ -170,18 +393,44 @@ impl Dependencies<'_> {
         }
     }
 
-    fn add_domain(&mut self, domain: &DomainDef) {
-        let default = domain.default.iter().flat_map(|text| referenced(text));
-        self.add_normal(Address::new(PG_TYPE, domain.oid), default);
-        self.add_normal(Address::new(PG_TYPE, domain.oid), domain.ty.definition_oid());
-        self.add_checks(&domain.checks);
+    fn add_type(&mut self, def: &TypeDef) {
+        let own = Address::of_type(def);
+        self.add_schema(own, &def.schema);
+        if def.collation().is_none() {
+            self.add(Address::new(PG_TYPE, def.array_oid()), own, 'i');
+        }
+        if let Some(domain) = def.domain() {
+            self.add_normal(own, domain.default.iter().flat_map(|text| referenced(text)));
+            self.add_value_type(own, domain.ty, None);
+            for check in &domain.checks {
+                self.add(Address::new(PG_CONSTRAINT, check.id.0), own, 'a');
+            }
+            self.add_checks(&domain.checks);
+        }
+        if let TypeKind::Composite(def) = &def.kind {
+            let relation = Address::new(PG_CLASS, def.relation_oid);
+            self.add(relation, own, 'i');
+            for (id, field) in def.field_ids.iter().zip(&def.fields) {
+                self.add_value_type(Address { column: *id as i32, ..relation }, field.ty, None);
+            }
+        }
     }
 
     fn add_function(&mut self, function: &FunctionDef) {
-        let returned = function.returns.relation.iter().flat_map(|text| referenced(text));
-        let types = function.signature_types().filter_map(SqlType::definition_oid);
-        let used = returned.chain(types).chain(bound_objects(function));
-        self.add_normal(Address::new(PG_PROC, function.oid), used);
+        let own = Address::new(PG_PROC, function.oid);
+        self.add_schema(own, &function.schema);
+        if function.body == FunctionBody::Plpgsql {
+            self.add(own, Address::new(PG_LANGUAGE, PLPGSQL), 'n');
+        }
+        let parameters = all_parameters(function).into_iter().map(|parameter| parameter.type_oid);
+        let state = function.aggregate.as_ref().map(|aggregate| aggregate.state.info().oid);
+        self.add_unless_built_in(
+            own,
+            PG_TYPE,
+            parameters.chain([result_oid(function)]).chain(state),
+        );
+        let is_declared = |oid: &u32| function.domains().any(|domain| domain.oid == *oid);
+        self.add_normal(own, bound_objects(function).filter(|oid| !is_declared(oid)));
         if function.has_standard_body() {
             self.add_required_keys(function);
         }
@@ -205,6 +454,11 @@ impl Dependencies<'_> {
             }
         }
     }
+}
+
+/// Returns the visible columns that the key `column` of `table` is, or is computed from.
+fn source_columns(table: &TableDef, column: ColumnIndex) -> Vec<ColumnIndex> {
+    plain_column(table, column).map_or_else(|| generation_inputs(table, column), |own| vec![own])
 }
 
 /// Returns the OIDs of the objects that the stored `text` refers to.

@@ -20,7 +20,7 @@ mod type_sizes;
 
 use basalt_base::{DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
-use basalt_catalog::ddl::namespaces;
+use basalt_catalog::ddl::{PG_NAMESPACE, namespaces};
 use basalt_catalog::replication::is_publishable;
 use basalt_catalog::roles::{ADMIN, READ_ALL_STATS};
 use basalt_cluster::ring::RingState;
@@ -31,7 +31,7 @@ use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, quote_identifier};
 
 use super::deparse::{constraint_definition, index_definition, view_definition};
-use super::{acl, schema_oid};
+use super::{PUBLIC_COMMENT, acl, schema_oid};
 use crate::system_tables::bucket_ranges;
 use crate::virtual_table;
 
@@ -277,7 +277,10 @@ impl<'a> RingFunctions<'a> {
         let matches =
             |found: &(u32, u32, &str)| found.1 == oid && class.is_none_or(|c| c == found.0);
         let found = self.ring.catalog.comments_of(class.unwrap_or(0)).iter().find(matches);
-        found.map_or(Datum::Null, |(_, _, text)| Datum::text(text))
+        let is_public =
+            oid == namespaces::PUBLIC_NAMESPACE.0 && class.is_none_or(|of| of == PG_NAMESPACE);
+        let text = found.map(|(_, _, text)| text).or(is_public.then_some(PUBLIC_COMMENT));
+        text.map_or(Datum::Null, Datum::text)
     }
 
     /// Implements `pg_get_serial_sequence`: returns the schema-qualified name of the sequence owned

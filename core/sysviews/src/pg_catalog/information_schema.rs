@@ -2,20 +2,25 @@
 //!
 //! Each view shows only the objects that the current user owns or has a privilege on.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{NamespaceId, TableId};
 use basalt_catalog::access::{Rights, Securable, restricted_catalog};
-use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
+use basalt_catalog::ddl::namespaces::{INFORMATION_SCHEMA, PG_CATALOG};
 use basalt_catalog::index_deparse;
 use basalt_catalog::roles::READ_ALL_DATA;
 use basalt_expr::deparse::DeparseStyle;
 use basalt_types::SqlType::{Int4, Name, Text, TimestampTz};
 use basalt_types::privilege::{AclKind, Privileges};
-use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, ForeignKeyDef, Identity, TableDef};
+use basalt_types::schema::{
+    CheckDef, ColumnDef, ColumnIndex, Deferral, ForeignKeyDef, Identity, TableDef,
+};
 use basalt_types::sequence::SequenceDef;
+use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 use basalt_types::{Datum, SqlType};
 
 use super::constraints::check_columns;
-use super::deparse::{condition, view_definition};
+use super::deparse::{condition, domain_condition, view_definition};
 use super::functions::stored_text::default_display;
 use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
@@ -437,12 +442,33 @@ struct ColumnRow<'a> {
     updatable: bool,
 }
 
-/// Returns the schema of a user-defined type, or `None` for a built-in type.
+/// Returns the schema of a user-defined type or an extension's type, or `None` for a built-in type.
 pub(super) fn type_schema<'a>(view: &VirtualTableContext<'a>, ty: SqlType) -> Option<&'a str> {
     let (catalog, oid) = (&view.ring.catalog, ty.info().oid);
     let relation = || catalog.by_id(basalt_base::TableId(ty.uncollated().definition_oid()?));
     let own = catalog.types.by_oid(oid).map(|def| def.schema.as_str());
-    own.or_else(|| Some(relation()?.schema.as_str()))
+    let provided = || Some(catalog.extension_of(oid)?.schema.as_str());
+    own.or_else(|| Some(relation()?.schema.as_str())).or_else(provided)
+}
+
+/// Returns the `data_type` of a type that is not a domain.
+pub(super) fn data_type(ty: SqlType) -> &'static str {
+    match ty.info().category {
+        'A' => "ARRAY",
+        'C' | 'E' => "USER-DEFINED",
+        _ if ty.extension().is_some() => "USER-DEFINED",
+        _ => ty.info().sql_name,
+    }
+}
+
+/// Returns the catalog, schema and name of the collation of `ty`, or NULLs if that is the default.
+pub(super) fn collation_names(view: &VirtualTableContext<'_>, ty: SqlType) -> [Datum; 3] {
+    let (schema, name) = match ty.collation().map(|collation| collation.def()) {
+        Some(def) => (super::collations::schema(&view.ring.catalog, def.oid), &*def.name),
+        None if matches!(ty, SqlType::Name | SqlType::NameArray) => (PG_CATALOG, "C"),
+        None => return [Datum::Null, Datum::Null, Datum::Null],
+    };
+    [view.database(), schema, name].map(text)
 }
 
 /// Returns a column's default expression with OIDs replaced by names. Returns `None` for
@@ -467,7 +493,7 @@ fn identity<'a>(
 
 fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
     let info = c.ty.info();
-    let (length, octets) = character_lengths(c.ty.uncollated(), c.typmod);
+    let (length, octets) = character_lengths(c.ty, c.typmod);
     let [precision, radix, scale] = numeric_sizes(c.ty, c.typmod);
     let mut row = vec![
         text(view.database()),
@@ -477,11 +503,7 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
         int(c.number),
         text_or_null(c.default.as_deref()),
         yes_or_no(c.nullable),
-        text(match info.category {
-            'A' => "ARRAY",
-            'C' | 'E' => "USER-DEFINED",
-            _ => info.sql_name,
-        }),
+        text(data_type(c.ty)),
         length,
         octets,
         precision,
@@ -490,17 +512,14 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
         datetime_precision(c.ty, c.typmod),
         interval_type(c.ty, c.typmod),
     ];
-    if let Some(def) = c.ty.collation().map(|collation| collation.def()) {
-        let schema = super::collations::schema(&view.ring.catalog, def.oid);
-        row.resize(19, Datum::Null);
-        row.extend([text(view.database()), text(schema), text(&*def.name)]);
-    }
+    row.resize(19, Datum::Null);
+    row.extend(collation_names(view, c.ty));
     if let Some(def) = c.domain.and_then(|oid| view.ring.catalog.types.by_oid(oid)) {
         row.resize(22, Datum::Null);
         row.extend([text(view.database()), text(&*def.schema), text(def.name())]);
     }
     row.resize(25, Datum::Null);
-    let type_schema = c.type_schema.unwrap_or(basalt_catalog::ddl::namespaces::PG_CATALOG);
+    let type_schema = c.type_schema.unwrap_or(PG_CATALOG);
     row.extend([text(view.database()), text(type_schema), text(info.name)]);
     row.resize(32, Datum::Null);
     row.extend([text(c.number.to_string()), text("NO"), yes_or_no(c.identity.is_some())]);
@@ -522,13 +541,13 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
 pub(super) fn character_lengths(ty: SqlType, typmod: i32) -> (Datum, Datum) {
     /// The maximum length of a UTF-8 character in bytes.
     const CHARACTER_BYTES_MAX: i32 = 4;
-    match ty {
+    match ty.uncollated() {
         SqlType::Varchar | SqlType::Bpchar if typmod >= 4 => {
             let characters = typmod - 4;
             (Datum::Int4(characters), Datum::Int4(characters.saturating_mul(CHARACTER_BYTES_MAX)))
         }
         SqlType::Bit | SqlType::Varbit if typmod >= 0 => (Datum::Int4(typmod), Datum::Null),
-        SqlType::Varchar | SqlType::Text => (Datum::Null, Datum::Int4(1 << 30)),
+        SqlType::Varchar | SqlType::Bpchar | SqlType::Text => (Datum::Null, Datum::Int4(1 << 30)),
         _ => (Datum::Null, Datum::Null),
     }
 }
@@ -554,7 +573,7 @@ pub(super) fn numeric_sizes(ty: SqlType, typmod: i32) -> [Datum; 3] {
 }
 
 /// Returns the fields of an interval type, such as `DAY TO SECOND(3)`, or NULL if it has all.
-fn interval_type(ty: SqlType, typmod: i32) -> Datum {
+pub(super) fn interval_type(ty: SqlType, typmod: i32) -> Datum {
     let name = (ty == SqlType::Interval).then(|| basalt_types::typmod::format_type(ty, typmod));
     text_or_null(name.and_then(|name| name.strip_prefix("interval ").map(str::to_uppercase)))
 }
@@ -671,12 +690,10 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
         all.extend(table.constraints.checks.iter().map(|check| CheckConstraintRow {
             table,
             name: check.name.clone(),
-            clause: format!(
-                "({})",
-                default_display(
-                    view.ring,
-                    &condition(view.ring, table, check, DeparseStyle::Definition)
-                )
+            clause: check_clause(
+                view,
+                check,
+                &condition(view.ring, table, check, DeparseStyle::Definition),
             ),
             columns: check_columns(check),
         }));
@@ -691,14 +708,31 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
     all
 }
 
+/// Returns the `check_clause` of `check`, whose stored text is `condition`.
+fn check_clause(view: &VirtualTableContext<'_>, check: &CheckDef, condition: &str) -> String {
+    let suffix = if check.is_validated { "" } else { " NOT VALID" };
+    format!("({}){suffix}", default_display(view.ring, condition))
+}
+
 fn check_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |c: &CheckConstraintRow<'_>| {
-        let mut row = full_name(view, c.table, &c.name).to_vec();
-        row.push(text(c.clause.as_str()));
-        row
-    };
-    let rights = rights(view);
-    check_constraint_rows(view).iter().filter(|c| rights.includes(c.table.owner)).map(row).collect()
+    // The partitions of a table have constraints of the same name, which are listed once.
+    let (rights, mut all) = (rights(view), BTreeSet::new());
+    for c in check_constraint_rows(view).into_iter().filter(|c| rights.includes(c.table.owner)) {
+        all.insert([c.table.schema.clone(), c.name, c.clause]);
+    }
+    for def in view.ring.catalog.types.iter().filter(|def| rights.includes(def.owner)) {
+        for check in def.domain().iter().flat_map(|domain| &domain.checks) {
+            let condition = domain_condition(view.ring, check, DeparseStyle::Definition);
+            all.insert([
+                def.schema.clone(),
+                check.name.clone(),
+                check_clause(view, check, &condition),
+            ]);
+        }
+    }
+    all.into_iter()
+        .map(|names| [text(view.database())].into_iter().chain(names.map(text)).collect())
+        .collect()
 }
 
 fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -773,6 +807,14 @@ fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let is_updatable = view.ring.catalog.tables.is_updatable(t);
         let mut row = row(&t.schema, &t.name, text_or_null(definition), is_updatable);
         row[4] = text(v.options.check_option.map_or("none", |of| of.name()).to_uppercase());
+        let events = [TriggerEvent::Update, TriggerEvent::Delete, TriggerEvent::Insert];
+        for (column, event) in row[7..].iter_mut().zip(events) {
+            let mut triggers = t.constraints.triggers.iter();
+            *column = yes_or_no(
+                triggers
+                    .any(|of| of.timing == TriggerTiming::InsteadOf && of.events.contains(&event)),
+            );
+        }
         row
     });
     own.chain(

@@ -9,7 +9,7 @@
 //! - [`relations`]: `pg_class`, `pg_attribute`, `pg_index` and the views over them
 //! - [`constraints`]: the rows of `pg_constraint`
 //! - [`sequences`]: `pg_sequence`, `pg_rewrite`
-//! - [`dependencies`]: the rows of `pg_depend`
+//! - [`dependencies`]: the rows of `pg_depend` and `pg_shdepend`
 //! - [`types_and_functions`]: `pg_type`, `pg_proc`
 //! - `collations`: the rows of `pg_collation`
 //! - [`operator_classes`]: the rows of `pg_opclass`
@@ -22,6 +22,7 @@
 //! - `column_stats`: `pg_stats`
 //! - [`acl`]: the text form of access control lists
 //! - [`privilege_views`]: the rows of the `information_schema` views of privileges and roles
+//! - `type_usage`: the `information_schema` views that list where types and columns are used
 //! - [`stubs`]: stubs for all other relations, which are empty or partly populated
 //! - [`information_schema`]: the views of the SQL standard
 //! - [`deparse`]: the output of `pg_get_indexdef` and `pg_get_constraintdef`
@@ -54,6 +55,7 @@ mod statement_stats;
 mod stubs;
 mod subscriptions;
 mod triggers;
+mod type_usage;
 mod types_and_functions;
 
 use basalt_base::UserId;
@@ -75,6 +77,8 @@ pub(crate) use statement_stats::EXTENSION_TABLES;
 /// The OID of the `pg_catalog` schema.
 pub const PG_CATALOG_OID: u32 = 11;
 pub const INFORMATION_SCHEMA_OID: u32 = 13_000;
+/// The comment on the schema `public`, unless it has another.
+const PUBLIC_COMMENT: &str = "standard public schema";
 const HEAP: u32 = 2;
 /// The OID of the access method of cold tables, from the range that PostgreSQL leaves unassigned.
 const VINYL: u32 = 9_000;
@@ -226,7 +230,11 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
 /// Returns `pg_type.typalign`, the storage alignment of a type in PostgreSQL.
 fn alignment(ty: SqlType) -> char {
     match (ty, ty.info().len) {
+        _ if ty.element().is_some_and(|element| alignment(element) == 'd') => 'd',
+        (SqlType::AnyArray | SqlType::AnyCompatibleArray, _) => 'd',
+        (SqlType::AnyRange | SqlType::AnyMultirange, _) => 'd',
         (SqlType::Name | SqlType::Uuid, _) | (_, 1 | -2) => 'c',
+        (SqlType::Tid, _) => 's',
         (SqlType::Macaddr8, _) => 'i',
         (_, 2) => 's',
         (_, 8) | (SqlType::TimeTz | SqlType::Interval, _) => 'd',
@@ -240,9 +248,18 @@ fn alignment(ty: SqlType) -> char {
 fn storage(ty: SqlType) -> char {
     match (ty, ty.info().len) {
         (SqlType::Numeric | SqlType::Inet | SqlType::Cidr, _) => 'm',
+        (SqlType::Int2Vector | SqlType::OidVector | SqlType::TsQuery, _) => 'p',
         (_, -1) => 'x',
         _ => 'p',
     }
+}
+
+/// Returns the OID of the collation of a type or column, or 0 if it has none.
+fn collation_oid(ty: SqlType) -> u32 {
+    // `citext` compares in lowercase whatever its collation, but PostgreSQL gives it the default
+    // one.
+    let is_citext = matches!(ty, SqlType::Citext | SqlType::CitextArray);
+    if is_citext { SqlType::Text } else { ty }.collation_oid()
 }
 
 fn is_by_value(ty: SqlType) -> bool {

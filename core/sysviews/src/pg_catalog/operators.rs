@@ -2,15 +2,17 @@
 
 use std::sync::LazyLock;
 
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::ADMIN;
 use basalt_expr::CompareOp;
 use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::operator::{self, Operator, OperatorAction};
 use basalt_types::extension::Extension;
-use basalt_types::{Datum, SqlType};
+use basalt_types::function_def::AggregateDef;
+use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::PG_CATALOG_OID;
-use crate::virtual_table::{VirtualTableContext, letter, small, text};
+use crate::virtual_table::{VirtualTableContext, letter, small, text, text_or_null};
 
 /// The OID of the first operator. The others follow consecutively.
 const FIRST_OID: u32 = 10_000;
@@ -33,6 +35,26 @@ pub(super) fn find(name: &str, left: u32, right: u32) -> Option<u32> {
         of.name == name && operand_oid(of.left) == left && of.right.info().oid == right
     };
     all().find(|(_, of)| is_wanted(of)).map(|(oid, _)| oid)
+}
+
+/// Returns the OID of the only operator called `name`, which is the input of a `regoper`.
+pub(super) fn find_by_name(name: &str) -> SqlResult<u32> {
+    let unqualified = name.trim().trim_start_matches("pg_catalog.");
+    let mut found = all().filter(|(_, of)| of.name == unqualified);
+    let (state, message) = match (found.next(), found.next()) {
+        (Some((oid, _)), None) => return Ok(oid),
+        (Some(_), _) => {
+            (SqlState::AmbiguousFunction, format!("more than one operator named {name}"))
+        }
+        (None, _) => (SqlState::UndefinedFunction, format!("operator does not exist: {name}")),
+    };
+    Err(SqlError::new(state, message))
+}
+
+/// Returns the text form of a `regoper`, which is qualified if the name is overloaded.
+pub(super) fn name(oid: u32) -> Option<String> {
+    let name = OPERATORS.get(oid.checked_sub(FIRST_OID)? as usize)?.name;
+    Some(find_by_name(name).map_or_else(|_| format!("pg_catalog.{name}"), |_| name.to_owned()))
 }
 
 /// Returns the text form of a `regoperator`, such as `+(integer,integer)`.
@@ -83,33 +105,66 @@ pub(super) fn operators(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     all().filter(exists).map(row).collect()
 }
 
-/// Returns the rows of `pg_aggregate`. Aggregates have no support functions or state types.
+/// Returns the rows of `pg_aggregate`. Built-in aggregates have no support functions or state
+/// types.
 pub(super) fn aggregates(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let installed = view.ring.catalog.installed_extensions();
-    let rows = AGGREGATES.iter().filter(|of| installed.provides(of.oid)).map(|of| {
-        let direct = if of.is_ordered_set() { of.args.len().saturating_sub(1) } else { 0 };
-        let mut row = vec![
-            function(of.oid, of.name),
-            letter(if of.is_ordered_set() { 'o' } else { 'n' }),
-            small(direct),
-        ];
-        row.resize(11, function(0, "-"));
-        row.extend([
-            Datum::Bool(false),
-            Datum::Bool(false),
-            letter('r'),
-            letter('r'),
-            Datum::Oid(0),
-        ]);
-        row.extend([
-            Datum::Oid(0),
-            Datum::Int4(0),
-            Datum::Oid(0),
-            Datum::Int4(0),
-            Datum::Null,
-            Datum::Null,
-        ]);
-        row
+    let catalog = &view.ring.catalog;
+    let installed = catalog.installed_extensions();
+    let built_in = AGGREGATES.iter().filter(|of| installed.provides(of.oid)).map(|of| {
+        let direct = of.is_ordered_set().then(|| of.args.len().saturating_sub(1));
+        aggregate_row(view, function(of.oid, of.name), direct, None)
     });
-    rows.collect()
+    let own = catalog.functions.iter().filter_map(|def| {
+        let aggregate = def.aggregate.as_ref()?;
+        Some(aggregate_row(view, named_function(view, Some(def.oid)), None, Some(aggregate)))
+    });
+    built_in.chain(own).collect()
+}
+
+/// Returns the row of the aggregate `own`. `direct` is the number of direct arguments if it is an
+/// ordered-set aggregate.
+fn aggregate_row(
+    view: &VirtualTableContext<'_>,
+    own: Datum,
+    direct: Option<usize>,
+    def: Option<&AggregateDef>,
+) -> Vec<Datum> {
+    let mut row = vec![own, letter(direct.map_or('n', |_| 'o')), small(direct.unwrap_or(0))];
+    let support = def.iter().flat_map(|def| [Some(def.transition), def.finalizer, def.combiner]);
+    row.extend(support.map(|oid| named_function(view, oid)));
+    row.resize(11, function(0, "-"));
+    row.extend([
+        Datum::Bool(def.is_some_and(|def| def.has_extra_arguments)),
+        Datum::Bool(false),
+        letter('r'),
+        letter('r'),
+        Datum::Oid(0),
+        Datum::Oid(def.map_or(0, |def| def.state.info().oid)),
+        Datum::Int4(0),
+        Datum::Oid(0),
+        Datum::Int4(0),
+        text_or_null(def.and_then(|def| def.initial.as_deref())),
+        Datum::Null,
+    ]);
+    row
+}
+
+/// Returns the function `oid` as a `regproc`. The search path is unknown, so any name outside
+/// `pg_catalog` is qualified.
+fn named_function(view: &VirtualTableContext<'_>, oid: Option<u32>) -> Datum {
+    let catalog = &view.ring.catalog;
+    let name = |oid| {
+        let qualified =
+            |schema, name| format!("{}.{}", quote_identifier(schema), quote_identifier(name));
+        if let Some(def) = catalog.functions.by_oid(oid) {
+            return Some(qualified(&def.schema, &def.name));
+        }
+        let name = basalt_expr::function::by_oid(oid)?.name;
+        Some(
+            catalog
+                .extension_of(oid)
+                .map_or_else(|| quote_identifier(name), |def| qualified(&def.schema, name)),
+        )
+    };
+    function(oid.unwrap_or(0), oid.and_then(name).as_deref().unwrap_or("-"))
 }

@@ -63,7 +63,7 @@ pub(super) static TABLES: [VirtualTable; 4] = [
     ),
 ];
 
-fn publications<'a>(
+pub(super) fn publications<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = &'a PublicationDef> + use<'a> {
     view.ring.catalog.replication.publications.values().map(|def| &**def)

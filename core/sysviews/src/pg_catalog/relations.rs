@@ -15,7 +15,9 @@ use basalt_types::SqlType::{
 use basalt_types::composite::CompositeDef;
 use basalt_types::extension::Extension;
 use basalt_types::replica_identity::ReplicaIdentity;
-use basalt_types::schema::{ColumnIndex, Distribution, Identity, RelationKind, TableDef};
+use basalt_types::schema::{
+    ColumnIndex, Deferral, Distribution, Identity, IndexDef, RelationKind, TableDef,
+};
 use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
@@ -24,8 +26,8 @@ use super::deparse::{create_index, view_definition};
 use super::functions::stored_text::default_display;
 use super::operator_classes::operator_class;
 use super::{
-    HEAP, IndexInfo, alignment, constraints, is_by_value, schema_oid, storage, table,
-    visible_indexes,
+    HEAP, IndexInfo, PUBLIC_COMMENT, alignment, collation_oid, constraints, is_by_value,
+    schema_oid, storage, table, visible_indexes,
 };
 use crate::virtual_table::{
     VirtualTable, VirtualTableContext, all, array, int, letter, small, system_relations, text,
@@ -289,9 +291,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             },
             columns: attribute_count(table),
             checks: table.constraints.checks.len(),
-            has_triggers: !table.constraints.triggers.is_empty()
-                || !table.constraints.foreign_keys.is_empty()
-                || !table.constraints.referenced_by.is_empty(),
+            has_triggers: has_triggers(table),
             has_index: !indexes.is_empty(),
             is_populated: table.is_populated(),
             replica_identity: if table.has_rows() { table.replica_identity.code() } else { 'n' },
@@ -310,7 +310,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         }
         rows.push(row);
         rows.extend(indexes.iter().map(|index| {
-            class(&ClassRow {
+            let mut row = class(&ClassRow {
                 oid: index.oid,
                 name: index.name,
                 schema,
@@ -332,7 +332,9 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 table: None,
                 is_partition: table.partitioning.source_of(index.oid).is_some(),
                 bound: None,
-            })
+            });
+            row[RELHASSUBCLASS] = Datum::Bool(!table.partitioning.partitions.is_empty());
+            row
         }));
     }
     rows.extend(composites(view).map(|(def, type_def)| {
@@ -382,6 +384,16 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         })
     }));
     rows
+}
+
+/// Returns whether `table` would have triggers in PostgreSQL, which enforces foreign keys and
+/// deferrable keys with them.
+fn has_triggers(table: &TableDef) -> bool {
+    let is_deferrable = |index: &IndexDef| index.deferral() != Deferral::NotDeferrable;
+    !table.constraints.triggers.is_empty()
+        || !table.constraints.foreign_keys.is_empty()
+        || !table.constraints.referenced_by.is_empty()
+        || table.declared_indexes().iter().any(is_deferrable)
 }
 
 /// Returns `reloptions`: the parameters of `CREATE TABLE … WITH (…)` that reproduce the table's
@@ -435,9 +447,14 @@ pub(super) fn is_view(table: &VirtualTable) -> bool {
 
 /// The position of `reltype` in a row of `pg_class`.
 const RELTYPE: usize = 3;
+/// The position of `relhassubclass`.
+const RELHASSUBCLASS: usize = 21;
+
+/// The OIDs of the system tables that have the same rows in every database.
+const SHARED_CATALOGS: [u32; 11] =
+    [1213, 1214, 1260, 1261, 1262, 2396, 2964, 3592, 6000, 6100, 6243];
 
 fn class(c: &ClassRow<'_>) -> Vec<Datum> {
-    let no = Datum::Bool(false);
     vec![
         Datum::Oid(c.oid),
         text(c.name),
@@ -448,19 +465,19 @@ fn class(c: &ClassRow<'_>) -> Vec<Datum> {
         Datum::Oid(0),
         Datum::Oid(c.owner),
         Datum::Oid(c.access_method),
-        Datum::Oid(c.oid),
+        Datum::Oid(if matches!(c.kind, 'r' | 'i' | 'S' | 'm') { c.oid } else { 0 }),
         Datum::Oid(0),
         Datum::Int4(0),
         Datum::Float4(-1.0),
         Datum::Int4(0),
         Datum::Oid(0),
         Datum::Bool(c.has_index),
-        no.clone(),
+        Datum::Bool(SHARED_CATALOGS.contains(&c.oid)),
         letter(c.persistence),
         letter(c.kind),
         small(c.columns),
         small(c.checks),
-        no,
+        Datum::Bool(c.table.is_some_and(|table| table.query().is_some())),
         Datum::Bool(c.has_triggers),
         Datum::Bool(c.table.is_some_and(|table| !table.partitioning.partitions.is_empty())),
         Datum::Bool(c.table.is_some_and(|table| table.security.is_enabled)),
@@ -534,8 +551,8 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     relation: index.oid,
                     name,
                     ty: c.ty,
-                    domain: None,
-                    typmod: c.typmod,
+                    domain: c.domain.as_ref().map(|domain| domain.oid),
+                    typmod: if c.domain.is_some() { -1 } else { c.typmod },
                     number: k + 1,
                     not_null: false,
                     has_default: false,
@@ -585,7 +602,7 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
     let no = Datum::Bool(false);
-    let dimensions = i32::from(a.ty.info().category == 'A');
+    let dimensions = i32::from(a.ty.info().category == 'A' && a.domain.is_none());
     vec![
         Datum::Oid(a.relation),
         text(a.name),
@@ -612,7 +629,7 @@ fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
         no,
         Datum::Bool(true),
         Datum::Int4(0),
-        Datum::Oid(a.ty.collation_oid()),
+        Datum::Oid(collation_oid(a.ty)),
         Datum::Null,
         Datum::Null,
         Datum::Null,
@@ -643,12 +660,14 @@ fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
         identity: None,
         is_generated: false,
     });
-    row[ATTISDROPPED_POSITION] = Datum::Bool(true);
+    (row[ATTSTATTARGET_POSITION], row[ATTISDROPPED_POSITION]) = (Datum::Int4(0), Datum::Bool(true));
     row
 }
 
 /// The position of `attisdropped` in a `pg_attribute` row.
 const ATTISDROPPED_POSITION: usize = 18;
+/// The position of `attstattarget`.
+const ATTSTATTARGET_POSITION: usize = 3;
 
 /// Returns the rows of `pg_attrdef`. `adbin` holds SQL text, so `pg_get_expr` does not need to
 /// deparse it. Defaults have no stored OID; see [`default_oid`].
@@ -698,7 +717,12 @@ pub(super) fn all_indexes<'a>(
 }
 
 pub(super) fn key_attnums(table: &TableDef, index: &IndexInfo<'_>) -> Datum {
-    array(index.columns.iter().map(|key| Datum::Int2(table.attnum(key.column))))
+    array(index.columns.iter().map(|key| key_attnum(table, key.column)))
+}
+
+/// Returns the number of the column that is the index key `key`, or 0 for an expression.
+fn key_attnum(table: &TableDef, key: ColumnIndex) -> Datum {
+    Datum::Int2(index_deparse::plain_column(table, key).map_or(0, |column| table.attnum(column)))
 }
 
 fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -707,12 +731,15 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         .map(|(table, index)| {
             let key_type = |k: u16| table.columns[usize::from(k)].ty;
             let collations =
-                index.columns.iter().map(|k| Datum::Oid(key_type(k.column).collation_oid()));
+                index.columns.iter().map(|k| Datum::Oid(collation_oid(key_type(k.column))));
             let options = index
                 .columns
                 .iter()
                 .map(|k| Datum::Int2(i16::from(k.descending) | i16::from(k.nulls_first) << 1));
-            let expressions = index.columns.iter().filter(|k| table.is_expression(k.column));
+            let expressions = index
+                .columns
+                .iter()
+                .filter(|k| index_deparse::plain_column(table, k.column).is_none());
             let expressions = expressions.filter_map(|k| {
                 index_deparse::deparse_generation_expr(table, k.column, DeparseStyle::Definition)
             });
@@ -721,10 +748,6 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             let predicate = index.predicate.and_then(|position| {
                 index_deparse::deparse_generation_expr(table, position, DeparseStyle::Definition)
             });
-            let number = |column: ColumnIndex| match table.is_expression(column) {
-                true => small(0),
-                false => Datum::Int2(table.attnum(column)),
-            };
             let keys = index.columns.iter().map(|key| key.column);
             let columns = keys.chain(index.include.iter().copied());
             vec![
@@ -736,14 +759,14 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 Datum::Bool(index.nulls_not_distinct),
                 Datum::Bool(index.primary),
                 Datum::Bool(index.exclusion.is_some()),
-                Datum::Bool(index.deferral == basalt_types::schema::Deferral::NotDeferrable),
+                Datum::Bool(index.deferral == Deferral::NotDeferrable),
                 no.clone(),
                 Datum::Bool(view.ring.catalog.tables.is_valid_index(table, index.oid)),
                 no.clone(),
                 yes.clone(),
                 yes.clone(),
                 Datum::Bool(table.replica_identity == ReplicaIdentity::Index(IndexId(index.oid))),
-                array(columns.map(number)),
+                array(columns.map(|column| key_attnum(table, column))),
                 array(collations),
                 array(
                     index.columns.iter().enumerate().map(|(at, key)| {
@@ -760,25 +783,22 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn pg_tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
-    let row = |schema: &str, name: &str, owner, has_index: bool, is_secured: bool| {
-        let owner = users.get(owner).map_or("", |u| u.name.as_str());
-        let no = Datum::Bool(false);
+    let row = |schema: &str, name: &str, owner, table: Option<&TableDef>| {
+        let has = |property: fn(&TableDef) -> bool| Datum::Bool(table.is_some_and(property));
         vec![
             text(schema),
             text(name),
-            text(owner),
+            text(users.get(owner).map_or("", |u| u.name.as_str())),
             Datum::Null,
-            Datum::Bool(has_index),
-            no.clone(),
-            no,
-            Datum::Bool(is_secured),
+            has(|table| !visible_indexes(table).is_empty()),
+            Datum::Bool(false),
+            has(has_triggers),
+            has(|table| table.security.is_enabled),
         ]
     };
-    let own = user_tables(view).map(|t| {
-        row(&t.schema, &t.name, t.owner, !visible_indexes(t).is_empty(), t.security.is_enabled)
-    });
+    let own = user_tables(view).map(|t| row(&t.schema, &t.name, t.owner, Some(t)));
     let system = all().filter(|t| view.selects(t.oid, t.name) && !is_view(t));
-    own.chain(system.map(|t| row(t.schema, t.name, ADMIN, false, false))).collect()
+    own.chain(system.map(|t| row(t.schema, t.name, ADMIN, None))).collect()
 }
 
 fn pg_indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -822,7 +842,7 @@ fn descriptions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let objects = view.ring.catalog.comments.iter().filter(|(_, oid, _)| view.selects(*oid, ""));
     let mut rows: Vec<_> = objects.map(|(class, oid, text)| row(class, oid, 0, text)).collect();
     if view.ring.catalog.comments.get(PG_NAMESPACE, PUBLIC_NAMESPACE.0).is_none() {
-        rows.push(row(PG_NAMESPACE, PUBLIC_NAMESPACE.0, 0, "standard public schema"));
+        rows.push(row(PG_NAMESPACE, PUBLIC_NAMESPACE.0, 0, PUBLIC_COMMENT));
     }
     for table in user_relations(view) {
         let columns = table.column_ids().zip(&table.columns);

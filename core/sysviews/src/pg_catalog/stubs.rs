@@ -1,39 +1,41 @@
 //! Stub system relations, which are empty or only partly populated. They exist with all their
 //! columns because tools join them.
 //!
-//! `listed.txt` defines their columns, which match PostgreSQL 15. The relations in [`ROWS`] and
+//! `stubs.txt` defines their columns, which match PostgreSQL 15. The relations in [`ROWS`] and
 //! [`FULL_ROWS`] have rows, in which any column that is not set is NULL. Relations for features that
-//! Basalt lacks, such as policies and foreign tables, are empty.
+//! Basalt lacks, such as large objects and foreign tables, are empty.
 
 use std::sync::{Arc, LazyLock};
 
-use basalt_base::UserId;
-use basalt_catalog::access::{Acl, AclObject, DefaultAcl, Securable};
+use basalt_base::{TableId, UserId};
+use basalt_catalog::access::{Acl, DefaultAcl, Securable};
 use basalt_catalog::ddl::PG_AUTHID;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
-use basalt_types::function_def::{FunctionDef, ParameterMode};
+use basalt_types::function_def::FunctionDef;
+use basalt_types::index_options::{TreeClass, TreeMethod};
 use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
 use basalt_types::sql_type::{RANGE_FAMILIES, RangeFamily};
 use basalt_types::user_type::TypeDef;
-use basalt_types::{Datum, SqlType, stored_name};
+use basalt_types::{Datum, SqlType};
 
 use super::acl::format_acl;
 use super::functions::stored_text::default_display;
 use super::information_schema::{
-    can_see_column, character_lengths, datetime_precision, foreign_keys, key_constraints,
-    numeric_sizes, rights, type_schema, yes_or_no,
+    character_lengths, collation_names, data_type, datetime_precision, foreign_keys, interval_type,
+    key_constraints, numeric_sizes, rights, type_schema, yes_or_no,
 };
 use super::privilege_views::{self, PrivilegeView};
 use super::relations::all_indexes;
-use super::{extensions, server_objects};
+use super::types_and_functions::{all_parameters, result_oid};
+use super::{extensions, server_objects, type_usage};
 use crate::virtual_table::{
     VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text, text_or_null,
     user_relations, user_sequences, user_tables, user_views,
 };
 
 /// A sparse row: pairs of column name and value.
-type SparseRow = Vec<(&'static str, Datum)>;
+pub(super) type SparseRow = Vec<(&'static str, Datum)>;
 
 static TABLES: LazyLock<Vec<VirtualTable>> = LazyLock::new(|| {
     let paragraphs = include_str!("stubs.txt").split("\n\n");
@@ -44,11 +46,11 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
     TABLES.iter()
 }
 
-/// Builds the definition of a stub system table from one paragraph of `listed.txt`, which has the
+/// Builds the definition of a stub system table from one paragraph of `stubs.txt`, which has the
 /// form `schema.name oid: column type, …`. Panics if the paragraph is malformed.
 fn relation(paragraph: &'static str) -> VirtualTable {
     let split_pair = |text: &'static str, sign: char| {
-        text.split_once(sign).unwrap_or_else(|| panic!("listed.txt: {text:?} in {paragraph}"))
+        text.split_once(sign).unwrap_or_else(|| panic!("stubs.txt: {text:?} in {paragraph}"))
     };
     let (head, columns) = split_pair(paragraph, ':');
     let (full_name, oid) = split_pair(head, ' ');
@@ -56,14 +58,14 @@ fn relation(paragraph: &'static str) -> VirtualTable {
     let column = |column: &'static str| -> VirtualColumn {
         let (name, ty) = split_pair(column.trim(), ' ');
         let found = SqlType::ALL.into_iter().find(|known| known.info().name == ty);
-        (name, found.unwrap_or_else(|| panic!("listed.txt: unknown type {ty}")))
+        (name, found.unwrap_or_else(|| panic!("stubs.txt: unknown type {ty}")))
     };
     let columns: Vec<VirtualColumn> = columns.split(',').map(column).collect();
     let rows = ROWS.iter().chain(FULL_ROWS).find(|(known, _)| *known == full_name);
     VirtualTable {
         schema,
         name,
-        oid: oid.parse().unwrap_or_else(|_| panic!("listed.txt: invalid OID {oid}")),
+        oid: oid.parse().unwrap_or_else(|_| panic!("stubs.txt: invalid OID {oid}")),
         columns: columns.leak(),
         rows: rows.map_or(no_rows, |(_, rows)| *rows),
     }
@@ -110,13 +112,14 @@ static ROWS: &[(&str, RowsFn)] = rows! {
     "pg_catalog.pg_statio_user_sequences": sequences,
     "pg_catalog.pg_stat_xact_all_tables": user_table_names,
     "pg_catalog.pg_stat_xact_user_tables": user_table_names,
+    "information_schema.attributes": type_usage::attributes,
     "information_schema.character_sets": character_sets,
     "information_schema.collations": collations,
     "information_schema.column_domain_usage": column_domain_usage,
     "information_schema.constraint_table_usage": constraint_table_usage,
     "information_schema.domain_constraints": domain_constraints,
     "information_schema.domains": domains,
-    "information_schema.element_types": element_types,
+    "information_schema.element_types": type_usage::element_types,
     "information_schema.information_schema_catalog_name": catalog_name,
     "information_schema.parameters": parameters,
     "information_schema.routines": routines,
@@ -136,9 +139,20 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("pg_catalog.pg_ts_template", extensions::templates),
     ("pg_catalog.pg_operator", super::operators::operators),
     ("pg_catalog.pg_shadow", server_objects::shadow),
+    ("pg_catalog.pg_shdepend", super::dependencies::shared_dependencies),
     ("pg_catalog.pg_stat_bgwriter", background_writer),
     ("information_schema.administrable_role_authorizations", privilege_views::administrable_roles),
     ("information_schema.applicable_roles", privilege_views::applicable_roles),
+    (
+        "information_schema.collation_character_set_applicability",
+        type_usage::collation_character_sets,
+    ),
+    ("information_schema.column_column_usage", type_usage::column_column_usage),
+    ("information_schema.column_udt_usage", type_usage::column_udt_usage),
+    ("information_schema.data_type_privileges", type_usage::data_type_privileges),
+    ("information_schema.domain_udt_usage", type_usage::domain_udt_usage),
+    ("information_schema.triggered_update_columns", type_usage::triggered_update_columns),
+    ("information_schema.view_routine_usage", type_usage::view_routine_usage),
     ("information_schema.enabled_roles", privilege_views::enabled_roles),
     ("information_schema.column_privileges", |v| PrivilegeView::privileges(v).columns()),
     ("information_schema.routine_privileges", |v| PrivilegeView::privileges(v).routines()),
@@ -151,7 +165,7 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
 ];
 
 /// Returns the user-defined types that the current user owns or may use.
-fn visible_types<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<TypeDef>> {
+pub(super) fn visible_types<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<TypeDef>> {
     let rights = rights(view);
     view.ring
         .catalog
@@ -162,7 +176,7 @@ fn visible_types<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<TypeDef>> {
 }
 
 /// Returns the user-defined functions that the current user owns or may execute.
-fn visible_functions<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<FunctionDef>> {
+pub(super) fn visible_functions<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<FunctionDef>> {
     let (functions, rights) = (view.ring.catalog.functions.iter(), rights(view));
     functions.filter(|def| rights.can_see(&Securable::function(def))).collect()
 }
@@ -173,11 +187,13 @@ fn name(name: &str) -> Datum {
 
 fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |family: &RangeFamily| {
+        let class = TreeClass::default_for(TreeMethod::Btree, family.subtype);
         vec![
             ("rngtypid", Datum::Oid(family.range.info().oid)),
             ("rngsubtype", Datum::Oid(family.subtype.info().oid)),
             ("rngmultitypid", Datum::Oid(family.multirange.info().oid)),
             ("rngcollation", Datum::Oid(0)),
+            ("rngsubopc", Datum::Oid(class.map_or(0, |class| class.oid))),
         ]
     };
     RANGE_FAMILIES.iter().map(row).collect()
@@ -185,11 +201,7 @@ fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 
 fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = &view.ring.catalog.users;
-    let stored = view.ring.catalog.acls.iter().filter_map(|(object, acl)| match object {
-        AclObject::Default(scope) => Some((scope, acl)),
-        _ => None,
-    });
-    let row = |(oid, (scope, acl)): (u32, (DefaultAcl, &Acl))| {
+    let row = |(oid, scope, acl): (u32, DefaultAcl, &Acl)| {
         let kind = match scope.kind {
             AclKind::Sequence => 'S',
             AclKind::Function => 'f',
@@ -205,7 +217,7 @@ fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("defaclacl", format_acl(users, acl)),
         ]
     };
-    (1..).zip(stored).map(row).collect()
+    super::acl::default_acls(&view.ring.catalog).map(row).collect()
 }
 
 fn shared_descriptions(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
@@ -294,41 +306,65 @@ fn collations(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 /// Returns the `data_type` and `udt_*` columns that describe a type.
-fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseRow {
-    let shown = match ty.info().category {
-        'A' => "ARRAY",
-        'C' | 'E' => "USER-DEFINED",
-        _ => ty.info().sql_name,
-    };
+pub(super) fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseRow {
     vec![
-        ("data_type", text(shown)),
+        ("data_type", text(data_type(ty))),
         ("udt_catalog", text(view.database())),
         ("udt_schema", text(type_schema(view, ty).unwrap_or(PG_CATALOG))),
         ("udt_name", text(ty.info().name)),
     ]
 }
 
+/// Like [`type_names`], for a parameter or result with the type `oid`. That is `ty`, a domain over
+/// it, or the row type of a table.
+fn declared_type_names(view: &VirtualTableContext<'_>, ty: SqlType, oid: u32) -> SparseRow {
+    let catalog = &view.ring.catalog;
+    let table = || catalog.by_id(TableId(oid)).map(|table| (&table.schema, table.name.as_str()));
+    let domain = catalog.types.by_oid(oid).filter(|def| def.domain().is_some());
+    let Some((schema, name)) = domain.map(|def| (&def.schema, def.name())).or_else(table) else {
+        return type_names(view, ty);
+    };
+    let values = ["USER-DEFINED", view.database(), schema, name].map(text);
+    ["data_type", "udt_catalog", "udt_schema", "udt_name"].into_iter().zip(values).collect()
+}
+
+/// Returns the columns that describe the modifier and the collation of a type.
+pub(super) fn type_modifiers(
+    view: &VirtualTableContext<'_>,
+    ty: SqlType,
+    typmod: i32,
+) -> SparseRow {
+    let (length, octets) = character_lengths(ty, typmod);
+    let [precision, radix, scale] = numeric_sizes(ty, typmod);
+    let [catalog, schema, collation] = collation_names(view, ty);
+    vec![
+        ("character_maximum_length", length),
+        ("character_octet_length", octets),
+        ("collation_catalog", catalog),
+        ("collation_schema", schema),
+        ("collation_name", collation),
+        ("numeric_precision", precision),
+        ("numeric_precision_radix", radix),
+        ("numeric_scale", scale),
+        ("datetime_precision", datetime_precision(ty, typmod)),
+        ("interval_type", interval_type(ty, typmod)),
+    ]
+}
+
 fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |def: &Arc<TypeDef>| {
         let domain = def.domain()?;
-        let (length, octets) = character_lengths(domain.ty, domain.typmod);
-        let [precision, radix, scale] = numeric_sizes(domain.ty, domain.typmod);
         let default = domain.default.as_ref().map(|default| default_display(view.ring, default));
         let mut row = type_names(view, domain.ty);
         // A domain over an array reports the array type's name, whereas a column reports `ARRAY`.
         if domain.ty.element().is_some() {
             row[0].1 = text(domain.ty.info().sql_name);
         }
+        row.extend(type_modifiers(view, domain.ty, domain.typmod));
         row.extend([
             ("domain_catalog", text(view.database())),
             ("domain_schema", name(&def.schema)),
             ("domain_name", name(&domain.name)),
-            ("character_maximum_length", length),
-            ("character_octet_length", octets),
-            ("numeric_precision", precision),
-            ("numeric_precision_radix", radix),
-            ("numeric_scale", scale),
-            ("datetime_precision", datetime_precision(domain.ty, domain.typmod)),
             ("domain_default", text_or_null(default.as_deref())),
             ("dtd_identifier", text("1")),
         ]);
@@ -392,7 +428,7 @@ fn composite_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 /// Returns the `specific_name` that distinguishes a function from its overloads.
-fn specific_name(function: &FunctionDef) -> Datum {
+pub(super) fn specific_name(function: &FunctionDef) -> Datum {
     text(format!("{}_{}", function.name, function.oid))
 }
 
@@ -402,19 +438,20 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     use basalt_types::function_def::FunctionVolatility::Immutable;
     let rights = rights(view);
     let row = |function: &Arc<FunctionDef>| {
-        let definition =
-            rights.includes(function.owner).then(|| default_display(view.ring, &function.query));
-        let returned = match (function.returns.ty, &function.returns.relation) {
-            _ if function.is_procedure => Vec::new(),
-            (Some(ty), _) => type_names(view, ty),
-            (None, None) => type_names(view, SqlType::Record),
-            (None, Some(relation)) => {
-                vec![
-                    ("data_type", text("USER-DEFINED")),
-                    ("udt_name", name(&stored_name::display(relation, |_| None))),
-                ]
-            }
-        };
+        let body = if function.has_standard_body() { "" } else { &function.query };
+        let body = if function.aggregate.is_some() { "aggregate_dummy" } else { body };
+        let definition = rights.includes(function.owner).then_some(body);
+        let mut returned = Vec::new();
+        if !function.is_procedure {
+            let oid = result_oid(function);
+            let ty = function.returns.ty.or(SqlType::from_oid(oid)).unwrap_or(SqlType::Record);
+            returned = declared_type_names(view, ty, oid);
+            returned.extend([
+                ("dtd_identifier", text("0")),
+                ("is_null_call", yes_or_no(function.is_strict)),
+            ]);
+        }
+        let kind = function.aggregate.is_none().then(|| function.noun().to_uppercase());
         let mut row = vec![
             ("specific_catalog", text(view.database())),
             ("specific_schema", name(&function.schema)),
@@ -422,15 +459,13 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("routine_catalog", text(view.database())),
             ("routine_schema", name(&function.schema)),
             ("routine_name", name(&function.name)),
-            ("routine_type", text(function.noun().to_uppercase())),
-            ("dtd_identifier", text("0")),
+            ("routine_type", text_or_null(kind)),
             ("routine_body", text(if function.language() == "sql" { "SQL" } else { "EXTERNAL" })),
-            ("routine_definition", text_or_null(definition.as_deref())),
+            ("routine_definition", text_or_null(definition)),
             ("external_language", text(function.language().to_uppercase())),
             ("parameter_style", text("GENERAL")),
             ("is_deterministic", yes_or_no(function.volatility == Immutable)),
             ("sql_data_access", text("MODIFIES")),
-            ("is_null_call", yes_or_no(function.is_strict)),
             ("schema_level_routine", text("YES")),
             ("max_dynamic_result_sets", Datum::Int4(0)),
             (
@@ -452,21 +487,17 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let mode_name = |mode| match mode {
-        ParameterMode::In | ParameterMode::Variadic => "IN",
-        ParameterMode::Out => "OUT",
-        ParameterMode::InOut => "INOUT",
-    };
     let mut rows = Vec::new();
     for function in visible_functions(view) {
         let is_owner = rights(view).includes(function.owner);
-        let given = function.parameters.iter();
-        let given = given.map(|p| (p.name.as_str(), p.ty, p.default.as_deref(), mode_name(p.mode)));
-        let columns =
-            function.table_columns().iter().map(|(name, ty)| (name.as_str(), *ty, None, "OUT"));
-        for (index, (parameter, ty, default, mode)) in given.chain(columns).enumerate() {
-            let default = default.map(|default| default_display(view.ring, default));
-            let mut row = type_names(view, ty);
+        for (index, listed) in all_parameters(function).into_iter().enumerate() {
+            let mode = match listed.mode {
+                'i' | 'v' => "IN",
+                'b' => "INOUT",
+                _ => "OUT",
+            };
+            let default = listed.default.map(|default| default_display(view.ring, default));
+            let mut row = declared_type_names(view, listed.ty, listed.type_oid);
             row.extend([
                 ("specific_catalog", text(view.database())),
                 ("specific_schema", name(&function.schema)),
@@ -475,56 +506,11 @@ fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
                 ("parameter_mode", text(mode)),
                 ("is_result", text("NO")),
                 ("as_locator", text("NO")),
-                ("parameter_name", text_or_null(Some(parameter).filter(|name| !name.is_empty()))),
+                ("parameter_name", text_or_null(Some(listed.name).filter(|name| !name.is_empty()))),
                 ("dtd_identifier", text((index + 1).to_string())),
                 ("parameter_default", text_or_null(default.as_deref().filter(|_| is_owner))),
             ]);
             rows.push(row);
-        }
-    }
-    rows
-}
-
-/// Returns the rows of `information_schema.element_types`: the element types of array-typed
-/// columns, domains, parameters and function results.
-fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let mut rows = Vec::new();
-    let mut add = |schema: &str, object: Datum, kind: &str, position: usize, ty: SqlType| {
-        let Some(element) = ty.element().filter(|_| !ty.is_vector()) else { return };
-        let mut row = type_names(view, element);
-        row.extend([
-            ("object_catalog", text(view.database())),
-            ("object_schema", text(schema)),
-            ("object_name", object),
-            ("object_type", text(kind)),
-            ("collection_type_identifier", text(position.to_string())),
-            ("dtd_identifier", text(format!("a{position}"))),
-        ]);
-        rows.push(row);
-    };
-    let rights = rights(view);
-    for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
-        let shown = table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
-        let shown = shown.filter(|(index, _)| can_see_column(&rights, table, *index));
-        for (index, column) in shown.filter(|(_, column)| column.domain.is_none()) {
-            add(
-                &table.schema,
-                name(&table.name),
-                "TABLE",
-                table.column_id(index as u16) as usize,
-                column.ty,
-            );
-        }
-    }
-    for def in visible_types(view) {
-        if let Some(domain) = def.domain() {
-            add(&def.schema, name(&domain.name), "DOMAIN", 1, domain.ty);
-        }
-    }
-    for function in visible_functions(view) {
-        let result = function.returns.ty.into_iter().map(|ty| (0, ty));
-        for (index, ty) in (1..).zip(function.types()).chain(result) {
-            add(&function.schema, specific_name(function), "ROUTINE", index, ty);
         }
     }
     rows

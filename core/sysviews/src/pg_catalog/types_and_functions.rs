@@ -16,7 +16,8 @@ use basalt_types::SqlType::{
 };
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::{
-    FunctionBody, FunctionDef, FunctionVolatility, ParallelSafety, ParameterMode, ROUTE_BY,
+    FunctionBody, FunctionDef, FunctionVolatility, ParallelSafety, Parameter, ParameterMode,
+    ROUTE_BY,
 };
 use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
@@ -24,7 +25,7 @@ use basalt_types::{Datum, SqlType};
 use super::acl::stored_acl;
 use super::extensions::schema_of;
 use super::functions::stored_text::default_display;
-use super::{PG_CATALOG_OID, alignment, is_by_value, schema_oid, storage, table};
+use super::{PG_CATALOG_OID, alignment, collation_oid, is_by_value, schema_oid, storage, table};
 use crate::lookup::LookupKeys;
 use crate::virtual_table::{
     VirtualTable, VirtualTableContext, array, letter, small, text, user_relations,
@@ -191,6 +192,7 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::Xid8 => (5070, 5081, 5082, 5083, "xid8"),
         SqlType::Oid => (1798, 1799, 2418, 2419, "oid"),
         SqlType::Xid => (50, 51, 2440, 2441, "xid"),
+        SqlType::Tid => (48, 49, 2438, 2439, "tid"),
         SqlType::Char => (1245, 33, 2434, 2435, "char"),
         SqlType::Void => (2298, 2299, 3120, 3121, "void_"),
         SqlType::Refcursor => return io(SqlType::Text),
@@ -200,6 +202,7 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::Regtype => (2220, 2221, 2454, 2455, "regtype"),
         SqlType::Regproc => (44, 45, 2444, 2445, "regproc"),
         SqlType::Regprocedure => (2212, 2213, 2446, 2447, "regprocedure"),
+        SqlType::Regoper => (2216, 2217, 2448, 2449, "regoper"),
         SqlType::Regoperator => (2214, 2215, 2450, 2451, "regoperator"),
         SqlType::Regnamespace => (4084, 4085, 4087, 4088, "regnamespace"),
         SqlType::Regrole => (4098, 4092, 4094, 4095, "regrole"),
@@ -297,7 +300,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             io: io(ty),
             alignment: alignment(ty),
             storage: storage(ty),
-            collation: ty.collation_oid(),
+            collation: collation_oid(ty),
         };
         rows.push(type_row(&own));
         rows.extend(array_row(&own));
@@ -332,8 +335,8 @@ fn array_row(element: &TypeRow) -> Option<Vec<Datum>> {
         len: -1,
         relation: 0,
         by_value: false,
-        kind: 'b',
-        category: 'A',
+        kind: if element.kind == 'p' { 'p' } else { 'b' },
+        category: if element.kind == 'p' { 'P' } else { 'A' },
         preferred: false,
         element: element.oid,
         array: 0,
@@ -370,7 +373,7 @@ fn domain_rows(
         io: IoFunctionOids { input: DOMAIN_INPUT, receive: DOMAIN_RECEIVE, ..base },
         alignment: alignment(ty),
         storage: storage(ty),
-        collation: ty.collation_oid(),
+        collation: collation_oid(ty),
     };
     let mut row = type_row(&own);
     let column = |name: &str| TABLES[1].columns.iter().position(|(known, _)| *known == name);
@@ -382,6 +385,7 @@ fn domain_rows(
         ("typnotnull", Datum::Bool(!domain.nullable)),
         ("typbasetype", Datum::Oid(ty.info().oid)),
         ("typtypmod", Datum::Int4(domain.typmod)),
+        ("typndims", Datum::Int4(is_array(ty).into())),
         ("typdefaultbin", default.map_or(Datum::Null, text)),
         ("typdefault", shown.map_or(Datum::Null, Datum::text)),
     ] {
@@ -599,7 +603,7 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
         },
         variadic: 0,
         result: def.returns.ty.map_or(RECORD, |ty| ty.info().oid),
-        args: def.inputs().map(|parameter| parameter.ty.info().oid).collect(),
+        args: def.inputs().map(Parameter::type_oid).collect(),
     });
     row[2] = Datum::Oid(schema_oid(catalog, &def.schema));
     row[3] = Datum::Oid(def.owner.0);
@@ -632,6 +636,15 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     if !settings.is_empty() {
         row[28] = array(settings.into_iter().map(text));
     }
+    let defaults =
+        Vec::from_iter(def.inputs().filter_map(|parameter| parameter.default.as_deref()));
+    if !defaults.is_empty() {
+        row[23] = text(defaults.join(", "));
+    }
+    if def.aggregate.is_some() {
+        (row[4], row[5]) = (Datum::Oid(INTERNAL), Datum::Float4(1.0));
+        (row[9], row[25]) = (letter('a'), text("aggregate_dummy"));
+    }
     row[29] = stored_acl(catalog, AclObject::Function(def.oid));
     row
 }
@@ -645,7 +658,8 @@ fn setting_text(setting: &basalt_types::function_def::RoutineSetting) -> String 
     format!("{}={}", setting.name, setting.values.iter().map(value).collect::<Vec<_>>().join(", "))
 }
 
-fn result_oid(def: &FunctionDef) -> u32 {
+/// Returns `prorettype`.
+pub(super) fn result_oid(def: &FunctionDef) -> u32 {
     let relation = def
         .returns
         .relation
@@ -657,31 +671,53 @@ fn result_oid(def: &FunctionDef) -> u32 {
         (None, [(_, ty)]) if !def.is_procedure => *ty,
         _ => SqlType::Record,
     };
-    relation.unwrap_or(ty.info().oid)
+    let domain = def.returns.value_domain().map(|domain| domain.oid);
+    relation.or(domain).unwrap_or(ty.info().oid)
 }
 
-/// Fills in the columns of a `pg_proc` row that list all parameters.
-fn describe_parameters(def: &FunctionDef, row: &mut [Datum]) {
-    let declared = def.parameters.iter().map(|parameter| {
-        let mode = match parameter.mode {
+/// A parameter as the catalogs list it, which includes the columns of `RETURNS TABLE`.
+pub(super) struct ListedParameter<'a> {
+    pub name: &'a str,
+    /// The base type, if the parameter has a domain.
+    pub ty: SqlType,
+    pub type_oid: u32,
+    /// The code in `proargmodes`.
+    pub mode: char,
+    pub default: Option<&'a str>,
+}
+
+pub(super) fn all_parameters(def: &FunctionDef) -> Vec<ListedParameter<'_>> {
+    let declared = def.parameters.iter().map(|parameter| ListedParameter {
+        name: &parameter.name,
+        ty: parameter.ty,
+        type_oid: parameter.type_oid(),
+        mode: match parameter.mode {
             ParameterMode::In => 'i',
             ParameterMode::Out => 'o',
             ParameterMode::InOut => 'b',
             ParameterMode::Variadic => 'v',
-        };
-        (&parameter.name, parameter.ty, mode)
+        },
+        default: parameter.default.as_deref(),
     });
-    let all: Vec<_> =
-        declared.chain(def.table_columns().iter().map(|(name, ty)| (name, *ty, 't'))).collect();
-    if all.iter().any(|(.., mode)| *mode != 'i') {
-        row[20] = array(all.iter().map(|(_, ty, _)| Datum::Oid(ty.info().oid)));
-        row[21] = array(all.iter().map(|(.., mode)| letter(*mode)));
+    let columns = def.table_columns().iter().enumerate().map(|(at, (name, ty))| {
+        let type_oid = def.returns.domain(at).map_or(ty.info().oid, |domain| domain.oid);
+        ListedParameter { name, ty: *ty, type_oid, mode: 't', default: None }
+    });
+    declared.chain(columns).collect()
+}
+
+/// Fills in the columns of a `pg_proc` row that list all parameters.
+fn describe_parameters(def: &FunctionDef, row: &mut [Datum]) {
+    let all = all_parameters(def);
+    if all.iter().any(|parameter| parameter.mode != 'i') {
+        row[20] = array(all.iter().map(|parameter| Datum::Oid(parameter.type_oid)));
+        row[21] = array(all.iter().map(|parameter| letter(parameter.mode)));
     }
-    if all.iter().any(|(name, ..)| !name.is_empty()) {
-        row[22] = array(all.iter().map(|(name, ..)| text(name.as_str())));
+    if all.iter().any(|parameter| !parameter.name.is_empty()) {
+        row[22] = array(all.iter().map(|parameter| text(parameter.name)));
     }
-    if let Some((_, ty, _)) = all.iter().find(|(.., mode)| *mode == 'v') {
-        row[7] = Datum::Oid(ty.element().unwrap_or(SqlType::AnyElement).info().oid);
+    if let Some(variadic) = all.iter().find(|parameter| parameter.mode == 'v') {
+        row[7] = Datum::Oid(variadic.ty.element().unwrap_or(SqlType::AnyElement).info().oid);
     }
 }
 

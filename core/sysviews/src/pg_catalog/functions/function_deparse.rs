@@ -30,7 +30,7 @@ pub(super) fn describe(
             "pg_get_function_arguments" => Some(def.arguments(ArgumentStyle::Full)),
             "pg_get_function_identity_arguments" => Some(def.arguments(ArgumentStyle::Identity)),
             "pg_get_function_result" => (!def.is_procedure).then(|| def.result()),
-            "pg_get_functiondef" => Some(def.definition()),
+            "pg_get_functiondef" => def.aggregate.is_none().then(|| def.definition()),
             "pg_get_function_sqlbody" => def.sql_body(),
             _ => return None,
         });

@@ -117,7 +117,7 @@ impl RingFunctions<'_> {
     fn argument_list(&self, oid: u32) -> Option<String> {
         let name = |ty: &SqlType| self.type_name(ty.info().oid);
         let names: Vec<String> = if let Some(def) = self.ring.catalog.functions.by_oid(oid) {
-            def.types().iter().map(name).collect::<Option<_>>()?
+            def.inputs().map(|input| self.type_name(input.type_oid())).collect::<Option<_>>()?
         } else if let Some(function) = function::by_oid(oid) {
             let name = |ty: &SqlType| {
                 ty.extension().and_then(|_| name(ty)).unwrap_or(argument_name(*ty).to_owned())

@@ -90,6 +90,7 @@ impl RingFunctions<'_> {
             "proc" => self.find_function(text),
             "procedure" => self.find_signature(text),
             "namespace" => self.find_schema(text),
+            "oper" => operators::find_by_name(text),
             "operator" => find_operator(text),
             _ => self.find_role(text),
         }
@@ -104,6 +105,7 @@ impl RingFunctions<'_> {
             "type" => self.type_name(oid),
             "proc" => self.function_display_name(oid),
             "procedure" => self.function_signature(oid),
+            "oper" => operators::name(oid),
             "operator" => operators::signature(oid),
             "namespace" => {
                 let schema = schemas(&self.ring.catalog).find(|schema| schema.oid == oid);
@@ -112,7 +114,7 @@ impl RingFunctions<'_> {
             _ => self.ring.catalog.users.get(UserId(oid)).map(|u| quote_identifier(&u.name)),
         };
         let name = name.unwrap_or_else(|| {
-            if oid == 0 && kind != "operator" { "-".to_owned() } else { oid.to_string() }
+            if oid == 0 && !kind.starts_with("oper") { "-".to_owned() } else { oid.to_string() }
         });
         Datum::Object { oid, name: name.into() }
     }

@@ -3,7 +3,9 @@
 
 use basalt_types::{Datum, SqlType};
 
-use crate::pg_catalog::information_schema::{character_lengths, datetime_precision, numeric_sizes};
+use crate::pg_catalog::information_schema::{
+    character_lengths, datetime_precision, interval_type, numeric_sizes,
+};
 
 /// Evaluates one of these functions. Returns `None` for any other function.
 pub(super) fn evaluate(function: &str, args: &[Datum]) -> Option<Datum> {
@@ -17,6 +19,7 @@ pub(super) fn evaluate(function: &str, args: &[Datum]) -> Option<Datum> {
         "_pg_numeric_precision_radix" => radix,
         "_pg_numeric_scale" => scale,
         "_pg_datetime_precision" => datetime_precision(ty, typmod),
+        "_pg_interval_type" => interval_type(ty, typmod),
         _ => return None,
     })
 }

@@ -1,0 +1,231 @@
+//! The system columns of tables. None of them is stored.
+//!
+//! | column | value |
+//! |---|---|
+//! | `tableoid` | a constant, or computed from the partition key |
+//! | `ctid` | [computed](basalt_types::tid) from the primary key |
+//! | `xmax` | only in `INSERT … RETURNING`: 0 for an inserted row, and 1 for an updated one |
+//! | `xmin` | only in the system catalogs: 1 |
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::{CaseArm, CompareOp, Expr, ROW_IDENTIFIER};
+use basalt_parser::fold;
+use basalt_sysviews::pg_catalog;
+use basalt_types::{Datum, SqlType};
+use sqlparser::ast::Ident;
+use sqlparser::tokenizer::Span;
+
+use super::expr::column_ref;
+use super::scope::{Scope, ScopeColumn, ScopeTable, ambiguous};
+use super::{Binder, ExprBinder};
+
+const XMAX: &str = "xmax";
+
+/// Returns a `0A000` error if an unresolved name would be a system column in PostgreSQL, and
+/// `None` otherwise.
+pub(super) fn unsupported_reference(name: &str, scope: &Scope) -> Option<SqlError> {
+    if is_system_column(name) && scope.tables.iter().any(|table| is_stored(table, scope)) {
+        return Some(system_column(name));
+    }
+    None
+}
+
+pub(super) fn is_stored(table: &ScopeTable, scope: &Scope) -> bool {
+    !table.key.is_empty() && scope.columns[table.first].origin.is_some()
+}
+
+/// Returns whether `name` is one of PostgreSQL's system columns for tuple location and MVCC.
+pub(super) fn is_system_column(name: &str) -> bool {
+    matches!(name, "ctid" | "xmin" | "xmax" | "cmin" | "cmax")
+}
+
+pub(super) fn system_column(name: &str) -> SqlError {
+    SqlError::unsupported(format_args!("the system column {name}"))
+}
+
+impl Binder<'_> {
+    /// Binds `ident` as a system column of the only table in scope that has it. Returns `None` if
+    /// there is no such table.
+    pub(super) fn unqualified_system_column(
+        &mut self,
+        at: &mut ExprBinder<'_>,
+        ident: &Ident,
+    ) -> Option<SqlResult<Expr>> {
+        let (scope, name) = (at.scope, fold(ident));
+        let catalog = self.context.catalog;
+        let is_view = |id| catalog.table(id).is_some_and(|of| of.view().is_some());
+        let has_system_columns = |entry: &&ScopeTable| {
+            entry.count > 0
+                && (scope.tables.len() == 1 || entry.row_type.is_some_and(|id| !is_view(id)))
+        };
+        let tables = scope.tables.iter().filter(has_system_columns);
+        let mut values =
+            tables.filter_map(|entry| self.system_column_value(at, &name, entry.first, ident.span));
+        let value = values.next()?;
+        if values.next().is_some() {
+            let (error, span) = ambiguous(ident);
+            return Some(Err(self.with_position(error, span)));
+        }
+        Some(value)
+    }
+
+    /// Binds the system column `name` of the table that starts at the column `first` of the scope.
+    /// Returns `None` if the table has no such column that Basalt supports.
+    pub(super) fn system_column_value(
+        &mut self,
+        at: &mut ExprBinder<'_>,
+        name: &str,
+        first: usize,
+        span: Span,
+    ) -> Option<SqlResult<Expr>> {
+        let scope = at.scope;
+        if name == "ctid" {
+            return self.row_identifier(scope, first, |_, index| column_ref(at, index, span));
+        }
+        if name == XMAX
+            && let Some(index) = xmax_position(scope)
+        {
+            self.require_system_column(scope, first);
+            return Some(Ok(column_ref(at, index, span)));
+        }
+        let mut value = constant_system_column(at, name, first, span)?;
+        self.require_system_column(at.scope, first);
+        let is_stored = at.scope.table_at(first).is_some_and(|entry| !entry.key.is_empty());
+        let table =
+            at.scope.columns[first].origin.and_then(|(id, _)| self.context.catalog.table(id));
+        if let (Ok(Expr::Case { arms, .. }), Some(table)) =
+            (&mut value, table.filter(|of| is_stored && of.is_partitioned()))
+        {
+            match self.leaf_oid(&table) {
+                Ok(oid) => arms[0].then = basalt_catalog::ddl::remap_columns(oid, |at| first + at),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        Some(value)
+    }
+
+    /// Binds `table.ctid` for a table of an enclosing query. Returns `None` if there is no such
+    /// table, or if it has no such column.
+    pub(super) fn outer_row_identifier(
+        &mut self,
+        schema: Option<&str>,
+        table: &str,
+    ) -> Option<SqlResult<Expr>> {
+        let level = self.outer.iter().rposition(|outer| outer.has_table(schema, table))?;
+        let scope = self.outer[level].scope.clone();
+        let first = scope.table(schema, table).filter(|entry| entry.count > 0)?.first;
+        self.row_identifier(&scope, first, |binder, index| binder.correlated_param(level, index))
+    }
+
+    /// Binds the `ctid` of the table that starts at the column `first` of `scope`, or returns
+    /// `None` if it is not a stored table. `column` returns a reference to a column of the scope.
+    fn row_identifier(
+        &mut self,
+        scope: &Scope,
+        first: usize,
+        mut column: impl FnMut(&mut Self, usize) -> Expr,
+    ) -> Option<SqlResult<Expr>> {
+        let entry = scope.table_at(first).filter(|entry| is_stored(entry, scope))?;
+        let table = self.context.catalog.table(scope.columns[first].origin?.0)?;
+        if table.view().is_some() {
+            return None;
+        }
+        // The scan of a partitioned table does not return the keys of its partitions.
+        if table.is_partitioned() && !table.has_primary_key() {
+            let feature = "the system column ctid of a partitioned table without a primary key";
+            return Some(Err(SqlError::unsupported(feature)));
+        }
+        self.require_system_column(scope, first);
+        let args = entry.key.iter().map(|index| column(self, *index)).collect();
+        Some(Ok(Expr::Call { function: ROW_IDENTIFIER, args }))
+    }
+
+    /// Adds to `condition`, if it is `ctid = value`, the conditions on the primary key that follow
+    /// from it, so that the row is looked up by its key.
+    pub(super) fn with_key_conditions(&mut self, condition: Expr) -> SqlResult<Expr> {
+        let Expr::Compare { op: CompareOp::Eq, left, right } = &condition else {
+            return Ok(condition);
+        };
+        let (key, value) = match (&**left, &**right) {
+            (Expr::Call { function, args }, value) | (value, Expr::Call { function, args })
+                if *function == ROW_IDENTIFIER
+                    && !value.reads_columns()
+                    && !value.is_volatile() =>
+            {
+                (args, value)
+            }
+            _ => return Ok(condition),
+        };
+        let mut conditions = Vec::new();
+        for (position, column) in (0..).zip(key) {
+            let function = match column.ty() {
+                SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => "row_identifier_int8",
+                SqlType::Text | SqlType::Varchar => "row_identifier_text",
+                SqlType::Uuid => "row_identifier_uuid",
+                _ => continue,
+            };
+            self.charge_inlined_nodes(value.node_count())?;
+            let args = vec![value.clone(), Expr::constant(Datum::Int4(position), SqlType::Int4)];
+            let wanted = self.exprs.call(function, args)?;
+            conditions.push(self.exprs.binary("=", column.clone(), wanted)?);
+        }
+        conditions.push(condition);
+        Ok(Expr::and(conditions))
+    }
+}
+
+/// Adds `xmax` to `scope`, which is that of the `RETURNING` clause of an `INSERT`.
+pub(super) fn add_xmax(scope: &mut Scope) {
+    scope.columns.push(ScopeColumn {
+        name: XMAX.to_owned(),
+        ty: SqlType::Xid,
+        typmod: -1,
+        origin: None,
+        domain: None,
+        qualified_only: true,
+        required: None,
+    });
+}
+
+/// Returns the index of the column that [`add_xmax`] has added to `scope`, if there is one.
+fn xmax_position(scope: &Scope) -> Option<usize> {
+    let last = scope.columns.len().checked_sub(1)?;
+    let column = &scope.columns[last];
+    (column.qualified_only && column.name == XMAX && scope.table_at(last).is_none()).then_some(last)
+}
+
+/// Binds a reference to the system column `name` if it is constant for a table: `tableoid`, or
+/// `xmin` of a `pg_catalog` table. Returns `None` for any other name.
+///
+/// `first` is the index of the table's first column in the scope of `at`, and `span` locates the
+/// reference for errors. Like the table's other columns, the value is NULL in a row that an outer
+/// join has null-extended.
+fn constant_system_column(
+    at: &mut ExprBinder<'_>,
+    name: &str,
+    first: usize,
+    span: Span,
+) -> Option<SqlResult<Expr>> {
+    let (value, ty) = match (name, at.scope.columns[first].origin) {
+        ("tableoid", Some((table, _))) => (table.0, SqlType::Oid),
+        ("tableoid", None)
+            if matches!(at.clause, "check constraints" | "transform expressions") =>
+        {
+            return Some(Err(SqlError::unsupported(format_args!("tableoid in {}", at.clause))));
+        }
+        ("tableoid", None) => {
+            let message = "column \"tableoid\" does not exist";
+            return Some(Err(SqlError::new(SqlState::UndefinedColumn, message)));
+        }
+        ("xmin", Some((table, _))) if pg_catalog::is_table(table.0) => (1, SqlType::Xid),
+        _ => return None,
+    };
+    let key = at.scope.tables.iter().find(|entry| entry.first == first);
+    let never_null = key.and_then(|entry| entry.key.first().copied()).unwrap_or(first);
+    let input = Box::new(column_ref(at, never_null, span));
+    let arm = CaseArm {
+        when: Expr::IsNull { input, negated: true },
+        then: Expr::constant(Datum::Oid(value), ty),
+    };
+    Some(Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty }))
+}
