@@ -155,6 +155,30 @@ fn validation_finds_old_violations_unless_its_transaction_has_repaired_them() {
 }
 
 #[test]
+fn uncommitted_drop_leaves_the_expressions_of_indexes_intact() {
+    for engine in ["memtx", "vinyl"] {
+        let setup = format!(
+            "create table t (id int primary key, v text) using {engine} distributed by (id);
+             insert into t select g, 'V' || g from generate_series(1, 300) g;
+             create index lowered on t (lower(v)); create index on t (id) where v = 'V7'"
+        );
+        let queries = [
+            ("select 'is ' || min(v) from t where lower(v) = 'v7'", "is V7"),
+            ("select 'is ' || max(v) from t where v = 'V7'", "is V7"),
+        ];
+        on_one_and_three_replica_sets(&setup, |world| {
+            for change in ["drop index lowered", "alter table t drop column v"] {
+                world.expect(0, DDL, &[(&format!("begin; {change}; select 'open'"), "open")]);
+                world.expect(0, WRITER, &queries);
+                world.check_stores();
+                world.expect(0, DDL, &[("rollback", "ROLLBACK")]);
+                world.expect(0, WRITER, &queries);
+            }
+        });
+    }
+}
+
+#[test]
 fn a_change_among_many_tables_synchronizes_only_its_own() {
     let mut world = distributed::replica_sets(1);
     world.connect(0, DDL);

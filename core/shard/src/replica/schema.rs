@@ -248,6 +248,12 @@ impl ShardReplica {
             return Err(SqlError::table_changed());
         }
         let mut table = TableDef { columns: draft.columns.clone(), ..committed.clone() };
+        // The committed indexes still read the columns and expressions that the draft has dropped.
+        for (column, old) in table.columns.iter_mut().zip(&committed.columns) {
+            if column.is_dropped || column.hidden && column.generated.is_none() {
+                column.clone_from(old);
+            }
+        }
         let added = draft.indexes.iter().filter(|index| !committed.has_index(index.id));
         table.indexes.extend(added.cloned());
         Ok(Arc::new(table))
