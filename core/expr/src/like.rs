@@ -211,8 +211,8 @@ fn matches_bytes(args: &[Datum], budget: &StepBudget) -> SqlResult<bool> {
     let [Datum::Bytea(value), Datum::Bytea(pattern)] = args else {
         return Err(SqlError::internal("the operands of LIKE are not bytea"));
     };
-    let [value, pattern] =
-        [value, pattern].map(|bytes| bytes.iter().copied().map(char::from).collect::<String>());
+    let [value, pattern] = [value, pattern]
+        .map(|bytes| bytes.iter().copied().charging(1).map(char::from).collect::<String>());
     matches(&value, &pattern, Some('\\'), budget)
 }
 
