@@ -84,6 +84,11 @@ impl Process {
     pub fn signal(&self, signal: &str) {
         let pid = self.0.id().to_string();
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        // The other threads keep running until one has been scheduled and has taken the signal.
+        let status = || std::fs::read_to_string(format!("/proc/{pid}/status"));
+        while signal == "-STOP" && status().is_ok_and(|status| !status.contains("(stopped)")) {
+            std::thread::yield_now();
+        }
     }
 
     /// Sends a signal, waits for the process to exit, and returns whether it exited successfully.
