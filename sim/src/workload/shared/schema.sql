@@ -55,6 +55,9 @@ create function revisions(x int) returns bigint language plpgsql stable as $$
     begin return (select sum(rev) from account where id <> x); end $$;
 create function items(low int) returns setof item language plpgsql stable as $$
     begin return query select * from item where v >= low; end $$;
+<<create function add(total bigint, x int) returns bigint language plpgsql strict as $$
+    begin return total + x; end $$~~>>;
+<<create aggregate total(int) (sfunc = add, stype = bigint, initcond = 0)~~>>;
 create function pass() returns trigger language plpgsql as $$
     begin if tg_op = 'DELETE' then return old; end if; return new; end $$
 

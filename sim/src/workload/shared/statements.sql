@@ -87,6 +87,22 @@ update account set rev = (select [[count(*) from item where v > $b;;v from accou
 --: any-level folder=$f
 insert into folder values ($f, $n) on conflict (id) do update set n = folder.n + 1 returning *
 
+--: any-level folder=$f
+insert into folder values ($f, $n) on conflict (id) do update set n = folder.n + 1
+    returning n, xmax = 0 as is_new
+
+--: folder=*
+update folder set n = n + 1 where <<ctid~~id>> = (select min(<<ctid~~id>>) from folder where id >= $f)
+    returning n
+
+--: any-level
+select <<total(v)~~coalesce(sum(v), 0)>> as total,
+    <<rank($n) within group (order by v)~~count(*) filter (where v < $n) + 1>> as place from item
+
+--:
+with recursive chain as (select id, v from item where id = $i union all select i.id, i.v from item i
+    join chain c on i.id = c.v % 10) cycle id set is_cycle using path select id, is_cycle from chain
+
 --: folder=$f item=*
 delete from folder where id = $f returning *
 
