@@ -22,11 +22,15 @@ fn temporary_schema_is_searched_where_the_path_lists_it() {
 }
 
 #[test]
-fn function_cannot_be_created_under_the_name_of_the_temporary_schema() {
+fn function_in_the_temporary_schema_is_called_only_by_its_qualified_name() {
     run_on_one_and_three(
         "a: create temp table own () => CREATE TABLE
          a: do $$ begin execute format('create function %s.f() returns int return 1', \
-            pg_my_temp_schema()::regnamespace); end $$ => 0A000",
+            pg_my_temp_schema()::regnamespace); end $$ => DO
+         a: select f() => 42883
+         a: set search_path = pg_temp, public => SET
+         a: select f() => 42883
+         a: select pg_temp.f() + 41 => 42",
     );
 }
 
