@@ -35,7 +35,7 @@ use basalt_plan::{
     ColumnSet, ColumnsRead, PointPlan, RowLock, RowLocking, TableAccess, WaitPolicy,
 };
 use basalt_storage::cold::ColdWait;
-use basalt_storage::inline_key::{Key, KeyRef};
+use basalt_storage::inline_key::Key;
 use basalt_storage::{
     AllVisibleRows, BucketScan, Fetch, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
 };
@@ -148,7 +148,7 @@ pub struct LockContext<'a> {
 }
 
 /// An entry produced by a scan: its bucket, its key in scan order, and the visible version.
-type ScanEntry<'s> = (BucketId, KeyRef<'s>, VisibleVersion<'s>);
+type ScanEntry<'s, K> = (BucketId, K, VisibleVersion<'s>);
 
 impl<'a> StoreReader<'a> {
     #[inline]
@@ -518,6 +518,7 @@ impl Reader for StoreReader<'_> {
         let from_keys = IndexOnlyRows::new(request, position);
         let fetch = if from_keys.is_some() { Fetch::ForVisibility } else { Fetch::Always };
         let has_floats = from_keys.as_ref().is_some_and(IndexOnlyRows::has_floats);
+        let counted = rows.counter().map_or(0, |count| *count);
         let (reader, scanned, bytes) = (self, 0, 0);
         let mut batch =
             ScanBatch { reader, snapshot, limit, scanned, bytes, rows, position, from_keys };
@@ -547,33 +548,37 @@ impl Reader for StoreReader<'_> {
                 let owns_all = ledger.owns_all();
                 // The entries of buckets that are still arriving count against the batch limit,
                 // because there can be many of them in a row.
-                let hits = hits.map(|hit| match owns_all || ledger.owns(hit.bucket) {
+                let hits = hits.map(|hit| match owns_all || ledger.owns(hit.entry.bucket) {
                     true if has_floats => self.with_signed_zeros(store, table, hit),
                     true => hit,
                     false => IndexHit { seen: VisibleVersion::NONE, ..hit },
                 });
                 match self.overlay.zip(self.own_store(table)) {
-                    None => batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key, hit.seen))),
+                    None => {
+                        batch.add_all(hits.map(|hit| (hit.entry.bucket, hit.index_key, hit.seen)))
+                    }
                     Some((own, writes)) => {
                         let is_replaced = |hit: &IndexHit<'_>| {
-                            own.row(table, hit.bucket, hit.primary_key.as_slice()).is_some()
+                            own.row(table, hit.entry.bucket, hit.primary_key().as_slice()).is_some()
                         };
                         let hits = hits.map(|hit| {
                             let seen =
                                 if is_replaced(&hit) { VisibleVersion::NONE } else { hit.seen };
-                            (hit.bucket, hit.index_key, seen)
+                            (hit.entry.bucket, hit.index_key.to_key(), seen)
                         });
                         let own =
                             writes.index_scan(table, index, range, own.writes_ts, Fetch::Always);
-                        let own = in_direction(own, backwards)
-                            .map(|hit| (hit.bucket, hit.index_key, hit.seen.into_overlay()));
+                        let own = in_direction(own, backwards).map(|hit| {
+                            (hit.entry.bucket, hit.index_key.to_key(), hit.seen.into_overlay())
+                        });
                         batch.add_all(OverlayMerge::new(hits, own, backwards))
                     }
                 }
             }
         };
         let ScanBatch { scanned, from_keys, .. } = batch;
-        count(&scanned);
+        // Counting the rows of a whole leaf costs only one step of the batch.
+        count(&scanned.max(rows.counter().map_or(0, |count| *count - counted)));
         from_keys.map_or(Ok(()), |rows| rows.finish(shard, request))?;
         if !is_full {
             position.done = true;
@@ -685,7 +690,8 @@ impl StoreReader<'_> {
         {
             return hit;
         }
-        let seen = store.get(table, hit.bucket, hit.primary_key.as_slice(), self.snapshot_ts);
+        let seen =
+            store.get(table, hit.entry.bucket, hit.primary_key().as_slice(), self.snapshot_ts);
         IndexHit { seen: seen.unwrap_or(VisibleVersion::NONE), ..hit }
     }
 
@@ -830,8 +836,8 @@ impl<'s> ScanBatch<'s, '_> {
         });
         let own = self.reader.own_store(table).filter(|own| own.bucket_count(table) > 0);
         let at = self.reader.writes_ts();
-        let own = own.map(|own| own.scan_ordered(table, range, at, backwards, Fetch::Always));
-        let own = own.into_iter().flatten();
+        let Some(own) = own else { return self.add_all(rows) };
+        let own = own.scan_ordered(table, range, at, backwards, Fetch::Always);
         let own = own.map(|(bucket, key, seen)| (bucket, key, seen.into_overlay()));
         self.add_all(OverlayMerge::new(rows, own, backwards))
     }
@@ -843,7 +849,7 @@ impl<'s> ScanBatch<'s, '_> {
         loop {
             let is_full = if let Some(run) = self.next_run(&mut rows) {
                 let cost = self.add_run(&run);
-                self.advance_past(bucket, run.last_key(), cost)
+                self.advance_past(bucket, || run.last_key().to_key(), cost)
             } else if let Some((key, seen)) = rows.next() {
                 self.add(bucket, key, &seen)
             } else {
@@ -884,31 +890,39 @@ impl<'s> ScanBatch<'s, '_> {
     }
 
     /// Adds entries until the batch is full, and returns whether it is.
-    fn add_all(&mut self, mut entries: impl Iterator<Item = ScanEntry<'s>>) -> bool {
+    fn add_all<K: Into<Key> + Clone>(
+        &mut self,
+        mut entries: impl Iterator<Item = ScanEntry<'s, K>>,
+    ) -> bool {
         entries.any(|(bucket, key, seen)| self.add(bucket, key, &seen))
     }
 
     /// Adds `seen`, the visible version of the row at `key`, to the batch unless it is a deletion.
     /// Returns `true` if the batch is full, with the scan position set to resume after `key`.
-    fn add(&mut self, bucket: BucketId, key: KeyRef<'_>, seen: &VisibleVersion<'s>) -> bool {
+    fn add(
+        &mut self,
+        bucket: BucketId,
+        key: impl Into<Key> + Clone,
+        seen: &VisibleVersion<'s>,
+    ) -> bool {
         match (self.reader.observe_row(seen), &mut self.from_keys) {
-            (Some([]), Some(from_keys)) => self.bytes += from_keys.add(key, self.rows),
+            (Some([]), Some(from_keys)) => self.bytes += from_keys.add(key.clone(), self.rows),
             (Some(row), _) => {
                 self.rows.add(row);
                 self.bytes += row.len();
             }
             (None, _) => {}
         }
-        self.advance_past(bucket, key, 1)
+        self.advance_past(bucket, || key.into(), 1)
     }
 
     /// Counts `cost` more entries against the batch limit. If the batch is then full, saves
     /// `bucket` and `key` as the position after which the scan resumes, and returns `true`.
-    fn advance_past(&mut self, bucket: BucketId, key: KeyRef<'_>, cost: usize) -> bool {
+    fn advance_past(&mut self, bucket: BucketId, key: impl FnOnce() -> Key, cost: usize) -> bool {
         self.scanned += cost;
         let full = self.scanned == self.limit || self.bytes >= BATCH_BYTES;
         if full {
-            self.position.after = Some((bucket, key.to_vec()));
+            self.position.after = Some((bucket, key().as_slice().to_vec()));
         }
         full
     }
@@ -923,18 +937,18 @@ struct OverlayMerge<F: Iterator, O: Iterator> {
     backwards: bool,
 }
 
-impl<'s, F: Iterator<Item = ScanEntry<'s>>, O: Iterator<Item = ScanEntry<'s>>> OverlayMerge<F, O> {
+impl<F: Iterator, O: Iterator> OverlayMerge<F, O> {
     fn new(found: F, own: O, backwards: bool) -> OverlayMerge<F, O> {
         OverlayMerge { stored: found.peekable(), own: own.peekable(), backwards }
     }
 }
 
-impl<'s, F: Iterator<Item = ScanEntry<'s>>, O: Iterator<Item = ScanEntry<'s>>> Iterator
-    for OverlayMerge<F, O>
+impl<'s, K: Ord, F: Iterator<Item = ScanEntry<'s, K>>, O: Iterator<Item = ScanEntry<'s, K>>>
+    Iterator for OverlayMerge<F, O>
 {
-    type Item = ScanEntry<'s>;
+    type Item = ScanEntry<'s, K>;
 
-    fn next(&mut self) -> Option<ScanEntry<'s>> {
+    fn next(&mut self) -> Option<ScanEntry<'s, K>> {
         let Some((_, own, _)) = self.own.peek() else { return self.stored.next() };
         match self.stored.peek() {
             Some((_, found, _)) if found != own && (found < own) != self.backwards => {

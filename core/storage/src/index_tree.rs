@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use basalt_base::BucketId;
 
-use crate::btree::entry_map::{EntryMap, IndexEntry};
-use crate::inline_key::{Key, KeyRef};
+use crate::btree::entry_leaf::{EntryKey, IndexEntry};
+use crate::btree::entry_map::EntryMap;
+use crate::inline_key::Key;
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 use crate::sorted_runs::SortedRuns;
 
@@ -14,7 +15,7 @@ use crate::sorted_runs::SortedRuns;
 pub struct IndexTree {
     entries: EntryMap,
     /// The entries from a snapshot or a backfill that are not inserted yet.
-    queue: SortedRuns<Key, IndexEntry>,
+    queue: SortedRuns<IndexEntry>,
     queued_bytes: u64,
     /// For keys in `queue`, the number of their references that have been removed since.
     canceled: BTreeMap<Key, u32>,
@@ -44,7 +45,7 @@ impl IndexTree {
     pub fn range<'a>(
         &'a self,
         range: KeyRange<'_>,
-    ) -> impl DoubleEndedIterator<Item = (KeyRef<'a>, IndexEntry)> + use<'a> {
+    ) -> impl DoubleEndedIterator<Item = (EntryKey<'a>, IndexEntry)> + use<'a> {
         self.entries.range(range)
     }
 
@@ -117,7 +118,7 @@ impl IndexTree {
 
     /// Inserts `entries`, whose keys must ascend.
     fn insert_sorted(&mut self, entries: &[(Key, IndexEntry)]) {
-        let last = self.entries.last_key().map(KeyRef::to_key);
+        let last = self.entries.last_key();
         let (earlier, later) =
             entries.split_at(entries.partition_point(|(key, _)| Some(key) <= last.as_ref()));
         earlier.iter().for_each(|(key, entry)| self.insert(key.as_slice(), *entry));

@@ -67,7 +67,9 @@ impl Key {
         }
         let mut bytes = [0; INLINE_BYTES];
         bytes[..middle].copy_from_slice(first);
-        bytes[middle..len].copy_from_slice(second);
+        if !second.is_empty() {
+            bytes[middle..len].copy_from_slice(second);
+        }
         Key(Repr::Inline { len: len as u8, bytes })
     }
 
@@ -75,6 +77,14 @@ impl Key {
     pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Repr::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Repr::Heap(bytes) => bytes,
+        }
+    }
+
+    #[inline]
+    pub fn as_mut_slice(&mut self) -> &mut [u8] {
+        match &mut self.0 {
+            Repr::Inline { len, bytes } => &mut bytes[..usize::from(*len)],
             Repr::Heap(bytes) => bytes,
         }
     }
@@ -241,6 +251,13 @@ impl<'a> KeyRef<'a> {
 impl<'a> From<&'a [u8]> for KeyRef<'a> {
     fn from(key: &'a [u8]) -> KeyRef<'a> {
         KeyRef { shared: &[], rest: key }
+    }
+}
+
+impl From<KeyRef<'_>> for Key {
+    #[inline]
+    fn from(key: KeyRef<'_>) -> Key {
+        key.to_key()
     }
 }
 

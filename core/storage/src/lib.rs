@@ -57,7 +57,7 @@ mod row_changes;
 mod scan;
 pub mod secondary;
 pub mod snapshot;
-mod sorted_runs;
+pub mod sorted_runs;
 pub mod spill;
 pub mod store;
 #[cfg(test)]

@@ -101,11 +101,11 @@ impl MvccTree {
     /// Returns `true` only if `key` has a single version, which is a row that is visible at `at`,
     /// without looking the key up. The tree must contain the key, and no intents.
     #[inline]
-    pub fn is_all_visible(&self, key: &[u8], at: AsOf) -> bool {
+    pub fn is_all_visible(&self, key: impl FnOnce() -> Key, at: AsOf) -> bool {
         let Summary { ts, log_index, has_lone_tombstone } = self.summary;
         at.includes(AsOf { ts, log_index })
             && !has_lone_tombstone
-            && (self.older.versions.is_empty() || self.older.get(key).is_empty())
+            && (self.older.versions.is_empty() || self.older.get(key().as_slice()).is_empty())
     }
 
     /// Returns the number of keys, including deleted keys that are not yet collected.

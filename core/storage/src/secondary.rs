@@ -22,7 +22,7 @@ use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
 use itertools::Either;
 
 use super::version::VersionRef;
-use crate::btree::entry_map::IndexEntry;
+use crate::btree::entry_leaf::IndexEntry;
 use crate::index_tree::IndexTree;
 use crate::inline_key::Key;
 use crate::posting_lists::{Posting, PostingLists};

@@ -10,63 +10,71 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
+use crate::btree::key_pattern::KeyPattern;
+use crate::inline_key::Key;
+
 /// The number of entries per run, which take about a millisecond to sort.
 const RUN_ENTRIES: usize = if cfg!(test) { 16 } else { 1 << 14 };
+/// The number of entries from which abbreviating their keys pays.
+const ABBREVIATED_MIN: usize = if cfg!(test) { 3 } else { 32 };
+/// The number of times that keys are abbreviated again because they tie, before they are compared.
+const ABBREVIATIONS_MAX: usize = 4;
 
 /// A sorter that accepts entries in any order and returns them in ascending key order.
 #[derive(Debug)]
-pub struct SortedRuns<K, V> {
-    current: Vec<(K, V)>,
+pub struct SortedRuns<V> {
+    current: Vec<(Key, V)>,
     /// The completed runs, each in descending key order.
-    runs: Vec<Vec<(K, V)>>,
+    runs: Vec<Vec<(Key, V)>>,
     /// The merge heap, which holds the smallest remaining entry of each run. Filled by the first
     /// `pop`.
-    heads: BinaryHeap<RunHead<K, V>>,
+    heads: BinaryHeap<RunHead<V>>,
     run_entries: usize,
 }
 
-impl<K: Ord, V> Default for SortedRuns<K, V> {
-    fn default() -> SortedRuns<K, V> {
+impl<V> Default for SortedRuns<V> {
+    fn default() -> SortedRuns<V> {
         SortedRuns::with_run_entries(RUN_ENTRIES)
     }
 }
 
 #[derive(Debug)]
-struct RunHead<K, V> {
-    key: K,
+struct RunHead<V> {
+    key: Key,
     value: V,
     run: usize,
 }
 
-impl<K: Ord, V> Ord for RunHead<K, V> {
+impl<V> Ord for RunHead<V> {
     /// Reverses the key order, because `BinaryHeap` is a max-heap.
-    fn cmp(&self, other: &RunHead<K, V>) -> Ordering {
+    fn cmp(&self, other: &RunHead<V>) -> Ordering {
         other.key.cmp(&self.key)
     }
 }
 
-impl<K: Ord, V> PartialOrd for RunHead<K, V> {
-    fn partial_cmp(&self, other: &RunHead<K, V>) -> Option<Ordering> {
+impl<V> PartialOrd for RunHead<V> {
+    fn partial_cmp(&self, other: &RunHead<V>) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<K: Ord, V> PartialEq for RunHead<K, V> {
-    fn eq(&self, other: &RunHead<K, V>) -> bool {
+impl<V> PartialEq for RunHead<V> {
+    fn eq(&self, other: &RunHead<V>) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl<K: Ord, V> Eq for RunHead<K, V> {}
+impl<V> Eq for RunHead<V> {}
 
-impl<K: Ord, V> SortedRuns<K, V> {
+impl<V> SortedRuns<V> {
     /// Creates a sorter that sorts at most `run_entries` entries in one call.
-    pub fn with_run_entries(run_entries: usize) -> SortedRuns<K, V> {
+    pub fn with_run_entries(run_entries: usize) -> SortedRuns<V> {
+        assert!(run_entries <= 1 << u16::BITS, "a position in a run has 16 bits");
         SortedRuns { current: Vec::new(), runs: Vec::new(), heads: BinaryHeap::new(), run_entries }
     }
 
     /// Adds an entry. Must not be called between the first [`SortedRuns::pop`] and the last.
-    pub fn add(&mut self, key: K, value: V) {
+    pub fn add(&mut self, key: Key, value: V) {
         self.current.push((key, value));
         if self.current.len() == self.run_entries {
             self.end_run();
@@ -74,7 +82,7 @@ impl<K: Ord, V> SortedRuns<K, V> {
     }
 
     /// Returns the remaining entries in no particular order.
-    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &V)> {
         let listed = self.current.iter().chain(self.runs.iter().flatten());
         let heads = self.heads.iter().map(|head| (&head.key, &head.value));
         heads.chain(listed.map(|(key, value)| (key, value)))
@@ -82,13 +90,22 @@ impl<K: Ord, V> SortedRuns<K, V> {
 
     fn end_run(&mut self) {
         let mut run = std::mem::take(&mut self.current);
-        run.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
+        if run.len() > 1 {
+            let mut order: Vec<u64> = (0..run.len() as u64).collect();
+            sort_positions(&run, &mut order, ABBREVIATIONS_MAX);
+            let mut entries: Vec<_> = run.into_iter().map(Some).collect();
+            let take = |item: &u64| entries[position(*item)].take().expect("positions differ");
+            run = order.iter().rev().map(take).collect();
+        }
         self.runs.push(run);
     }
 
     /// Removes and returns the entry with the smallest key.
-    pub fn pop(&mut self) -> Option<(K, V)> {
+    pub fn pop(&mut self) -> Option<(Key, V)> {
         if self.heads.is_empty() {
+            if self.runs.is_empty() && self.current.len() <= 1 {
+                return self.current.pop();
+            }
             self.start_merge();
         }
         let mut first = self.heads.peek_mut()?;
@@ -114,6 +131,41 @@ impl<K: Ord, V> SortedRuns<K, V> {
     }
 }
 
+impl<V> Iterator for SortedRuns<V> {
+    type Item = (Key, V);
+
+    fn next(&mut self) -> Option<(Key, V)> {
+        self.pop()
+    }
+}
+
+fn position(item: u64) -> usize {
+    usize::from(item as u16)
+}
+
+/// Sorts `items`, whose lowest 16 bits are positions in `run`, by the keys at those positions.
+///
+/// The other bits are set to the first bytes in which the keys differ, because integers sort several
+/// times faster than keys. That is repeated up to `rounds` times for the items that tie.
+fn sort_positions<V>(run: &[(Key, V)], items: &mut [u64], rounds: usize) {
+    let key = |item: u64| &run[position(item)].0;
+    if items.len() < ABBREVIATED_MIN || rounds == 0 {
+        return items.sort_unstable_by_key(|item| key(*item));
+    }
+    let template = key(items[0]).as_slice();
+    let widen = |pattern: KeyPattern, item: &u64| pattern.with(template, key(*item).as_slice());
+    let varying: [usize; 6] = items.iter().fold(KeyPattern::of(template), widen).first_varying();
+    for item in &mut *items {
+        let key = key(*item).as_slice();
+        let append = |bits: u64, at: &usize| bits << 8 | u64::from(*key.get(*at).unwrap_or(&0));
+        *item = varying.iter().fold(0, append) << u16::BITS | position(*item) as u64;
+    }
+    items.sort_unstable();
+    for ties in items.chunk_by_mut(|a, b| (a ^ b) >> u16::BITS == 0).filter(|ties| ties.len() > 1) {
+        sort_positions(run, ties, rounds - 1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,10 +176,12 @@ mod tests {
         let mut rng = Rng::from_u64(5);
         let mut runs = SortedRuns::default();
         for count in [0, 1, RUN_ENTRIES - 1, RUN_ENTRIES, RUN_ENTRIES + 1, 10 * RUN_ENTRIES, 500] {
-            let mut expected: Vec<u64> = (0..count).map(|_| rng.below(1_000)).collect();
-            expected.iter().for_each(|key| runs.add(*key, *key));
+            // The keys are mostly zeros, so that their abbreviations tie.
+            let key = |_| (0..rng.range(20, 80)).map(|_| u8::from(rng.below(20) == 0)).collect();
+            let mut expected: Vec<Vec<u8>> = (0..count).map(key).collect();
+            expected.iter().for_each(|key| runs.add(Key::new(key), key.clone()));
             expected.sort_unstable();
-            let found: Vec<u64> = std::iter::from_fn(|| runs.pop()).map(|(_, key)| key).collect();
+            let found: Vec<_> = runs.by_ref().map(|(_, key)| key).collect();
             assert_eq!(found, expected);
         }
     }

@@ -413,8 +413,9 @@ impl StoreAndModel {
             let seen = self.store.get(id, *bucket, &key, at).expect("the scanned row exists");
             assert_eq!(seen.row, Some(*row));
         }
-        let mut in_key_order = expected.clone();
-        in_key_order.sort_by_key(|(bucket, key, _)| (*key, *bucket));
+        let mut in_key_order: Vec<_> =
+            expected.iter().map(|(bucket, key, row)| (*bucket, key.to_key(), *row)).collect();
+        in_key_order.sort_by_key(|(bucket, key, _)| (key.clone(), *bucket));
         let merged: Vec<_> = self
             .store
             .scan_ordered(id, ALL_KEYS, at, false, Fetch::Always)
@@ -423,9 +424,9 @@ impl StoreAndModel {
         assert_eq!(merged, in_key_order);
         let listed = self.store.scan_ordered(id, ALL_KEYS, at, false, Fetch::ForVisibility);
         let listed = listed.filter_map(|(_, key, seen)| seen.row.map(|_| key));
-        assert!(listed.eq(merged.iter().map(|(_, key, _)| *key)), "table {id} at {at}");
+        assert!(listed.eq(merged.into_iter().map(|(_, key, _)| key)), "table {id} at {at}");
         let (low, high) = (key(3), key(9));
-        in_key_order.retain(|(_, key, _)| *key > low[..].into() && *key <= high[..].into());
+        in_key_order.retain(|(_, key, _)| key.as_slice() > &low[..] && key.as_slice() <= &high[..]);
         let range = (Bound::Excluded(&low[..]), Bound::Included(&high[..]));
         let backward = self.store.scan_ordered(id, range, at, true, Fetch::Always);
         let backward = backward.filter_map(|(bucket, key, seen)| Some((bucket, key, seen.row?)));
@@ -456,16 +457,20 @@ impl StoreAndModel {
     fn check_index(&self, at: Timestamp) {
         let visible = |fetch| -> Vec<_> {
             let hits = self.store.index_scan(TableId(1), INDEX, ALL_KEYS, at, fetch);
-            hits.filter_map(|hit| hit.seen.row.map(|_| hit.index_key)).collect()
+            hits.filter_map(|hit| hit.seen.row.map(|_| hit.index_key.to_key())).collect()
         };
         assert_eq!(visible(Fetch::ForVisibility), visible(Fetch::Always), "at {at}");
         let mut found = Vec::new();
         let mut last_key = None;
         for hit in self.store.index_scan(TableId(1), INDEX, ALL_KEYS, at, Fetch::Always) {
-            assert!(last_key.is_none_or(|last| last < hit.index_key), "in order, each once");
-            last_key = Some(hit.index_key);
+            assert!(last_key < Some(hit.index_key.to_key()), "in order, each once");
+            last_key = Some(hit.index_key.to_key());
             if let Some(row) = hit.seen.row {
-                found.push((value_of(row), hit.bucket, hit.primary_key.as_slice().to_vec()));
+                found.push((
+                    value_of(row),
+                    hit.entry.bucket,
+                    hit.primary_key().as_slice().to_vec(),
+                ));
             }
         }
         let expected: BTreeSet<_> = self

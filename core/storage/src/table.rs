@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::secondary::SecondaryIndex;
 use super::version::{AsOf, Version, VersionRef};
+use crate::btree::entry_leaf::{EntryKey, IndexEntry};
 use crate::bucket_trees::SparseBuckets;
 use crate::cold::{ColdTable, SpilledWrites};
 use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
@@ -37,14 +38,21 @@ pub struct VisibleVersion<'a> {
 }
 
 /// A secondary index entry returned by a scan.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct IndexHit<'a> {
-    pub index_key: KeyRef<'a>,
-    pub bucket: BucketId,
-    pub primary_key: Key,
+    pub index_key: EntryKey<'a>,
+    pub entry: IndexEntry,
     /// The version of the indexed row that is visible to the scan. Its `row` is `None` if the row
     /// is deleted, or if this index entry belongs to another version with different indexed values.
     pub seen: VisibleVersion<'a>,
+}
+
+impl IndexHit<'_> {
+    /// Returns the primary key of the indexed row.
+    #[inline]
+    pub fn primary_key(&self) -> Key {
+        self.entry.primary_key(self.index_key)
+    }
 }
 
 /// The entries of an index or key directory whose rows a scan fetches.
@@ -336,16 +344,16 @@ impl Table {
         &'a self,
         range: KeyRange<'_>,
         scan: EntryScan,
-    ) -> impl DoubleEndedIterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
+    ) -> impl DoubleEndedIterator<Item = (BucketId, Key, VisibleVersion<'a>)> + use<'a> {
         let directory = self.directory.as_ref().expect("the table has a key directory");
         directory.is_used.set(true);
         directory.entries.range(range).map(move |(key, entry)| {
-            let primary_key = key.to_key();
-            if self.may_skip_fetch(entry.bucket, primary_key.as_slice(), scan) {
+            let key = key.to_key();
+            if self.may_skip_fetch(entry.bucket, || key.clone(), scan) {
                 return (entry.bucket, key, VisibleVersion::UNFETCHED);
             }
             // The keys of a dropped bucket are returned too, so that they count as work.
-            let chain = self.chain(entry.bucket, primary_key.as_slice());
+            let chain = self.chain(entry.bucket, key.as_slice());
             let seen = chain.map(|chain| visible_version(chain, scan.at, scan.commit));
             (entry.bucket, key, seen.unwrap_or(VisibleVersion::NONE))
         })
@@ -354,7 +362,7 @@ impl Table {
     /// Returns whether `scan` can trust an entry that points to `key` without fetching the row.
     /// Every entry belongs to some version, so it is valid if the row's only version is visible.
     #[inline]
-    fn may_skip_fetch(&self, bucket: BucketId, key: &[u8], scan: EntryScan) -> bool {
+    fn may_skip_fetch(&self, bucket: BucketId, key: impl FnOnce() -> Key, scan: EntryScan) -> bool {
         let Some(at) = scan.unfetched_until else { return false };
         self.bucket(bucket).is_some_and(|tree| tree.is_all_visible(key, at))
     }
@@ -572,11 +580,10 @@ impl Table {
         scan: EntryScan,
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
         index.entries().range(range).filter_map(move |(index_key, entry)| {
-            let primary_key = entry.primary_key(index_key);
-            if self.may_skip_fetch(entry.bucket, primary_key.as_slice(), scan) {
-                let (bucket, seen) = (entry.bucket, VisibleVersion::UNFETCHED);
-                return Some(IndexHit { index_key, bucket, primary_key, seen });
+            if self.may_skip_fetch(entry.bucket, || entry.primary_key(index_key), scan) {
+                return Some(IndexHit { index_key, entry, seen: VisibleVersion::UNFETCHED });
             }
+            let primary_key = entry.primary_key(index_key);
             // The entry may belong to a dropped bucket that has not been swept yet.
             let chain = self.chain(entry.bucket, primary_key.as_slice())?;
             let mut seen = visible_version(chain, scan.at, scan.commit);
@@ -586,11 +593,11 @@ impl Table {
                 && !only
                 && index
                     .key_of(&self.layout, row, primary_key.as_slice())
-                    .is_none_or(|key| index_key != key[..].into())
+                    .is_none_or(|key| index_key.to_key().as_slice() != key)
             {
                 seen.row = None;
             }
-            Some(IndexHit { index_key, bucket: entry.bucket, primary_key, seen })
+            Some(IndexHit { index_key, entry, seen })
         })
     }
 

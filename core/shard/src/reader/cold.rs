@@ -226,7 +226,7 @@ impl Batch<'_, '_> {
                 && (self.is_wanted)(entry.primary_key(), row)
             {
                 self.bytes += match self.from_keys.as_mut().filter(|_| row.is_empty()) {
-                    Some(from_keys) => from_keys.add(entry.key.as_slice().into(), self.rows),
+                    Some(from_keys) => from_keys.add(entry.key.clone(), self.rows),
                     None => {
                         self.rows.add_shared(row);
                         row.len()
@@ -357,9 +357,9 @@ impl<'c> ColdScan<'c> {
         let own = writes.map(|own| own.index_scan(table, index, range, at, Fetch::Always));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
         let own = own.filter(|hit| is_written(&hit.seen)).map(|hit| ColdEntry {
-            bucket: hit.bucket,
+            bucket: hit.entry.bucket,
             key: hit.index_key.to_key(),
-            primary_key_len: hit.primary_key.as_slice().len(),
+            primary_key_len: hit.entry.primary_key_bytes.into(),
             seen: own_row(hit.seen),
         });
         Ok(batch.add_all(stored, own, plan.is_backward)?)

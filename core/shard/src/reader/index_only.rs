@@ -5,7 +5,7 @@
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_exec::{ScanPosition, ScanRequest, ScanSink, ScanSource};
-use basalt_storage::inline_key::KeyRef;
+use basalt_storage::inline_key::Key;
 use basalt_types::key_decoder::KeyDecoder;
 
 use crate::replica::ShardReplica;
@@ -39,13 +39,13 @@ impl IndexOnlyRows {
     }
 
     /// Adds the row of the entry `key` to `rows`, and returns its size in bytes.
-    pub fn add(&mut self, key: KeyRef<'_>, rows: &mut dyn ScanSink<'_>) -> usize {
+    pub fn add(&mut self, key: impl Into<Key>, rows: &mut dyn ScanSink<'_>) -> usize {
         self.count += 1;
         if let Some(count) = rows.counter() {
             *count += 1;
             return 0;
         }
-        match self.decoder.row_of(key.to_key().as_slice()) {
+        match self.decoder.row_of(key.into().as_slice()) {
             Ok(row) => {
                 rows.add_copy(row);
                 row.len()

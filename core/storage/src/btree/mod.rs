@@ -11,7 +11,9 @@
 //! [sorted run](run) of changes rebuilds each leaf once.
 
 mod entry;
+pub mod entry_leaf;
 pub mod entry_map;
+pub mod key_pattern;
 mod leaf;
 mod leaf_index;
 mod record;

@@ -46,7 +46,7 @@ pub struct FlushHorizon {
 #[derive(Debug)]
 pub(super) struct IndexChanges {
     pub index: IndexFiles,
-    pub entries: SortedRuns<Key, Option<IndexValue>>,
+    pub entries: SortedRuns<Option<IndexValue>>,
     writer: Option<RunWriter>,
     /// The key of the last written entry.
     last: Key,

@@ -7,14 +7,14 @@ use basalt_types::RowWrite;
 use itertools::{Either, Itertools};
 
 use super::Store;
-use crate::inline_key::KeyRef;
+use crate::inline_key::Key;
 use crate::ordered_map::KeyRange;
 use crate::table::{Fetch, Table, VisibleVersion};
 
 /// The number of writes from which an entry counts as a bulk load.
 const BULK_WRITES_MIN: usize = if cfg!(test) { 3 } else { 512 };
 
-type OrderedEntry<'a> = (BucketId, KeyRef<'a>, VisibleVersion<'a>);
+type OrderedEntry<'a> = (BucketId, Key, VisibleVersion<'a>);
 
 impl Store {
     /// Scans the primary key range `range` of `table` in ascending key order, or in descending
@@ -31,21 +31,27 @@ impl Store {
         backwards: bool,
         fetch: Fetch,
     ) -> impl Iterator<Item = OrderedEntry<'a>> + use<'a> {
-        let Some(table) = self.in_memory(id) else { return None.into_iter().flatten() };
+        let Some(table) = self.in_memory(id) else {
+            return Either::Right(None.into_iter().flatten());
+        };
         let listed = table.directory_scan(range, self.entry_scan(id, at, fetch));
         let of_bucket = |(bucket, range)| {
             self.work.add(WorkKind::Scan, 1);
             let rows = in_direction(self.scan(id, bucket, range, at), backwards);
-            rows.map(move |(key, seen)| (bucket, key, seen))
+            rows.map(move |(key, seen)| (bucket, key.to_key(), seen))
         };
         let unlisted: Vec<_> = table.unlisted_ranges(range).map(of_bucket).collect();
         if table.directory().is_some_and(|directory| directory.progress.position().is_some()) {
             basalt_runtime::sometimes!("storage: a scan merges the buckets that are not listed");
             self.wanted_directories.borrow_mut().insert(id);
         }
+        let listed = in_direction(listed, backwards);
+        if unlisted.is_empty() {
+            return Either::Left(listed);
+        }
         let precedes = move |a: &OrderedEntry<'a>, b: &OrderedEntry<'a>| (a.1 < b.1) != backwards;
         let unlisted = unlisted.into_iter().kmerge_by(precedes);
-        Some(in_direction(listed, backwards).merge_by(unlisted, precedes)).into_iter().flatten()
+        Either::Right(Some(Box::new(listed.merge_by(unlisted, precedes))).into_iter().flatten())
     }
 
     /// Returns whether [`Store::build_directories`] has work to do.
