@@ -20,7 +20,6 @@ pub struct KeyTable {
 }
 
 /// A hash table that assigns the ids 0, 1, 2, … to 64-bit keys (codes) in insertion order.
-#[derive(Default)]
 pub struct CodeTable {
     /// The hash table entries. They do not store the 64-bit keys, because the hash function is
     /// injective and so equal hashes imply equal keys.
@@ -30,8 +29,10 @@ pub struct CodeTable {
 /// The chained linear hash table underlying [`KeyTable`] and [`CodeTable`].
 struct Entries<T> {
     all: Vec<Entry<T>>,
-    /// The first entry of each slot's chain. There are as many slots as entries.
+    /// The first entry of each slot's chain. There are at least as many slots as entries.
     slots: Vec<u32>,
+    /// The low bits that suffice to address all slots.
+    mask: usize,
 }
 
 struct Entry<T> {
@@ -120,6 +121,13 @@ impl KeyTable {
     }
 }
 
+impl Default for CodeTable {
+    /// Starts with spare slots. A few keys then rarely collide, which keeps lookups predictable.
+    fn default() -> CodeTable {
+        CodeTable { entries: Entries { all: Vec::new(), slots: vec![NONE; 256], mask: 255 } }
+    }
+}
+
 impl CodeTable {
     /// Returns the approximate size of the table in bytes.
     pub fn memory_bytes(&self) -> usize {
@@ -138,7 +146,7 @@ impl CodeTable {
 
 impl<T> Default for Entries<T> {
     fn default() -> Entries<T> {
-        Entries { all: Vec::new(), slots: Vec::new() }
+        Entries { all: Vec::new(), slots: Vec::new(), mask: 0 }
     }
 }
 
@@ -171,7 +179,9 @@ impl<T> Entries<T> {
     fn add(&mut self, hash: u64, key: T) -> usize {
         let number = self.all.len();
         self.all.push(Entry { hash, key, next: NONE });
-        self.split_slot();
+        if number == self.slots.len() {
+            self.split_slot();
+        }
         self.link(number as u32);
         number
     }
@@ -180,9 +190,8 @@ impl<T> Entries<T> {
     /// the hash to address all slots, or one bit fewer if the resulting slot does not exist yet.
     #[inline]
     fn slot(&self, hash: u64) -> usize {
-        let size = self.slots.len().next_power_of_two();
-        let slot = hash as usize & (size - 1);
-        if slot < self.slots.len() { slot } else { slot & (size / 2).saturating_sub(1) }
+        let slot = hash as usize & self.mask;
+        std::hint::select_unpredictable(slot < self.slots.len(), slot, slot & (self.mask >> 1))
     }
 
     /// Grows the table by one slot, as in linear hashing, and moves to it the entries of one
@@ -193,7 +202,8 @@ impl<T> Entries<T> {
         if new == 0 {
             return;
         }
-        let split = new & (self.slots.len().next_power_of_two() / 2 - 1);
+        self.mask |= new;
+        let split = new & (self.mask >> 1);
         let mut at = std::mem::replace(&mut self.slots[split], NONE);
         while at != NONE {
             let next = self.all[at as usize].next;

@@ -113,8 +113,8 @@ pub use prefetch::announce_inserted_nextval;
 pub use sink::{Flow, NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
 pub use storage_reader::{
-    FirstRows, IndexUse, KeyProbe, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink,
-    ScanSource,
+    FirstRows, IndexUse, KeyProbe, KeyRange, PageRows, Prefetch, Reader, ScanPosition, ScanRequest,
+    ScanSink, ScanSource,
 };
 pub use time_slice::Slice;
 pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};

@@ -80,16 +80,24 @@ impl BatchSize {
         }
     }
 
+    /// Returns the sizes for each of `count` remote inputs that are merged. Hashing spreads the rows
+    /// evenly, so a share with a margin of two standard deviations rarely needs a second round trip.
+    #[must_use]
+    pub fn shared(self, count: usize) -> BatchSize {
+        let share = self.rows.div_ceil(count);
+        BatchSize { rows: self.rows.min(share + 2 * share.isqrt()), ..self }
+    }
+
     /// Returns the size of the next batch.
     pub fn rows(self) -> usize {
         self.rows
     }
 
     /// Moves on to the next batch. After the first, usually only a few rows are missing, so the
-    /// doubling starts from a smaller size, unless each batch costs a round trip.
+    /// doubling starts from a smaller size, though less so if each batch costs a round trip.
     pub fn advance(&mut self, context: &ExecContext<'_>) {
         let rows = match std::mem::take(&mut self.is_first) {
-            _ if context.reader.is_remote() => (self.rows * 2).max(COSTLY_BATCH_ROWS_MIN),
+            true if context.reader.is_remote() => self.rows.max(COSTLY_BATCH_ROWS_MIN / 2),
             true => self.rows.div_ceil(4),
             false => self.rows * 2,
         };
@@ -137,6 +145,9 @@ pub trait Operator {
     fn skip_first(&mut self, _count: usize, _context: &ExecContext<'_>) -> SqlResult<bool> {
         Ok(false)
     }
+
+    /// [Announces](crate::prefetch) the remote read that the next batch will need.
+    fn announce_next(&mut self, _context: &ExecContext<'_>) {}
 
     /// Returns the number of bytes that the operator has written to temporary files.
     fn disk_bytes(&self) -> u64 {

@@ -97,12 +97,19 @@ pub struct Merge<'p> {
     size: BatchSize,
     ready: Vec<Row>,
     ready_bytes: usize,
+    /// The length of the rows that are [markers](Merge::with_markers).
+    marker_len: Option<usize>,
+    /// The greatest number of batches that any input has been asked for.
+    round: usize,
+    has_output: bool,
 }
 
 struct MergeInput<'p> {
     operator: Box<dyn Operator + 'p>,
     pending: std::vec::IntoIter<Row>,
     reserved_bytes: usize,
+    /// The number of batches that the input has returned.
+    batches: usize,
 }
 
 /// The next row of an input. The greatest is the first in the sort order.
@@ -144,8 +151,12 @@ impl<'p> Merge<'p> {
         size: BatchSize,
     ) -> Merge<'p> {
         basalt_runtime::sometimes!("exec: sorted inputs are merged");
-        let input =
-            |operator| MergeInput { operator, pending: Vec::new().into_iter(), reserved_bytes: 0 };
+        let input = |operator| MergeInput {
+            operator,
+            pending: Vec::new().into_iter(),
+            reserved_bytes: 0,
+            batches: 0,
+        };
         Merge {
             columns: order.iter().map(OrderColumn::new).collect(),
             heads: BinaryHeap::with_capacity(inputs.len()),
@@ -154,12 +165,37 @@ impl<'p> Merge<'p> {
             size,
             ready: Vec::new(),
             ready_bytes: 0,
+            marker_len: None,
+            round: 1,
+            has_output: false,
         }
+    }
+
+    /// Treats the rows with one more value than `width` as *markers*, which take part in the merge
+    /// but are not output. An input can thus report how far it has read without finding a row, and
+    /// need not search further until the others have caught up.
+    #[must_use]
+    pub fn with_markers(self, width: usize) -> Merge<'p> {
+        Merge { marker_len: Some(width + 1), ..self }
+    }
+
+    /// Lets the next batches of the inputs share a round trip, unless the first ones have nearly
+    /// sufficed.
+    fn start_round(&mut self, context: &ExecContext<'_>) {
+        if self.round > 1 || !self.has_output && 2 * self.ready.len() < self.size.rows() {
+            for input in self.inputs.iter_mut().filter(|input| input.batches == self.round) {
+                input.operator.announce_next(context);
+            }
+        }
+        self.round += 1;
     }
 
     fn read_heads(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         let is_charged = self.inputs.len() > UNCHARGED_INPUTS_MAX;
         while let Some(&at) = self.unread.last() {
+            if self.inputs[at].pending.len() == 0 && self.inputs[at].batches == self.round {
+                self.start_round(context);
+            }
             let input = &mut self.inputs[at];
             if input.pending.len() == 0 {
                 let batch = ready!(input.operator.next(context))?.unwrap_or_default();
@@ -169,7 +205,7 @@ impl<'p> Merge<'p> {
                     input.reserved_bytes = batch.iter().map(|row| row_bytes(row)).sum();
                     context.memory.reserve(input.reserved_bytes)?;
                 }
-                input.pending = batch.into_iter();
+                (input.pending, input.batches) = (batch.into_iter(), input.batches + 1);
             }
             if let Some(row) = input.pending.next() {
                 self.heads.push(Head { row, input: at, columns: self.columns.clone() });
@@ -184,12 +220,14 @@ impl<'p> Merge<'p> {
         while self.ready.len() < self.size.rows() && self.ready_bytes < BATCH_BYTES {
             ready!(self.read_heads(context))?;
             let Some(Head { row, input, .. }) = self.heads.pop() else { break };
-            self.ready_bytes += row_bytes(&row);
-            self.ready.push(row);
+            if Some(row.len()) != self.marker_len {
+                self.ready_bytes += row_bytes(&row);
+                self.ready.push(row);
+            }
             self.unread.push(input);
         }
         self.size.advance(context);
-        self.ready_bytes = 0;
+        (self.ready_bytes, self.has_output) = (0, true);
         Poll::Ready(Ok(Some(std::mem::take(&mut self.ready)).filter(|rows| !rows.is_empty())))
     }
 }

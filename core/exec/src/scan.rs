@@ -29,7 +29,8 @@ use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
 use crate::ordered::Merge;
 use crate::storage_reader::{
-    BATCH_BYTES, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    BATCH_BYTES, KeyRange, PageRows, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink,
+    ScanSource,
 };
 use crate::vectorized::{self, BATCH_ROWS_MIN, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
@@ -56,6 +57,9 @@ pub struct TableScanExec<'p> {
     /// The number of leading rows that remain to be [skipped](Operator::skip_first).
     to_skip: usize,
     size: BatchSize,
+    /// Whether each batch ends with a [marker](Merge::with_markers) for its last examined row.
+    has_markers: bool,
+    marker: Option<Row>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most scans read a range, and have one state")]
@@ -111,6 +115,8 @@ impl<'p> TableScanExec<'p> {
             order: None,
             to_skip: 0,
             size: BatchSize::FULL,
+            has_markers: false,
+            marker: None,
         }
     }
 
@@ -176,6 +182,10 @@ impl<'p> TableScanExec<'p> {
         }
         let rows = found.rows();
         self.batch_rows = rows.len();
+        if let Some(last) = rows.last().filter(|_| self.has_markers) {
+            let values = project(RowRef::new(&self.plan.layout, last)?, &self.plan.columns)?;
+            self.marker.insert(values).push(Datum::Null);
+        }
         context.slice.charge_bytes(rows.iter().map(|row| row.len()).sum());
         let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
         if rows.len() >= BATCH_ROWS_MIN && !is_volatile {
@@ -232,14 +242,34 @@ impl<'p> TableScanExec<'p> {
 
     fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         self.state = start(self.plan, self.order.as_ref().map(|(_, order)| order), context)?;
+        self.announce_reads(self.size, false, context);
+        Ok(())
+    }
+
+    /// Announces the keys of a scan that has just started, or the first page of each of its ranges.
+    fn announce_reads(&self, size: BatchSize, has_markers: bool, context: &ExecContext<'_>) {
         if self.state.has_several_reads() {
             prefetch::announce(context, |context| {
                 // The scan is charged to the statement's slice when it runs.
                 let context = ExecContext { slice: &crate::Slice::unlimited(), ..*context };
-                self.copy(ScanState::New, self.size).skip_rows(&context)
+                TableScanExec { has_markers, ..self.copy(ScanState::New, size) }.skip_rows(&context)
             });
         }
-        Ok(())
+    }
+
+    /// Returns the number of rows that the next batch of a range reads.
+    fn next_rows(&self) -> usize {
+        self.size.rows().max(self.plan.claim_mode.map_or(1, |_| COSTLY_BATCH_ROWS_MIN))
+    }
+
+    /// Returns the [size](ScanPosition::page_rows) of the next page of a range.
+    fn page_rows(&self) -> Option<PageRows> {
+        let ScanState::Range { request, .. } = &self.state else { return None };
+        // A replica set would also count the rows that only this instance can reject.
+        let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
+        let (rows, counts_rejected) = (self.next_rows(), self.has_markers && self.plan.is_paged);
+        (counts_rejected || rows < BATCH_ROWS && is_filtered)
+            .then_some(PageRows { count: rows as u32, counts_rejected })
     }
 
     /// Returns a scan with the same plan and order.
@@ -251,7 +281,7 @@ impl<'p> TableScanExec<'p> {
     /// Starts an ordered scan. The ranges with one prefix follow each other in the required order.
     /// Those with different prefixes, and the rows of different replica sets, are merged.
     fn start_in_order(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
-        self.start(context)?;
+        self.state = start(self.plan, self.order.as_ref().map(|(_, order)| order), context)?;
         let (ScanState::Range { request, prefix, position, others }, Some((order, _))) =
             (&self.state, &self.order)
         else {
@@ -259,6 +289,7 @@ impl<'p> TableScanExec<'p> {
         };
         let parts = context.reader.parts(request);
         if parts <= 1 && others.as_slice().last().is_none_or(|last| last.prefix == *prefix) {
+            self.announce_reads(self.size, false, context);
             return Ok(());
         }
         let first = PrefixedRange {
@@ -268,11 +299,14 @@ impl<'p> TableScanExec<'p> {
         };
         let ranges: Vec<_> = std::iter::once(first).chain(others.clone()).collect();
         let groups = ranges.chunk_by(|a, b| a.prefix == b.prefix);
-        let size = if context.reader.is_remote() {
-            self.size
-        } else {
-            self.size.divided(groups.clone().count())
+        let (count, has_markers) = (groups.clone().count(), self.plan.filter.is_some());
+        let size = match (context.reader.is_remote(), self.plan.is_paged) {
+            (true, true) => self.size.shared(count * parts.max(1)),
+            // A further page of a lookup would cost a round trip per outer row.
+            (true, false) => self.size,
+            (false, _) => self.size.divided(count),
         };
+        self.announce_reads(size, has_markers, context);
         let mut inputs: Vec<Box<dyn Operator + 'p>> = Vec::new();
         for (group, part) in itertools::iproduct!(groups, 0..parts.max(1)) {
             let (PrefixedRange { source, prefix, range }, others) =
@@ -280,9 +314,10 @@ impl<'p> TableScanExec<'p> {
             let request = ScanRequest { source, range, filter: request.filter.clone(), ..*request };
             let position = ScanPosition { part: Some(part), ..position.clone() };
             let state = ScanState::Range { request, prefix, position, others: others.into_iter() };
-            inputs.push(Box::new(self.copy(state, size)));
+            inputs.push(Box::new(TableScanExec { has_markers, ..self.copy(state, size) }));
         }
-        self.state = ScanState::Merge(Box::new(Merge::new(inputs, order, self.size)));
+        let merge = Merge::new(inputs, order, self.size).with_markers(self.plan.columns.len());
+        self.state = ScanState::Merge(Box::new(merge));
         Ok(())
     }
 
@@ -296,6 +331,7 @@ impl<'p> TableScanExec<'p> {
             self.start(context)?;
         }
         let table: &'p TableDef = &self.plan.table;
+        let (rows, page_rows) = (self.next_rows(), self.page_rows());
         let record = |rows, buckets| {
             context.instrumentation.inspect(|counts| counts.add_examined(self.plan, rows, buckets));
         };
@@ -350,14 +386,11 @@ impl<'p> TableScanExec<'p> {
                 {
                     position.index_use = crate::IndexUse::Optional;
                 }
-                let rows =
-                    self.size.rows().max(position.claim_mode.map_or(1, |_| COSTLY_BATCH_ROWS_MIN));
-                // A replica set would also count the rows that only this instance can reject.
-                let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
-                position.page_rows = (rows < BATCH_ROWS && is_filtered).then_some(rows as u32);
+                position.page_rows = page_rows;
                 let limit = context.slice.batch_rows().min(rows);
                 let examined = context.reader.scan(request, position, limit, found)?;
-                record(examined, std::mem::take(&mut position.buckets));
+                let counted = found.counter().map_or(0, |count| *count);
+                record(examined.max(counted), std::mem::take(&mut position.buckets));
                 if !position.done && examined > 0 {
                     self.size.advance(context);
                 }
@@ -404,13 +437,26 @@ impl Operator for TableScanExec<'_> {
         loop {
             let width = self.plan.columns.len();
             let found = ready!(self.next_with(context, |batch, _| batch.to_rows(width)))?;
-            match found {
-                None => return Poll::Ready(Ok(None)),
-                Some(BatchOutput::Batch(rows) | BatchOutput::Rows(rows)) if !rows.is_empty() => {
-                    return Poll::Ready(Ok(Some(rows)));
-                }
-                Some(_) => {}
+            let Some(BatchOutput::Batch(mut rows) | BatchOutput::Rows(mut rows)) = found else {
+                return Poll::Ready(Ok(None));
+            };
+            if self.processed == self.stored.len() && !self.deferred_error.is_pending() {
+                rows.extend(self.marker.take());
             }
+            if !rows.is_empty() {
+                return Poll::Ready(Ok(Some(rows)));
+            }
+        }
+    }
+
+    fn announce_next(&mut self, context: &ExecContext<'_>) {
+        let page_rows = self.page_rows();
+        if let ScanState::Range { request, position, .. } = &mut self.state
+            && self.plan.is_paged
+            && !position.done
+        {
+            position.page_rows = page_rows;
+            context.reader.prefetch(request.table, Prefetch::Range(request, position));
         }
     }
 

@@ -255,7 +255,7 @@ pub enum Prefetch<'a> {
     UnvalidatedRow(BucketId, &'a [u8]),
     /// A call of [`Reader::is_written_after`].
     OwnWrite(BucketId, &'a [u8], u64),
-    /// The first call of [`Reader::scan`] for a range.
+    /// The next call of [`Reader::scan`] for a range.
     Range(&'a ScanRequest<'a>, &'a ScanPosition),
     /// A call of [`Reader::lock_row`] for `SKIP LOCKED`. The row may be locked even if the call does
     /// not follow.
@@ -352,7 +352,7 @@ pub struct ScanPosition {
     /// Whether to read each bucket, or the index, in descending key order.
     pub backwards: bool,
     /// The number of rows after which a replica set ends its page, or `None` for a full page.
-    pub page_rows: Option<u32>,
+    pub page_rows: Option<PageRows>,
     /// The only one of the scan's [parts](Reader::parts) to read, or `None` for all.
     pub part: Option<usize>,
     /// The number of trees that a scan of all buckets has opened since this was last reset.
@@ -378,10 +378,25 @@ pub enum IndexUse {
     Replaced,
 }
 
-/// The rows of one page of a key range: the first `count` that satisfy the scan's filter.
+/// The number of rows after which a page of a key range ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PageRows {
+    pub count: u32,
+    /// Whether the rows that the scan's filter rejects count too. The page then includes its last
+    /// row in any case, to show a merge how far the scan has come.
+    pub counts_rejected: bool,
+}
+
+impl PageRows {
+    pub const UNLIMITED: PageRows = PageRows { count: u32::MAX, counts_rejected: false };
+}
+
+basalt_base::wire_struct!(PageRows { count, counts_rejected });
+
+/// The rows of one page of a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FirstRows {
-    pub count: u32,
+    pub count: PageRows,
     /// Whether the rows are counted from the end of the range.
     pub backwards: bool,
 }

@@ -368,9 +368,12 @@ impl<'a> PathChooser<'a> {
             if is_whole_index && (self.order.is_empty() || !is_ordered) {
                 continue;
             }
+            let has_filter = (0..self.conditions.len()).any(|at| !path.enforced.contains(&at));
             let rank = match is_ordered {
-                // The absence of a match is only known at the end, so a limit alone favors no path.
-                _ if self.order.is_empty() => estimate.cost_of(self.fraction.max(0.5)),
+                // A filter may reject all rows, so a limit alone hardly favors a path that needs one.
+                _ if self.order.is_empty() && has_filter => {
+                    estimate.cost_of(self.fraction.max(0.5))
+                }
                 true => estimate.cost_of(self.fraction),
                 false => estimate.total + estimate.rows * self.sort_row,
             };

@@ -116,6 +116,55 @@ fn selective_queries_examine_no_more_rows_in_larger_tables_on_three_replica_sets
 }
 
 #[test]
+fn replica_sets_share_the_rows_of_an_ordered_limit() {
+    let mut sessions = [shop(1), shop(3)];
+    sessions.iter_mut().for_each(|session| session.expect("analyze", "ANALYZE"));
+    for sql in [
+        "select * from orders order by id limit 50",
+        "select * from orders order by created desc limit 10 offset 300",
+        // No replica set has all wanted rows, so each would search to its end.
+        "select * from orders where id + 0 <= 30 order by created limit 30",
+        "select * from orders where total + 0 > 200 order by id limit 30",
+    ] {
+        let [one, three] = sessions.each_mut().map(|session| session.examine(sql));
+        assert_eq!(one.0, three.0, "{sql}");
+        assert!(three.1 <= 2 * one.1, "{sql}: {} and {} rows", one.1, three.1);
+    }
+}
+
+#[test]
+fn merged_range_without_a_match_is_not_read_to_its_end() {
+    let mut session = shop(1);
+    session.expect("create index on orders (status, total)", "CREATE INDEX");
+    let (_, examined) = session.examine(
+        "select id from orders where status in ('open', 'done') and coalesce(shipped, 0) < 10
+        order by total limit 2",
+    );
+    assert!(examined < 100, "{examined} rows");
+}
+
+#[test]
+fn index_only_scan_restores_each_of_similar_keys() {
+    let mut session = Session::new();
+    session.examine(
+        "create table t (id int primary key, a text, b int2, c timestamp, d date);
+        create index on t (a, b desc, c nulls first, d);
+        insert into t select g - 99, nullif(g % 3, 0), nullif(g % 7 - 3, 1),
+            timestamp '2000-01-01' + nullif(g % 5 - 2, 1) * interval '1 day', date '1999-10-01' + g
+        from generate_series(1, 300) g",
+    );
+    for columns in ["*", "b", "id, c"] {
+        let sql =
+            format!("select {columns} from t where a > '' order by a, b desc, c nulls first, d");
+        session.examine("set enable_indexonlyscan = off");
+        let expected = session.examine(&sql).0;
+        session.examine("reset all");
+        session.expect(&format!("explain {sql}"), "Index Only Scan");
+        assert_eq!(session.examine(&sql).0, expected);
+    }
+}
+
+#[test]
 fn results_do_not_depend_on_the_plan() {
     let (mut expected, queries) = (Vec::new(), selective_queries());
     for set_count in [1, 3] {
@@ -473,6 +522,9 @@ fn indexes_are_compact() {
         let is_small = format!("select 'ok=' || (pg_relation_size('{index}') < 22 * 20000)");
         session.expect(&is_small, "ok=true");
     }
+    // With deduplication, it takes 7 bytes for a repeated one.
+    session.expect("create index repeated on t ((code % 100))", "CREATE INDEX");
+    session.expect("select 'ok=' || (pg_relation_size('repeated') < 7 * 20000)", "ok=true");
 }
 
 #[test]

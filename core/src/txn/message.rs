@@ -611,7 +611,8 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
     let filter = Some(Bytes::from_static(b"f"));
     let range = |source| {
         let (range, filter) = (range.clone(), filter.clone());
-        let first_rows = Some(FirstRows { count: 16, backwards: true });
+        let count = basalt_exec::PageRows { count: 16, counts_rejected: true };
+        let first_rows = Some(FirstRows { count, backwards: true });
         lookup(LookupKind::Range { source, range, filter, after: None, first_rows })
     };
     let key = lookup(LookupKind::Key { bucket: BucketId(1), key: b"k".to_vec() });

@@ -5,7 +5,7 @@ use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
 use basalt_exec::time_slice::{SLICE_ROWS, SLICE_STEPS};
-use basalt_exec::{KeyProbe, Reader, ScanPosition, ScanRequest, key_encoding};
+use basalt_exec::{KeyProbe, PageRows, Reader, ScanPosition, ScanRequest, key_encoding};
 use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::StepBudget;
 use basalt_expr::{EvalContext, Expr};
@@ -317,27 +317,34 @@ fn scan_page(
     size: PageSize,
     retain: impl Fn(&mut Vec<Bytes>) -> SqlResult<()>,
 ) -> SqlResult<(LookupResult, usize)> {
-    let wanted = position.page_rows.map_or(usize::MAX, |rows| rows.max(1) as usize);
+    let PageRows { count, counts_rejected } = position.page_rows.unwrap_or(PageRows::UNLIMITED);
+    let (wanted, mut counted, mut last) = (count.max(1) as usize, 0, None);
     let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
     let layout = layout_of(request.table);
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
     let step_rows = if request.table.is_cold() { COLD_STEP_ROWS } else { STEP_ROWS }.min(size.rows);
-    while !position.done && scanned < size.rows && bytes < PAGE_BYTES && rows.len() < wanted {
+    while !position.done && scanned < size.rows && bytes < PAGE_BYTES && counted < wanted {
         // The steps grow with the number of rows that the filter has rejected.
-        let step_rows = step_rows.min((wanted - rows.len()).max(scanned - rows.len().min(scanned)));
+        let step_rows = step_rows.min((wanted - counted).max(scanned - counted.min(scanned)));
         let mut step = Vec::with_capacity(step_rows);
         scanned += match reader.scan(request, &mut position, step_rows, &mut step) {
             Err(_) if scanned > size.min_rows && reader.take_wait().is_some() => break,
             examined => examined?.max(1),
         };
+        let found = step.len();
+        last = step.last().filter(|_| counts_rejected).cloned().or(last);
         if let Some(filter) = &filter {
             apply_filter(&mut step, &layout, filter);
         }
         retain(&mut step)?;
         bytes += step.iter().map(|row| row.len()).sum::<usize>();
+        counted += if counts_rejected { found } else { step.len() };
         rows.append(&mut step);
+    }
+    if !position.done && rows.last() != last.as_ref() {
+        rows.extend(last);
     }
     let found = LookupResult {
         rows,

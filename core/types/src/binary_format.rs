@@ -468,7 +468,26 @@ pub fn decode_small_numeric(bytes: &[u8]) -> Option<(i64, u16)> {
     if !is_finite || groups.len() != 2 * usize::from(count) {
         return None;
     }
-    Some((small_digits(groups, weight, sign == NUMERIC_NEGATIVE, scale)?, scale))
+    let negative = sign == NUMERIC_NEGATIVE;
+    let short = short_digits(bytes, weight, scale).map(|of| if negative { -of } else { of });
+    Some((short.or_else(|| small_digits(groups, weight, negative, scale))?, scale))
+}
+
+/// Returns the magnitude of [`small_digits`] for a whole binary `numeric` in `bytes`, if it is below
+/// 10^8 and has at most four decimals. No branch depends on the number of digits, which varies from
+/// row to row.
+#[inline]
+fn short_digits(bytes: &[u8], weight: i16, scale: u16) -> Option<i64> {
+    const TENS: [u64; 5] = [1, 10, 100, 1_000, 10_000];
+    let count = (bytes.len() - 8) / 2;
+    let omitted =
+        usize::try_from(i64::from(weight) + 2 - count as i64).ok().filter(|_| weight < 2)?;
+    let groups = u64::from_be_bytes(*bytes.last_chunk()?) & ((1 << (16 * count)) - 1);
+    let groups = groups << (16 * omitted);
+    let (high, low, fraction) = (groups >> 32, groups >> 16 & 0xFFFF, groups & 0xFFFF);
+    let digits =
+        ((high * 10_000 + low) * 10_000 + fraction) * TENS.get(usize::from(scale))? / 10_000;
+    (high.max(low).max(fraction) <= 9_999).then_some(digits as i64)
 }
 
 /// Converts the digits of a binary `numeric` to the integer `value × 10^scale`. `groups` holds

@@ -20,7 +20,7 @@ use std::borrow::Cow;
 use basalt_base::SqlResult;
 
 use crate::schema::{ColumnDef, ColumnIndex, IndexColumn, IndexDef, TableDef};
-use crate::{Datum, KeyOrder, RowLayout, SqlType, memcomparable, typmod};
+use crate::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable, typmod};
 
 /// One column of a key.
 #[derive(Debug)]
@@ -31,6 +31,10 @@ struct KeyColumn {
     order: KeyOrder,
     /// The column's position in the table, or `None` if its value is skipped.
     target: Option<usize>,
+    /// The column's length in the key that was last decoded in full.
+    len: usize,
+    /// The offset of its value in the row for that key, if it has a fixed width and is not NULL.
+    offset: Option<usize>,
 }
 
 /// A builder of rows that have only the needed columns of a table. The others must not be read.
@@ -41,6 +45,8 @@ pub struct KeyDecoder {
     layout: RowLayout,
     values: Vec<Datum>,
     row: Vec<u8>,
+    /// The key that was last decoded in full, or nothing.
+    decoded: Vec<u8>,
 }
 
 impl KeyDecoder {
@@ -55,7 +61,13 @@ impl KeyDecoder {
         let width = columns.iter().filter_map(|column| column.target).max().map_or(0, |at| at + 1);
         let types = table.columns[..width].iter().map(|column| column.ty);
         let layout = RowLayout::from_types(types, table.version.0 as u16);
-        Some(KeyDecoder { columns, layout, values: vec![Datum::Null; width], row: Vec::new() })
+        Some(KeyDecoder {
+            columns,
+            layout,
+            values: vec![Datum::Null; width],
+            row: Vec::new(),
+            decoded: Vec::new(),
+        })
     }
 
     /// Returns whether a needed column has a floating-point type. The caller must then fetch the row
@@ -65,9 +77,42 @@ impl KeyDecoder {
     }
 
     /// Returns the encoded row for `key`. Errors: XX001 if the key is invalid.
-    pub fn row_of(&mut self, mut key: &[u8]) -> SqlResult<&[u8]> {
-        for KeyColumn { ty, typmod, order, target } in &self.columns {
-            let value = memcomparable::decode(*ty, *order, &mut key)?;
+    pub fn row_of(&mut self, key: &[u8]) -> SqlResult<&[u8]> {
+        if self.decoded.is_empty() || self.overwrite_integers(key).is_none() {
+            self.decode(key)?;
+        }
+        Ok(&self.row)
+    }
+
+    /// Turns the previous row into that of `key` if they differ only in integers, as the rows of
+    /// adjacent keys often do. Otherwise returns `None`, and leaves the row unusable.
+    fn overwrite_integers(&mut self, key: &[u8]) -> Option<()> {
+        let mut start = 0;
+        for KeyColumn { ty, order, len, offset, .. } in &self.columns {
+            let (new, old) = (key.get(start..start + len)?, &self.decoded[start..start + len]);
+            start += len;
+            // The first byte tells whether the value is NULL.
+            if !is_signed_integer(*ty) || new[0] != old[0] {
+                (new == old).then_some(())?;
+            } else if let Some(offset) = *offset {
+                let value = &mut self.row[offset..offset + len - 1];
+                value.copy_from_slice(&new[1..]);
+                value[0] ^= 0x80;
+                if order.descending {
+                    memcomparable::invert(value);
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn decode(&mut self, key: &[u8]) -> SqlResult<()> {
+        self.decoded.clear();
+        let mut rest = key;
+        for KeyColumn { ty, typmod, order, target, len, .. } in &mut self.columns {
+            let before = rest.len();
+            let value = memcomparable::decode(*ty, *order, &mut rest)?;
+            *len = before - rest.len();
             if let Some(at) = *target {
                 self.values[at] = match *typmod {
                     -1 => value,
@@ -77,7 +122,12 @@ impl KeyDecoder {
         }
         self.row.clear();
         self.layout.encode(&self.values, &mut self.row)?;
-        Ok(&self.row)
+        let row = RowRef::new(&self.layout, &self.row)?;
+        for column in &mut self.columns {
+            column.offset = column.target.and_then(|at| row.fixed_offset(at));
+        }
+        self.decoded.extend_from_slice(key);
+        Ok(())
     }
 }
 
@@ -114,7 +164,14 @@ fn needed_prefix(
         }
         let typmod = if is_restored { column.typmod } else { -1 };
         missing -= usize::from(is_new);
-        columns.push(KeyColumn { ty, typmod, order, target: is_new.then_some(at) });
+        columns.push(KeyColumn {
+            ty,
+            typmod,
+            order,
+            target: is_new.then_some(at),
+            len: 0,
+            offset: None,
+        });
     }
     Some(columns)
 }
@@ -136,6 +193,12 @@ fn is_exact(ty: SqlType) -> bool {
 fn is_skippable(ty: SqlType) -> bool {
     use SqlType::*;
     matches!(ty, Numeric | Float4 | Float8 | Bpchar | Citext | Interval)
+}
+
+/// Returns whether a key and a row store a value of `ty` alike, apart from the sign bit.
+fn is_signed_integer(ty: SqlType) -> bool {
+    use SqlType::*;
+    matches!(ty, Int2 | Int4 | Int8 | Date | Time | Timestamp | TimestampTz)
 }
 
 fn is_float(ty: SqlType) -> bool {

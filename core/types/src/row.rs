@@ -499,6 +499,15 @@ impl<'a> RowRef<'a> {
         Ok(())
     }
 
+    /// Returns the offset in the row of `column`, if that has a fixed width and a stored value.
+    pub(crate) fn fixed_offset(&self, column: usize) -> Option<usize> {
+        let ColumnSlot::Fixed { offset, .. } = self.layout.slots[..self.present].get(column)?
+        else {
+            return None;
+        };
+        (!self.is_null_bit(column)).then_some(self.fixed + offset)
+    }
+
     fn is_null_bit(&self, column: usize) -> bool {
         self.fixed > HEADER_BYTES
             && self.bytes[HEADER_BYTES + column / 8] & (1 << (column % 8)) != 0
@@ -585,6 +594,40 @@ impl<'a> ColumnReader<'a> {
             }
         };
         row.get(range).map(Some).ok_or_else(|| self.out_of_bounds())
+    }
+
+    /// Converts a column of `N` bytes in the leading `rows` that have the same header as the last row
+    /// that was read, and a value. Stores the results in `values`, and returns their number.
+    ///
+    /// The loop is short enough for the cache misses of many rows to overlap.
+    #[inline]
+    pub fn read_alike<const N: usize, T>(
+        &self,
+        rows: &[&[u8]],
+        values: &mut [T],
+        convert: impl Fn([u8; N]) -> T,
+    ) -> usize {
+        let (Some(header), Some(ColumnLocation::Fixed { start, end })) =
+            (self.header, self.location)
+        else {
+            return 0;
+        };
+        let (null_byte, null_bit) = match self.has_nulls {
+            true => (HEADER_BYTES + self.column / 8, 1 << (self.column % 8)),
+            false => (0, 0),
+        };
+        if end != start + N || end < HEADER_BYTES || end <= null_byte {
+            return 0;
+        }
+        for (count, (row, value)) in rows.iter().zip(values).enumerate() {
+            let is_alike =
+                |row: &&[u8]| row.first_chunk() == Some(&header) && row[null_byte] & null_bit == 0;
+            match row.get(..end).filter(is_alike).and_then(<[u8]>::last_chunk) {
+                Some(bytes) => *value = convert(*bytes),
+                None => return count,
+            }
+        }
+        rows.len()
     }
 
     #[cold]

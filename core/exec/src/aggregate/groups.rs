@@ -1,6 +1,5 @@
 //! The group table of a hash aggregation, and the per-group aggregate states.
 
-use std::collections::BTreeMap;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
@@ -9,6 +8,8 @@ use basalt_expr::aggregate::Accumulator;
 use basalt_fiber::preemption::{Charging, charge};
 use basalt_plan::logical::AggregateCall;
 use basalt_plan::physical::{AggregatePhase, HashAggregate};
+use basalt_storage::inline_key::Key;
+use basalt_storage::sorted_runs::SortedRuns;
 use basalt_types::Datum;
 
 use super::group_ids::GroupIdCache;
@@ -26,7 +27,7 @@ pub struct GroupTable {
     /// A cache from key values to group ids for each grouping set, used for vectorized input.
     pub batch_ids: Vec<GroupIdCache>,
     /// The group ids in key order, which is the output order.
-    pub order: BTreeMap<Vec<u8>, usize>,
+    pub order: SortedRuns<usize>,
     /// The groups by id. An entry is `None` once its group has been emitted or spilled.
     pub by_id: Vec<Option<Group>>,
 }
@@ -43,9 +44,9 @@ impl GroupTable {
         self.batch_ids.drain(..).map(|cache| cache.memory_bytes()).sum()
     }
 
-    /// Removes and returns the group with the smallest key. The key remains mapped to its id.
-    pub fn pop_first(&mut self) -> Option<(Vec<u8>, Group)> {
-        let (key, number) = self.order.pop_first()?;
+    /// Removes and returns the group with the smallest key. No group may be added afterward.
+    pub fn pop_first(&mut self) -> Option<(Key, Group)> {
+        let (key, number) = self.order.pop()?;
         self.by_id[number].take().map(|group| (key, group))
     }
 
@@ -60,7 +61,7 @@ impl GroupTable {
         }
         let group = new()?;
         let number = self.ids.insert(key);
-        self.order.insert(key.to_vec(), number);
+        self.order.add(Key::new(key), number);
         self.by_id.push(Some(group));
         Ok(number)
     }

@@ -17,12 +17,12 @@ mod groups;
 mod spill;
 mod vectorized;
 
-use std::collections::btree_map;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
 use basalt_plan::logical::SortKey;
 use basalt_plan::physical::HashAggregate;
+use basalt_storage::sorted_runs::SortedRuns;
 use basalt_types::Datum;
 
 use super::ExecContext;
@@ -57,7 +57,7 @@ enum AggregateInput<'p> {
 
 enum Stage {
     Build(Box<GroupBuilder>),
-    Emit(btree_map::IntoValues<Vec<u8>, usize>, Vec<Option<Group>>, OutputReservation),
+    Emit(SortedRuns<usize>, Vec<Option<Group>>, OutputReservation),
     Merge(Box<GroupMerger>),
 }
 
@@ -291,7 +291,7 @@ impl HashAggregateExec<'_> {
                     let GroupTable { order, by_id, .. } = std::mem::take(&mut builder.groups);
                     let mut reserved = OutputReservation::default();
                     reserved.add(builder.bytes, by_id.len());
-                    Stage::Emit(order.into_values(), by_id, reserved)
+                    Stage::Emit(order, by_id, reserved)
                 }
             };
         }
@@ -301,7 +301,7 @@ impl HashAggregateExec<'_> {
         let batch = match &mut self.stage {
             Stage::Build(_) => Vec::new(),
             Stage::Emit(order, groups, reserved) => {
-                let next = order.take(BATCH_ROWS).filter_map(|number| groups[number].take());
+                let next = order.take(BATCH_ROWS).filter_map(|(_, number)| groups[number].take());
                 let finish = || next.map(|group| group.finish(plan)).collect();
                 let batch: Vec<Row> = context.eval.budget.track(finish)?;
                 reserved.release(batch.len(), context.memory);

@@ -14,12 +14,13 @@
 //! group being aggregated is in memory. That group must fit, except for the arguments of DISTINCT
 //! aggregates, which can spill separately.
 
-use std::collections::btree_map;
 use std::iter::Peekable;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::physical::HashAggregate;
+use basalt_storage::inline_key::Key;
+use basalt_storage::sorted_runs::SortedRuns;
 use basalt_types::{Datum, SqlType};
 
 use super::groups::{Group, GroupChunks, GroupTable, HEAD_TAG, allocate_group};
@@ -105,7 +106,8 @@ impl AggregateSpill {
                     None => self.evicting = None,
                 }
             } else if let Some((key, group)) = groups.pop_first() {
-                self.evicting = Some((Datum::Bytea(key.into()), group.into_chunks(plan)?));
+                self.evicting =
+                    Some((Datum::Bytea(key.as_slice().into()), group.into_chunks(plan)?));
             } else {
                 self.is_evicting = false;
                 *groups = GroupTable::default();
@@ -125,9 +127,9 @@ impl AggregateSpill {
         let sorted = ready!(self.sorter.poll_finish(context))?;
         let GroupTable { order, by_id, .. } = std::mem::take(groups);
         let mut reserved = OutputReservation::default();
-        reserved.add(bytes, order.len());
+        reserved.add(bytes, by_id.len());
         Poll::Ready(Ok(GroupMerger {
-            order: order.into_iter().peekable(),
+            order: order.peekable(),
             groups: by_id,
             reserved,
             sorted,
@@ -148,7 +150,7 @@ impl AggregateSpill {
 /// A merge of the in-memory groups with the groups aggregated from spilled rows, in key order. No
 /// key occurs in both.
 pub struct GroupMerger {
-    order: Peekable<btree_map::IntoIter<Vec<u8>, usize>>,
+    order: Peekable<SortedRuns<usize>>,
     groups: Vec<Option<Group>>,
     /// The memory reserved for the in-memory groups.
     reserved: OutputReservation,
@@ -216,7 +218,7 @@ impl GroupMerger {
                 context.memory.release(current.bytes);
                 return Poll::Ready(Ok(self.current.take().map(|current| current.group)));
             }
-            let is_before = |(other, _): &(Vec<u8>, usize)| match key {
+            let is_before = |(other, _): &(Key, usize)| match key {
                 Some(Datum::Bytea(key)) => other.as_slice() < &**key,
                 _ => true,
             };

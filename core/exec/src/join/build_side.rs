@@ -12,7 +12,7 @@ use basalt_types::SqlType;
 
 use crate::Memory;
 use crate::hash_table::{KeyBatch, KeyTable};
-use crate::vectorized::{NO_ROW, Values, Vector, is_integral};
+use crate::vectorized::{NO_ROW, Values, Vector, is_integral, true_positions};
 
 /// One batch of a join input: its columns and its evaluated join keys.
 pub struct KeyedBatch {
@@ -154,20 +154,23 @@ impl BuildTable {
     }
 
     /// Allocates the slot array and the chain links. Must be called after the last row is added.
+    /// `probes` is the estimated number of left rows.
     ///
     /// # Errors
     /// 53200 if the memory limit is exceeded, or an internal error if the row indexes do not fit in
     /// 32 bits.
-    pub fn allocate_links(&mut self, memory: &Memory) -> SqlResult<()> {
+    pub fn allocate_links(&mut self, probes: usize, memory: &Memory) -> SqlResult<()> {
         let count = self.keys.len();
         if u32::try_from(count + 1).is_err() {
             return Err(SqlError::internal("hash join build side exceeds 2^32 rows"));
         }
         let (min, max) = self.range.unwrap_or_default();
         let range = usize::try_from(i128::from(max) - i128::from(min) + 1);
+        // Most probes of a small table find no match, which is cheapest if their slots are empty.
+        let spare = (probes / 2).min(SPARE_SLOTS_MAX);
         let size = match range {
-            Ok(range) if range <= SLOTS_PER_ROW_MAX * count.max(1) => range,
-            _ => count.next_power_of_two().max(2),
+            Ok(range) if range <= spare.max(SLOTS_PER_ROW_MAX * count.max(1)) => range,
+            _ => spare.clamp(count, 32 * count).next_power_of_two().max(2),
         };
         memory.reserve(size * size_of::<u32>())?;
         let links = vec![NO_LINK; size];
@@ -220,7 +223,9 @@ impl BuildTable {
                 keys.iter().map(|key| links[slot(*key, *shift)]).collect()
             }
         };
-        next.iter_mut().zip(has_key).filter(|(_, has)| !has).for_each(|(next, _)| *next = NO_LINK);
+        for (link, has_key) in next.iter_mut().zip(has_key) {
+            *link = if has_key { *link } else { NO_LINK };
+        }
         if matches!(self.slots, Slots::Hashed { .. }) {
             next.iter_mut().zip(&keys).for_each(|(link, key)| self.skip_collisions(link, *key));
         }
@@ -299,7 +304,7 @@ impl Probe {
 
     /// Returns the positions of the left rows that [have candidates](Probe::has_candidates).
     pub fn candidate_rows(&self) -> Vec<u32> {
-        (0..self.next.len() as u32).filter(|row| self.has_candidates(*row)).collect()
+        true_positions(self.next.iter().map(|link| *link != NO_LINK))
     }
 
     /// Removes the left rows that certainly have no match, and returns the positions of the others.
@@ -310,7 +315,7 @@ impl Probe {
             return None;
         }
         self.keys = rows.iter().map(|row| self.keys[*row as usize]).collect();
-        self.next.retain(|link| *link != NO_LINK);
+        self.next = rows.iter().map(|row| self.next[*row as usize]).collect();
         Some(rows)
     }
 
@@ -330,6 +335,9 @@ const COLLISIONS_SKIPPED_MAX: usize = 4;
 /// Direct addressing is used if the key range needs at most this many slots per row.
 const SLOTS_PER_ROW_MAX: usize = 4;
 
+/// The number of slots that a table may have regardless of its rows. They fit in the CPU's cache.
+const SPARE_SLOTS_MAX: usize = 1 << 16;
+
 /// Hashes a key to one of 2^(64 - `shift`) slots (Fibonacci hashing).
 fn slot(key: i64, shift: u32) -> usize {
     ((key as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> shift) as usize
@@ -341,7 +349,9 @@ fn integer_keys(keys: &[Rc<Vector>]) -> SqlResult<(Vec<i64>, Vec<bool>)> {
     let Values::Integers(values) = key.values() else {
         return Err(SqlError::internal("join key is not an integer"));
     };
-    Ok((values.clone(), (0..values.len()).map(|row| !key.is_null(row)).collect()))
+    let mut has_key: Vec<bool> = key.nulls().iter().map(|is_null| !is_null).collect();
+    has_key.resize(values.len(), true);
+    Ok((values.clone(), has_key))
 }
 
 /// Encodes the join key columns `keys` into one byte string per row. A row with a NULL in any

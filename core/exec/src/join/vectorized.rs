@@ -245,7 +245,7 @@ impl<'p> VectorizedHashJoin<'p> {
             let (memory, table) = (context.memory, &mut self.table);
             let add = || match &side {
                 Some(side) => table.add(side, memory),
-                None => table.allocate_links(memory),
+                None => table.allocate_links(self.plan.left.estimated_rows() as usize, memory),
             };
             memory.track(&mut self.bytes, || memory.overcommit(add))?;
             if side.is_none() {

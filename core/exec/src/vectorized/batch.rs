@@ -13,9 +13,9 @@ use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 use bytes::Bytes;
 
-use super::vector::{NO_ROW, Vector, filter_values};
+use super::vector::{NO_ROW, Vector, true_positions};
 use crate::ExecContext;
-use crate::operator::Row;
+use crate::operator::{Row, project};
 use crate::storage_reader::ScanSink;
 use crate::time_slice::SLICE_STEPS;
 
@@ -212,6 +212,13 @@ impl<'a> Batch<'a> {
     /// Fails if a value cannot be decoded.
     pub fn to_rows(&self, width: usize) -> SqlResult<Vec<Row>> {
         let mut rows = Vec::with_capacity(self.len());
+        if let (BatchRows::Stored(layout, stored), Some(columns)) = (&self.rows, &self.columns) {
+            let columns = columns.get(..width).ok_or_else(missing_column)?;
+            for row in stored {
+                rows.push(project(RowRef::new(layout, row)?, columns)?);
+            }
+            return Ok(rows);
+        }
         for row in self.rows() {
             let mut values = Vec::with_capacity(width);
             for column in 0..width {
@@ -247,23 +254,7 @@ impl<'a> Batch<'a> {
         if !keep.contains(&false) {
             return self;
         }
-        let rows = match self.rows {
-            BatchRows::Stored(layout, rows) => {
-                BatchRows::Stored(layout, filter_values(&rows, keep))
-            }
-            BatchRows::Joined(JoinedRows { left, right, pairs }) => {
-                let pairs = (filter_values(&pairs.0, keep), filter_values(&pairs.1, keep));
-                BatchRows::Joined(JoinedRows { left, right, pairs })
-            }
-            BatchRows::Decoded(rows) => BatchRows::Decoded(filter_values(&rows, keep)),
-            BatchRows::Computed(_) => BatchRows::Computed(keep.iter().filter(|is| **is).count()),
-        };
-        // Copying the strings that remain would cost as much as decoding them again.
-        let is_computed = matches!(rows, BatchRows::Computed(_));
-        let decoded = self.decoded.into_inner().into_iter();
-        let decoded = decoded.filter(|(_, values)| is_computed || values.is_fixed_width());
-        let decoded = decoded.map(|(column, values)| (column, Rc::new(values.filter(keep))));
-        Batch { rows, columns: self.columns, decoded: RefCell::new(decoded.collect()) }
+        self.take(&true_positions(keep.iter().copied()))
     }
 
     /// Returns a batch of the rows at the given positions.
@@ -280,11 +271,10 @@ impl<'a> Batch<'a> {
             BatchRows::Decoded(rows) => BatchRows::Decoded(pick(rows, positions)),
             BatchRows::Computed(_) => BatchRows::Computed(positions.len()),
         };
-        let mut decoded = BTreeMap::new();
-        if matches!(rows, BatchRows::Computed(_)) {
-            let all = self.decoded.borrow();
-            decoded.extend(all.iter().map(|(at, values)| (*at, Rc::new(values.take(positions)))));
-        }
+        // Copying the strings that remain would cost as much as decoding them again.
+        let (is_computed, all) = (matches!(rows, BatchRows::Computed(_)), self.decoded.borrow());
+        let kept = all.iter().filter(|(_, values)| is_computed || values.is_fixed_width());
+        let decoded = kept.map(|(at, values)| (*at, Rc::new(values.take(positions)))).collect();
         Batch { rows, columns: self.columns.clone(), decoded: RefCell::new(decoded) }
     }
 

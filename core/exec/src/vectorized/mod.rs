@@ -18,4 +18,4 @@ mod vector;
 
 pub use batch::{BATCH_ROWS_MIN, Batch, JoinedRows, RowCopies, ScannedRows, try_vectorized};
 pub use eval::{cannot_fail, condition_holds, eval, project, select};
-pub use vector::{NO_ROW, Values, Vector, filter_values, is_integral};
+pub use vector::{NO_ROW, Values, Vector, filter_values, is_integral, true_positions};

@@ -258,23 +258,6 @@ impl Vector {
         }
     }
 
-    /// Returns the values for which `keep` is true.
-    pub fn filter(&self, keep: &[bool]) -> Vector {
-        let values = match &self.values {
-            Values::Integers(values) => Values::Integers(filter_values(values, keep)),
-            Values::Floats(values) => Values::Floats(filter_values(values, keep)),
-            Values::Decimals { digits, scale } => {
-                Values::Decimals { digits: filter_values(digits, keep), scale: *scale }
-            }
-            Values::Bools(values) => Values::Bools(filter_values(values, keep)),
-            Values::Texts { .. } | Values::Others(_) | Values::Repeated(_) => {
-                let rows = (0..).zip(keep).filter(|(_, keep)| **keep).map(|(row, _)| row);
-                return self.take(&rows.collect::<Vec<u32>>());
-            }
-        };
-        Vector::new(self.ty, values, filter_values(&self.nulls, &keep[..self.nulls.len()]))
-    }
-
     /// Returns the values at the given row indexes, with NULL for [`NO_ROW`].
     pub fn take(&self, rows: &[u32]) -> Vector {
         fn some<T: Copy + Default>(values: &[T], rows: &[u32]) -> Vec<T> {
@@ -372,17 +355,19 @@ impl Vector {
 
 /// Returns the elements of `values` for which `keep` is true.
 pub fn filter_values<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
-    // Avoid an unpredictable branch: write every value, and advance only past the kept ones.
-    let mut retained = Vec::with_capacity(values.len());
-    let Some(first) = values.first() else { return retained };
-    retained.resize(values.len(), *first);
-    let mut count = 0;
-    for (value, keep) in values.iter().zip(keep) {
-        retained[count] = *value;
-        count += usize::from(*keep);
+    true_positions(keep.iter().copied()).iter().map(|at| values[*at as usize]).collect()
+}
+
+/// Returns the positions of the `flags` that are true.
+pub fn true_positions(flags: impl ExactSizeIterator<Item = bool>) -> Vec<u32> {
+    // Avoid an unpredictable branch: write every position, and advance only past the true ones.
+    let (mut positions, mut count) = (vec![0; flags.len()], 0);
+    for (at, is_true) in flags.enumerate() {
+        positions[count] = at as u32;
+        count += usize::from(is_true);
     }
-    retained.truncate(count);
-    retained
+    positions.truncate(count);
+    positions
 }
 
 /// Returns the string at index `row` of a string column, where `text` is the concatenation of all
@@ -430,7 +415,18 @@ fn integers<const N: usize>(
     source: EncodedColumn<'_>,
     integer: impl Fn([u8; N]) -> i64,
 ) -> SqlResult<(Values, Vec<bool>)> {
-    let (values, nulls) = read(source, |bytes| integer(fixed(bytes.unwrap_or_default())))?;
+    let EncodedColumn { layout, column, rows } = source;
+    let (mut values, mut nulls) = (vec![0; rows.len()], Vec::new());
+    let (mut reader, mut at) = (ColumnReader::new(layout, column), 0);
+    while let Some(row) = rows.get(at) {
+        if let Some(bytes) = reader.raw(row)? {
+            values[at] = integer(fixed(bytes));
+        } else {
+            nulls.resize(rows.len(), false);
+            nulls[at] = true;
+        }
+        at += 1 + reader.read_alike(&rows[at + 1..], &mut values[at + 1..], &integer);
+    }
     Ok((Values::Integers(values), nulls))
 }
 

@@ -65,10 +65,7 @@ impl Planner<'_> {
             }
             Physical::Append { left, right } => self.place_append([left, right]),
             Physical::Sort { input, keys, top } => {
-                let mut output = match top {
-                    Some(_) => self.place_top_n_input(input),
-                    None => self.place(input, &Demand::All),
-                };
+                let mut output = self.place(input, &Demand::All);
                 if top.is_some() && output.is_sharded() && mobility == Mobility::Anywhere {
                     let (keys, top) = (keys.clone(), top.clone());
                     wrap(input, |input| Physical::Sort { input, keys, top });
@@ -105,10 +102,17 @@ impl Planner<'_> {
     }
 
     /// Has the coordinator merge the ordered scans below `plan`, if it would otherwise read all
-    /// rows to meet a smaller `demand`, or would sort about as many rows as they have.
+    /// rows to meet a smaller `demand`, or would sort about as many rows as they have. In a
+    /// fragment, each replica set would have to find all rows of a top-N sort, and not just its share.
     fn page_for_order(&self, plan: &mut Physical, demand: &Demand) {
         let may_stop = !matches!(demand, Demand::All);
         let needs_order = match plan {
+            Physical::Sort { top: Some(_), input, .. } if !self.is_correlated => {
+                let scans = input.driving_scans().into_iter();
+                return scans.for_each(|scan| {
+                    scan.is_paged |= scan.is_ordered && scan.spans_replica_sets()
+                });
+            }
             Physical::Sort { top: None, .. } => may_stop || plan.may_be_paged(),
             Physical::Aggregate(_) | Physical::Window { .. } | Physical::Distinct { .. } => {
                 may_stop
@@ -118,27 +122,6 @@ impl Planner<'_> {
         if needs_order && !self.is_correlated {
             page_ordered_scans(plan);
         }
-    }
-
-    /// Plans the `input` of a top-N sort. No sort can stop a scan on the other side of a motion, so
-    /// if one would come between them, the coordinator pages through the scan instead.
-    fn place_top_n_input(&self, input: &mut Physical) -> Output {
-        let stoppable = |plan: &mut Physical| {
-            let scans = plan.driving_scans().into_iter();
-            scans.filter(|scan| scan.is_ordered && scan.spans_replica_sets()).count()
-        };
-        let count = stoppable(input);
-        if count == 0 || self.is_correlated || self.is_trial {
-            return self.place(input, &Demand::All);
-        }
-        let mut trial = input.clone();
-        let output = Planner { is_trial: true, ..*self }.place(&mut trial, &Demand::All);
-        if output.is_sharded() && stoppable(&mut trial) == count {
-            *input = trial;
-            return output;
-        }
-        page_ordered_scans(input);
-        self.place(input, &Demand::All)
     }
 
     fn place_scan(&self, scan: &TableScan, mobility: Mobility) -> Output {

@@ -102,13 +102,11 @@ pub struct Planner<'a> {
     pub layout: ClusterLayout<'a>,
     /// Whether the coordinator runs the current subplan once per row of another plan.
     pub is_correlated: bool,
-    /// Whether the current subplan is a copy that may be discarded. Trials do not nest.
-    pub is_trial: bool,
 }
 
 impl<'a> Planner<'a> {
     pub fn new(layout: ClusterLayout<'a>) -> Planner<'a> {
-        Planner { layout, is_correlated: false, is_trial: false }
+        Planner { layout, is_correlated: false }
     }
 
     pub fn may_repartition(&self) -> bool {

@@ -58,7 +58,8 @@ impl Lookup {
             && settings.enable_seqscan
             && search.estimator.table_profile(table).statistics.is_some()
         {
-            let hashing = choice.table_rows.max(SMALL_TABLE_ROWS) * (1.0 + cost::HASH_ROW);
+            let motion = if self.remote_cost > 0.0 { cost::MOTION_ROW } else { 0.0 };
+            let hashing = choice.table_rows.max(SMALL_TABLE_ROWS) * (1.0 + cost::HASH_ROW + motion);
             choice.lookups_max = Some((hashing / per_lookup).ceil() as u32);
         }
     }
@@ -120,10 +121,12 @@ pub fn plan_lookup(
     let is_distributed = search.estimator.catalog.is_distributed();
     let remote_cost = if is_distributed { remote_cost(&mut plan, inner) } else { 0.0 };
     let cost = estimate.total + remote_cost;
-    // A remote lookup fetches a whole page, and a condition of the join may reject any row.
-    let stops_early =
-        !is_distributed && !is_enforced.contains(&false) && seeks_by_key(&plan, &arguments);
-    let first_match_cost = if stops_early { estimate.limited(1.0).total } else { cost };
+    // A condition of the join may reject any row, and only a remote scan is told to stop.
+    let stops_early = (!is_distributed || matches!(plan, Logical::Scan(_)))
+        && !is_enforced.contains(&false)
+        && seeks_by_key(&plan, &arguments);
+    let first_match_cost =
+        if stops_early { estimate.limited(1.0).total + remote_cost } else { cost };
     Some(Lookup { plan, arguments, is_enforced, cost, first_match_cost, remote_cost })
 }
 

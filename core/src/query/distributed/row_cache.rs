@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId, TierBuckets};
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_exec::{FirstRows, KeyRange, ScanPosition, ScanRequest, ScanSource};
+use basalt_exec::{FirstRows, KeyRange, PageRows, ScanPosition, ScanRequest, ScanSource};
 use basalt_plan::explain::Traffic;
 use basalt_plan::{RowLock, RowLocking};
 use basalt_session::Transaction;
@@ -123,7 +123,7 @@ struct PageSlot {
     /// The number of announced scans that have yet to consume the page. It is kept until then.
     announced_uses: usize,
     /// The [size](ScanPosition::page_rows) to request. A page of any size serves any scan.
-    rows: Option<u32>,
+    rows: Option<PageRows>,
 }
 
 /// The pages that were consumed last. A correlated subquery scans them again for each outer row.
@@ -283,7 +283,7 @@ impl RemoteRowCache {
         version: CatalogVersion,
         page: &PageKey,
         urgency: Urgency,
-        rows: Option<u32>,
+        rows: Option<PageRows>,
     ) -> SqlResult<()> {
         self.versions.borrow_mut().insert(page.table, version);
         let groups = self.groups_of(page);
@@ -360,7 +360,7 @@ impl RemoteRowCache {
                 let pages = &mut *self.pages.borrow_mut();
                 let PageSlot { slot, rows, .. } = pages.get_mut(&**page)?;
                 slot.request().then_some(())?;
-                let count = rows.or(page.backwards.then_some(u32::MAX));
+                let count = rows.or(page.backwards.then_some(PageRows::UNLIMITED));
                 let first_rows = count.map(|count| FirstRows { count, backwards: page.backwards });
                 let (source, range, filter) =
                     (page.source, page.range.clone(), page.filter.clone());
