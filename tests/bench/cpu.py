@@ -13,12 +13,19 @@ def nanoseconds(pids):
     return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
 
 
+def is_runnable(pids):
+    """Returns whether any thread of the processes is running, or waiting for a core."""
+    threads = (path for pid in pids for path in pathlib.Path(f"/proc/{pid}/task").iterdir())
+    return any("State:\tR" in (thread / "status").read_text() for thread in threads)
+
+
 def wait_until_idle(pids):
     """Waits for the end of the background work that earlier statements have started."""
     while True:
         before = nanoseconds(pids)
         time.sleep(IDLE_SECONDS)
-        if nanoseconds(pids) - before < IDLE_SECONDS * 1e9 * IDLE_SHARE * len(pids):
+        used = nanoseconds(pids) - before
+        if used < IDLE_SECONDS * 1e9 * IDLE_SHARE * len(pids) and not is_runnable(pids):
             return
 
 

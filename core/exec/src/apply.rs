@@ -22,6 +22,8 @@ pub struct ApplyExec<'p> {
     /// The left rows of the current batch that have not been joined yet.
     pending: std::vec::IntoIter<Row>,
     current: Option<OuterRow<'p>>,
+    /// The right side of the previous left row, which the next one reuses.
+    finished: Option<ExecNode<'p>>,
     /// The joined rows that have not been returned yet.
     ready: Vec<Row>,
     deferred_error: DeferredError,
@@ -81,6 +83,7 @@ impl<'p> ApplyExec<'p> {
             left,
             pending,
             current: None,
+            finished: None,
             ready,
             deferred_error,
             kept_tables: KeptTables::default(),
@@ -128,7 +131,7 @@ impl<'p> ApplyExec<'p> {
         }
         self.lookups += 1;
         let Some(row) = self.pending.next() else { return Poll::Ready(Ok(false)) };
-        let mut right = open(&self.plan.right);
+        let mut right = self.finished.take().unwrap_or_else(|| open(&self.plan.right));
         if self.plan.kind.is_left_only() {
             right.start_small(1);
         }
@@ -169,7 +172,9 @@ impl<'p> ApplyExec<'p> {
             context.slice.charge_rows(1);
             if let Some(batch) = batch {
                 for right in batch {
-                    let row = [current.row.as_slice(), &right].concat();
+                    let mut row = Row::with_capacity(current.row.len() + right.len());
+                    row.extend_from_slice(&current.row);
+                    row.extend(right);
                     let holds = match &self.plan.condition {
                         Some(condition) => condition.eval_condition(&row, &context.eval)?,
                         None => true,
@@ -187,7 +192,13 @@ impl<'p> ApplyExec<'p> {
                 }
             }
             context.memory.release(current.reserved_bytes);
-            let Some(OuterRow { mut row, has_match, .. }) = self.current.take() else { break };
+            let Some(OuterRow { mut row, has_match, mut right, .. }) = self.current.take() else {
+                break;
+            };
+            if self.pending.len() > 0 {
+                right.rewind();
+                self.finished = Some(right);
+            }
             match (self.plan.kind, has_match) {
                 (JoinKind::Semi, true) | (JoinKind::Anti, false) => self.ready.push(row),
                 (JoinKind::Left, false) => {

@@ -3,8 +3,9 @@
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
+use basalt_plan::loose_bounds::{needs_rounding, rounded};
 use basalt_plan::physical::Buckets;
-use basalt_plan::spans::{BoundExpr, KeyValues, Span, like_bounds};
+use basalt_plan::spans::{BoundExpr, KeyValues, Span};
 use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
 use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
 
@@ -50,6 +51,14 @@ impl ScannedKey<'_> {
         let mut prefixes = vec![Vec::with_capacity(span.prefix.len())];
         for (at, allowed) in span.prefix.iter().enumerate() {
             let ((ty, _), mut values) = (self.column(at)?, Vec::new());
+            if let (KeyValues::AnyOf(exprs), [prefix]) = (allowed, &mut prefixes[..])
+                && let [scalar] = &exprs[..]
+                && scalar.ty().element().is_none()
+            {
+                add_candidate_values(scalar, ty, context, prefix)?;
+                prefixes.retain(|prefix| prefix.len() > at);
+                continue;
+            }
             match allowed {
                 KeyValues::AnyOf(exprs) => {
                     for expr in exprs {
@@ -90,10 +99,14 @@ impl ScannedKey<'_> {
             },
             _ => None,
         };
-        let mut ranges = Vec::new();
+        let mut ranges = Vec::with_capacity(spans.len());
         for span in spans {
             let prefixes = self.prefixes(span, context)?;
-            let limits = if prefixes.is_empty() { Vec::new() } else { limits(span, context)? };
+            let limits = if prefixes.is_empty() || !span.has_bounds() {
+                Vec::new()
+            } else {
+                limits(span, self.column(span.prefix.len())?.0, context)?
+            };
             for values in prefixes {
                 let bucket = match buckets {
                     Buckets::PerValue => Some(self.bucket_of_prefix(&values)?),
@@ -162,28 +175,28 @@ impl ScannedKey<'_> {
     }
 }
 
-/// Evaluates the bounds of `span`. Each pair also excludes NULL.
-fn limits(span: &Span, context: &ExecContext<'_>) -> SqlResult<Vec<Limits>> {
-    let eval = |bound: Option<&BoundExpr>| -> SqlResult<Option<ValueBound>> {
+/// Evaluates the bounds of `span` for a column of type `ty`. Each pair also excludes NULL.
+fn limits(span: &Span, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<Limits>> {
+    let eval = |bound: Option<&BoundExpr>, is_upper: bool| -> SqlResult<Option<ValueBound>> {
         let Some(BoundExpr { value: expr, inclusive }) = bound else { return Ok(None) };
-        Ok(Some(ValueBound { value: value(expr, context)?, inclusive: *inclusive }))
+        let value = value(expr, context)?;
+        if needs_rounding(ty, expr.ty()) {
+            let [lower, upper] = rounded(&value, expr.ty(), ty, context.eval.zone());
+            return Ok(Some(ValueBound {
+                value: if is_upper { upper } else { lower },
+                inclusive: true,
+            }));
+        }
+        Ok(Some(ValueBound { value, inclusive: *inclusive }))
     };
     let mut limits = Vec::new();
     for at in 0..span.lower.len().max(span.upper.len()).max(span.is_not_null.into()) {
-        limits.push((eval(span.lower.get(at))?, eval(span.upper.get(at))?));
+        limits.push((eval(span.lower.get(at), false)?, eval(span.upper.get(at), true)?));
     }
     if let Some(pattern) = &span.pattern {
         let bound = |value, inclusive| ValueBound { value, inclusive };
-        limits.push(match value(pattern, context)? {
-            Datum::Text(pattern) => {
-                let (start, end) = like_bounds(&pattern);
-                (
-                    Some(bound(Datum::text(start), true)),
-                    end.map(|end| bound(Datum::text(end), false)),
-                )
-            }
-            _ => (Some(bound(Datum::Null, true)), None),
-        });
+        let (start, end) = span.syntax.bounds(&value(pattern, context)?);
+        limits.push((Some(bound(start, true)), end.map(|end| bound(end, false))));
     }
     Ok(limits)
 }

@@ -73,6 +73,7 @@ mod host;
 pub mod hosted;
 mod join;
 pub mod key_encoding;
+mod key_filter;
 mod key_ranges;
 mod lock_rows;
 mod mark_join;

@@ -28,6 +28,7 @@ use super::window::WindowExec;
 use crate::count_star::CountExec;
 use crate::cte::CteScanExec;
 use crate::exchange::{GatherExec, ReceiveExec};
+use crate::key_filter::KeyFilter;
 use crate::mark_join::MarkJoinExec;
 use crate::ordered::{Merge, Runs};
 use crate::prefetch::{Lookahead, announce_nextval};
@@ -146,6 +147,16 @@ pub trait Operator {
         Ok(false)
     }
 
+    /// Tells the operator that its consumer ignores the rows whose `column` fails `filter`, so that
+    /// those may be missing or have wrong values in other columns.
+    fn keep_keys(&mut self, _column: usize, _filter: KeyFilter) {}
+
+    /// Returns the operator to the state in which it was opened, but keeps its buffers. Returns
+    /// false if it must be opened again instead.
+    fn rewind(&mut self) -> bool {
+        false
+    }
+
     /// [Announces](crate::prefetch) the remote read that the next batch will need.
     fn announce_next(&mut self, _context: &ExecContext<'_>) {}
 
@@ -231,6 +242,19 @@ impl<'p> ExecNode<'p> {
         self.plan
     }
 
+    /// See [`Operator::keep_keys`].
+    pub fn keep_keys(&mut self, column: usize, filter: KeyFilter) {
+        self.operator.keep_keys(column, filter);
+    }
+
+    /// Prepares another execution of a plan that was [opened](open) without a limit.
+    pub fn rewind(&mut self) {
+        self.started = false;
+        if !self.operator.rewind() {
+            *self = open(self.plan);
+        }
+    }
+
     /// See [`Operator::keep_first`].
     pub fn keep_first(&mut self, wanted: usize) {
         self.operator.keep_first(wanted);
@@ -301,7 +325,9 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Motion(motion) => Box::new(GatherExec::new(FragmentRef::Motion(motion))),
         Physical::Receive(receive) => Box::new(ReceiveExec::new(receive)),
         Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
-        Physical::Distinct { input, columns } => Box::new(DistinctExec::new(open(input), columns)),
+        Physical::Distinct { input, columns, .. } => {
+            Box::new(DistinctExec::new(open(input), columns))
+        }
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys.into(), top.as_ref()))
         }

@@ -82,6 +82,14 @@ enum ScanState<'p> {
 }
 
 impl ScanState<'_> {
+    fn is_done(&self) -> bool {
+        match self {
+            ScanState::Keys { keys, at } => *at >= keys.len(),
+            ScanState::Range { position, others, .. } => position.done && others.len() == 0,
+            ScanState::New | ScanState::Merge(_) => false,
+        }
+    }
+
     /// Returns whether a scan that has just started will read several keys or ranges.
     fn has_several_reads(&self) -> bool {
         match self {
@@ -140,7 +148,7 @@ impl<'p> TableScanExec<'p> {
             return merge.next(context).map_ok(|rows| rows.map(BatchOutput::Rows));
         }
         if self.processed == self.stored.len() {
-            if matches!(&self.state, ScanState::Keys { keys, at } if *at >= keys.len()) {
+            if self.state.is_done() {
                 return Poll::Ready(Ok(None));
             }
             let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
@@ -190,7 +198,7 @@ impl<'p> TableScanExec<'p> {
         let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
         if rows.len() >= BATCH_ROWS_MIN && !is_volatile {
             let output = vectorized::try_vectorized(context, |eval| {
-                let batch = Batch::stored(&self.plan.layout, rows);
+                let batch = Batch::stored(&self.plan.layout, rows.into_owned());
                 let batch = match &self.plan.filter {
                     Some(filter) => vectorized::select(filter, batch, eval)?,
                     None => batch,
@@ -275,7 +283,7 @@ impl<'p> TableScanExec<'p> {
     /// Returns a scan with the same plan and order.
     fn copy(&self, state: ScanState<'p>, size: BatchSize) -> TableScanExec<'p> {
         let order = self.order.as_ref().map(|(_, order)| (Vec::new(), *order));
-        TableScanExec { state, order, size, ..TableScanExec::new(self.plan, false) }
+        TableScanExec { state, order, size, ..TableScanExec::new(self.plan, self.row_at_a_time) }
     }
 
     /// Starts an ordered scan. The ranges with one prefix follow each other in the required order.
@@ -449,6 +457,12 @@ impl Operator for TableScanExec<'_> {
         }
     }
 
+    fn rewind(&mut self) -> bool {
+        (self.state, self.size, self.processed) =
+            (ScanState::New, BatchSize::FULL, self.stored.len());
+        self.order.is_none() && !self.deferred_error.is_pending()
+    }
+
     fn announce_next(&mut self, context: &ExecContext<'_>) {
         let page_rows = self.page_rows();
         if let ScanState::Range { request, position, .. } = &mut self.state
@@ -473,6 +487,7 @@ impl Operator for TableScanExec<'_> {
 
     fn require_order(&mut self, order: &[SortKey]) {
         self.order = self.plan.provided_order(order).map(|provided| (order.to_vec(), provided));
+        self.row_at_a_time |= self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
     }
 
     fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
@@ -499,6 +514,13 @@ fn start<'p>(
     let table: &TableDef = &plan.table;
     let skipped = order.map_or(0, |order| order.skipped);
     let mut ranges = match &plan.access {
+        _ if rejects_all_rows(plan, context) => Vec::new(),
+        Access::Get { keys } if plan.access.is_point() => {
+            return Ok(ScanState::Keys {
+                keys: Vec::from_iter(scalar_key(table, &keys[0], context)?),
+                at: 0,
+            });
+        }
         Access::Get { keys } => {
             return Ok(ScanState::Keys { keys: point_keys(table, keys, context)?, at: 0 });
         }
@@ -561,6 +583,21 @@ fn start<'p>(
     let index_only = plan.is_index_only.then(|| plan.columns_used());
     let position = ScanPosition { backwards, index_only, ..ScanPosition::default() };
     Ok(ScanState::Range { request, prefix, position, others })
+}
+
+/// Returns whether `plan` may read many rows, and a part of its filter is false whatever the row. An
+/// error is left to the first row that evaluates that part.
+fn rejects_all_rows(plan: &TableScan, context: &ExecContext<'_>) -> bool {
+    let parts = match &plan.filter {
+        _ if plan.access.is_lookup() => return false,
+        Some(Expr::And(parts)) => &parts[..],
+        filter => filter.as_slice(),
+    };
+    let is_fixed =
+        |part: &&Expr| part.is_row_independent() && !part.is_volatile() && !part.calls_user_code();
+    let mut results =
+        parts.iter().filter(is_fixed).map(|part| part.eval_condition(&NoRow, &context.eval));
+    matches!(results.find(|holds| !matches!(holds, Ok(true))), Some(Ok(_)))
 }
 
 /// Returns the scan of the inverted `index` for `conditions`, or a scan of the table if their values

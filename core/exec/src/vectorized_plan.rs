@@ -121,6 +121,15 @@ impl<'p> BatchInput<'p> {
         }
     }
 
+    /// Returns the operator of the subtree if that is just an aggregation.
+    pub fn as_aggregation(&mut self) -> Option<&mut ExecNode<'p>> {
+        let [Pipeline { source: BatchSource::Rows(node), steps, .. }] = &mut self.pipelines[..]
+        else {
+            return None;
+        };
+        (steps.is_empty() && matches!(node.plan(), Physical::Aggregate(_))).then_some(node)
+    }
+
     /// Returns the types of the output columns.
     pub fn types(&self) -> &[SqlType] {
         &self.types

@@ -12,12 +12,13 @@ use basalt_expr::tree::Truth;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
-use basalt_types::{FormatSettings, KeyOrder, SqlType, key_decoder};
+use basalt_types::{Datum, FormatSettings, KeyOrder, SqlType, key_decoder};
 
 use super::physical::{Access, Buckets};
 use crate::ColumnSet;
 use crate::cost::{self, Estimate, PlannerSettings};
 use crate::inverted_search::Searchable;
+use crate::normalize::normalize;
 use crate::selectivity::{
     ColumnProfile, KnownValues, SEARCH, SMALL_TABLE_ROWS, Selectivity, TableProfile,
 };
@@ -92,9 +93,10 @@ pub fn substitute_index_exprs(table: &TableDef, mut conditions: Vec<Expr>) -> Ve
         (!is_column).then_some((value, column))
     });
     for (value, column) in computed.collect::<Vec<_>>() {
+        let normal = Some(normalize(value.clone())).filter(|normal| !normal.children().is_empty());
         for condition in &mut conditions {
             condition.rewrite(&mut |part| {
-                if part.is_identical(&value) {
+                if normal.iter().chain([&value]).any(|form| part.is_identical(form)) {
                     *part = column.clone();
                 }
             });
@@ -626,10 +628,13 @@ pub fn implied_by(
         return Some(vec![at]);
     }
     let predicate = generation_expr(&table.columns[usize::from(predicate)]).ok()??.fold();
-    let parts = match predicate {
-        Expr::And(parts) => parts,
-        part => vec![part],
-    };
+    let normal = normalize(predicate.clone());
+    implied_parts(table, normal.conjuncts(), conditions)
+        .or_else(|| implied_parts(table, predicate.conjuncts(), conditions))
+}
+
+/// Returns the result of [`implied_by`] for the conjunction of `parts`.
+fn implied_parts(table: &TableDef, parts: Vec<Expr>, conditions: &[Expr]) -> Option<Vec<usize>> {
     let mut enforced = Vec::new();
     for part in parts {
         let given = match &part {
@@ -701,6 +706,20 @@ fn implies_of_column(column: usize, op: CompareOp, value: &Expr, predicate: &Exp
         Expr::InList { input, list, negated } if op == CompareOp::Eq => {
             let orders: Option<Vec<_>> = list.iter().map(|other| order(input, other)).collect();
             orders.is_some_and(|orders| orders.iter().any(|order| order.is_eq()) != *negated)
+        }
+        // `pg_dump` writes a list in this form.
+        Expr::AnyArray { left, op: OperatorAction::Compare(wanted), array, all }
+            if op == CompareOp::Eq =>
+        {
+            let (Some(Datum::Array(list)), Some(ty)) = (array.as_constant(), array.ty().element())
+            else {
+                return false;
+            };
+            let holds = |other: &Datum| {
+                order(left, &Expr::constant(other.clone(), ty))
+                    .is_some_and(|order| wanted.holds(order))
+            };
+            if *all { list.iter().all(holds) } else { list.iter().any(holds) }
         }
         _ => false,
     }

@@ -22,7 +22,7 @@ pub struct Basis {
     pub settings: PlannerSettings,
     /// The [version](crate::catalog::Catalog::statistics_version) of each table's statistics.
     pub tables: Vec<(TableId, u64)>,
-    /// The guards, with the null tests first. Empty if the plan is already for one class.
+    /// The guards, with the truth values first. Empty if the plan is already for one class.
     pub guards: Vec<Guard>,
 }
 
@@ -40,9 +40,9 @@ impl Clone for BasisSlot {
 /// A property of the parameter values that matters to a plan.
 #[derive(Clone, Debug)]
 pub enum Guard {
-    /// Whether the parameter with this index is NULL. A plan for a class relies on it, whereas the
+    /// The value of a condition on the parameters. A plan for a class relies on it, whereas the
     /// other guards only affect estimates.
-    IsNull(usize),
+    Truth(Expr),
     /// The order of magnitude of the rows that `conditions` on a single column select.
     Rows { conditions: Vec<Expr>, column: ColumnProfile },
     /// The order of magnitude of a `LIMIT` or `OFFSET`.
@@ -54,7 +54,11 @@ impl Basis {
     pub fn class_of(&self, values: KnownValues<'_>) -> Vec<u8> {
         let magnitude = |count: f64| ((count as u64).max(1).ilog2() / CLASS_WIDTH) as u8;
         let classify = |guard: &Guard| match guard {
-            Guard::IsNull(param) => u8::from(values.params.get(*param) == Some(&Datum::Null)),
+            Guard::Truth(condition) => match values.value_of(condition) {
+                Some(Datum::Bool(holds)) => holds.into(),
+                Some(_) => 2,
+                None => u8::MAX,
+            },
             Guard::Rows { conditions, column } => {
                 let selectivity = Selectivity { column: &|_| column.clone(), values };
                 magnitude(selectivity.of_all(conditions) * column.rows)

@@ -52,6 +52,8 @@ pub enum Logical {
     Distinct {
         input: Box<Logical>,
         columns: Vec<usize>,
+        /// The estimated number of output rows, or 0 if there is no estimate.
+        rows: usize,
     },
     Sort {
         input: Box<Logical>,

@@ -54,10 +54,10 @@ pub fn lower(plan: Logical) -> Physical {
             rows: group.rows.unwrap_or(1.0),
         }),
         Logical::Window { input, windows } => lower_window(*input, windows),
-        Logical::Distinct { input, columns } => {
+        Logical::Distinct { input, columns, rows } => {
             let types = input.types();
             let columns = columns.into_iter().map(|at| (at, types[at])).collect();
-            Physical::Distinct { input: Box::new(lower(*input)), columns }
+            Physical::Distinct { input: Box::new(lower(*input)), columns, rows }
         }
         Logical::Sort { input, keys } => {
             Physical::Sort { input: Box::new(lower(*input)), keys, top: None }
@@ -75,7 +75,11 @@ pub fn lower(plan: Logical) -> Physical {
                 (SetKind::Union, true) => Physical::Append { left, right },
                 (SetKind::Union, false) => {
                     let input = Box::new(Physical::Append { left, right });
-                    Physical::Distinct { input, columns: types.into_iter().enumerate().collect() }
+                    Physical::Distinct {
+                        input,
+                        columns: types.into_iter().enumerate().collect(),
+                        rows: 0,
+                    }
                 }
                 _ => Physical::SetOperation { kind, all, left, right, types },
             }

@@ -165,7 +165,7 @@ impl TableScan {
             sorts_alike(ty, key.expr.ty()).then(|| (column, key.order()))
         };
         let wanted: Vec<_> = order.iter().map_while(stored).collect();
-        let is_volatile = self.filter.as_ref().is_some_and(Expr::is_volatile);
+        let is_volatile = !self.is_ordered && self.filter.as_ref().is_some_and(Expr::is_volatile);
         matching_key_order(&self.table, &self.access, &wanted).filter(|_| !is_volatile)
     }
 }

@@ -53,6 +53,8 @@ pub enum Physical {
     Distinct {
         input: Box<Physical>,
         columns: Vec<(usize, SqlType)>,
+        /// The estimated number of output rows, or 0 if there is no estimate.
+        rows: usize,
     },
     /// A sort. With `top`, only the first LIMIT plus OFFSET rows are retained.
     Sort {

@@ -16,9 +16,9 @@ use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
 
-use crate::spans::{
-    KeyValues, Restriction, Span, equal_value, is_key_compatible, like_bounds, list_length,
-};
+use crate::logical::Series;
+use crate::loose_bounds::{PatternSyntax, needs_rounding};
+use crate::spans::{KeyValues, Restriction, Span, equal_value, is_key_compatible, list_length};
 
 /// The number of rows below which a table is small. It is also assumed if the size is unknown.
 pub const SMALL_TABLE_ROWS: f64 = 1_000.0;
@@ -180,6 +180,18 @@ impl KnownValues<'_> {
         is_known.then(|| with_detached_context(STEPS_MAX, eval).ok())?
     }
 
+    /// Returns the number of rows of `series`, or `None` if it is unknown.
+    pub fn series_rows(self, series: &Series) -> Option<f64> {
+        let number = |expr: &Expr| match self.value_of(expr)? {
+            Datum::Int4(value) => Some(f64::from(value)),
+            Datum::Int8(value) | Datum::Timestamp(value) => Some(value as f64),
+            Datum::Interval(value) => Some(value.span() as f64),
+            _ => None,
+        };
+        let steps = (number(&series.stop)? - number(&series.start)?) / number(&series.step)?;
+        steps.is_finite().then_some((steps + 1.0).max(0.0))
+    }
+
     /// Returns the number of values in a list whose arrays stand for their elements.
     pub fn list_length(self, values: &[Expr]) -> f64 {
         let length = |value: &Expr| match list_length(std::slice::from_ref(value)) {
@@ -237,7 +249,9 @@ impl Selectivity<'_> {
                 Restriction::List(values) => fraction *= self.list(&profile(), values),
                 Restriction::NotDistinct(value) => fraction *= self.not_distinct(&profile(), value),
                 Restriction::NotNull => fraction *= 1.0 - profile().null_fraction,
-                Restriction::Like(pattern) => fraction *= self.like(&profile(), pattern),
+                Restriction::Pattern(syntax, pattern) => {
+                    fraction *= self.prefix(&profile(), syntax, pattern).unwrap_or(PATTERN)
+                }
             }
         }
         let of_range = |(column, bounds)| self.range(&(self.column)(column), &bounds);
@@ -266,8 +280,10 @@ impl Selectivity<'_> {
                 .map(|bound| Bound { value: &bound.value, is_inclusive: bound.inclusive })
                 .collect()
         });
-        let of_pattern =
-            span.pattern.as_ref().map_or(1.0, |pattern| self.prefix(&next, pattern).unwrap_or(1.0));
+        let of_pattern = span
+            .pattern
+            .as_ref()
+            .map_or(1.0, |pattern| self.prefix(&next, span.syntax, pattern).unwrap_or(1.0));
         fixed * self.range(&next, &Bounds { lower, upper }).min(of_pattern)
     }
 
@@ -338,10 +354,9 @@ impl Selectivity<'_> {
         expr: &Expr,
     ) -> Option<(&'p ColumnStatistics, Datum)> {
         let statistics = column.statistics.as_deref()?;
-        let is_time = |ty| matches!(ty, SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz);
         let ty = expr.ty().element().filter(|_| statistics.ty.element().is_none());
         let ty = ty.unwrap_or(expr.ty());
-        let fits = is_key_compatible(statistics.ty, ty) || is_time(statistics.ty) && is_time(ty);
+        let fits = is_key_compatible(statistics.ty, ty) || needs_rounding(statistics.ty, ty);
         Some((statistics, fits.then(|| self.values.value_of(expr))??))
     }
 
@@ -395,18 +410,17 @@ impl Selectivity<'_> {
         }
     }
 
-    fn like(self, column: &ColumnProfile, pattern: &Expr) -> f64 {
-        self.prefix(column, pattern).unwrap_or(PATTERN)
-    }
-
     /// Returns the fraction of values that start with the literal prefix of `pattern`, or `None` if
     /// it has none.
-    fn prefix(self, column: &ColumnProfile, pattern: &Expr) -> Option<f64> {
-        let Some(Datum::Text(pattern)) = self.values.value_of(pattern) else {
-            return Some(CLOSED_RANGE);
+    fn prefix(self, column: &ColumnProfile, syntax: PatternSyntax, pattern: &Expr) -> Option<f64> {
+        let Some(pattern) = self.values.value_of(pattern).filter(|value| !value.is_null()) else {
+            // Such patterns rarely have a fixed prefix.
+            let is_search = matches!(syntax, PatternSyntax::ILike | PatternSyntax::Regex);
+            return (!is_search).then_some(CLOSED_RANGE);
         };
-        let (start, end) = like_bounds(&pattern);
-        let [start, end] = [start, &end?].map(|at| Expr::constant(Datum::text(at), SqlType::Text));
+        let ty = if syntax == PatternSyntax::Subnet { SqlType::Inet } else { SqlType::Text };
+        let (start, end) = syntax.bounds(&pattern);
+        let [start, end] = [start, end?].map(|bound| Expr::constant(bound, ty));
         let lower = vec![Bound { value: &start, is_inclusive: true }];
         let upper = vec![Bound { value: &end, is_inclusive: false }];
         Some(self.range(column, &Bounds { lower, upper }))

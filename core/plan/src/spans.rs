@@ -11,11 +11,15 @@
 //! The values in a span are row-independent expressions. The executor evaluates them, and sorts and
 //! merges the resulting key ranges, so spans may overlap.
 
+use std::cmp::Ordering;
+
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::tree::Truth;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, memcomparable};
+
+use crate::loose_bounds::{PatternSyntax, needs_rounding};
 
 /// The largest number of key prefixes that the lists of several columns may multiply to. Further
 /// lists are left to the filter.
@@ -31,11 +35,13 @@ static NULL: Expr = Expr::Constant { value: Datum::Null, ty: SqlType::Text };
 pub struct Span {
     /// The values of the leading columns, in every combination.
     pub prefix: Vec<KeyValues>,
-    /// The bounds of the next column, all of which apply.
+    /// The bounds of the next column, all of which apply. Their values may [need
+    /// rounding](needs_rounding).
     pub lower: Vec<BoundExpr>,
     pub upper: Vec<BoundExpr>,
-    /// A `LIKE` pattern whose literal prefix the next column starts with.
+    /// A pattern whose literal prefix the next column starts with.
     pub pattern: Option<Expr>,
+    pub syntax: PatternSyntax,
     /// Whether the next column is not NULL. A bound or a pattern implies that too.
     pub is_not_null: bool,
 }
@@ -77,6 +83,35 @@ impl Span {
             && self.prefix.iter().all(|values| matches!(values, KeyValues::AnyOf(_)))
     }
 
+    /// Bounds the column after the prefix by `restriction`. Returns whether the bounds express all
+    /// of it.
+    fn add_bounds(&mut self, restriction: Restriction<'_>) -> bool {
+        match restriction {
+            Restriction::Compare(op, value) => {
+                assert_ne!(op, CompareOp::Ne, "an inequality is no restriction");
+                let bound =
+                    || BoundExpr { value: value.clone(), inclusive: op.holds(Ordering::Equal) };
+                if !op.holds(Ordering::Less) {
+                    self.lower.push(bound());
+                }
+                if !op.holds(Ordering::Greater) {
+                    self.upper.push(bound());
+                }
+            }
+            Restriction::NotNull => self.is_not_null = true,
+            Restriction::Pattern(syntax, pattern) => {
+                let may_have_prefix =
+                    pattern.as_constant().is_none_or(|value| syntax.bounds(value).1.is_some());
+                if may_have_prefix && self.pattern.is_none() {
+                    (self.pattern, self.syntax) = (Some(pattern.clone()), syntax);
+                }
+                return false;
+            }
+            Restriction::List(_) | Restriction::NotDistinct(_) => return false,
+        }
+        true
+    }
+
     pub fn exprs_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
         let prefix = self.prefix.iter_mut().flat_map(|values| match values {
             KeyValues::AnyOf(values) => values.as_mut_slice(),
@@ -101,7 +136,7 @@ pub enum Restriction<'c> {
     List(&'c [Expr]),
     NotDistinct(&'c Expr),
     NotNull,
-    Like(&'c Expr),
+    Pattern(PatternSyntax, &'c Expr),
 }
 
 impl<'c> Restriction<'c> {
@@ -131,13 +166,17 @@ impl<'c> Restriction<'c> {
             }
             Expr::IsNull { input, negated: false } => (input, Restriction::NotDistinct(&NULL)),
             Expr::IsNull { input, negated: true } => (input, Restriction::NotNull),
-            Expr::Like {
-                input,
-                pattern,
-                escape: None,
-                negated: false,
-                case_insensitive: false,
-            } if matches!(**input, Expr::Column { .. }) => (input, Restriction::Like(pattern)),
+            Expr::Like { input, pattern, escape: None, negated: false, case_insensitive }
+                if matches!(**input, Expr::Column { .. }) =>
+            {
+                let syntax =
+                    if *case_insensitive { PatternSyntax::ILike } else { PatternSyntax::Like };
+                (input, Restriction::Pattern(syntax, pattern))
+            }
+            Expr::Call { function, args } => {
+                let [input @ Expr::Column { .. }, pattern] = &args[..] else { return None };
+                (input, Restriction::Pattern(PatternSyntax::of_function(function.name)?, pattern))
+            }
             Expr::Column { .. } => (condition, Restriction::Compare(CompareOp::Eq, &TRUE)),
             Expr::IsTruth { input, truth: Truth::True, negated: false } => {
                 (input, Restriction::Compare(CompareOp::Eq, &TRUE))
@@ -146,6 +185,15 @@ impl<'c> Restriction<'c> {
                 (input, Restriction::Compare(CompareOp::Eq, &FALSE))
             }
             _ => return None,
+        };
+        let column = match (column, restriction) {
+            (
+                Expr::Cast { input, ty: SqlType::TimestampTz, typmod: -1, .. },
+                Restriction::Compare(_, value),
+            ) if value.ty() == SqlType::TimestampTz && needs_rounding(input.ty(), value.ty()) => {
+                &**input
+            }
+            _ => column,
         };
         let Expr::Column { index, .. } = column.without_equivalent_collation() else { return None };
         // A volatile expression has a different value for each row.
@@ -158,7 +206,7 @@ impl<'c> Restriction<'c> {
         match self {
             Restriction::Compare(_, value)
             | Restriction::NotDistinct(value)
-            | Restriction::Like(value) => std::slice::from_ref(value),
+            | Restriction::Pattern(_, value) => std::slice::from_ref(value),
             Restriction::List(values) => values,
             Restriction::NotNull => &[],
         }
@@ -181,7 +229,10 @@ impl<'c> Restriction<'c> {
                 has_plain_nulls && (is_null || is_key_compatible(ty, value.ty()))
             }
             Restriction::NotNull => has_plain_nulls,
-            Restriction::Like(_) => is_key_compatible(ty, SqlType::Text),
+            Restriction::Pattern(PatternSyntax::Subnet, _) => {
+                matches!(ty, SqlType::Inet | SqlType::Cidr)
+            }
+            Restriction::Pattern(..) => is_key_compatible(ty, SqlType::Text),
         }
     }
 }
@@ -198,16 +249,6 @@ pub fn is_key_compatible(column: SqlType, value: SqlType) -> bool {
         && (column == value
             || (is_integer(column) && is_integer(value))
             || (is_text(column) && is_text(value)))
-}
-
-/// Returns the bounds `abc` and `abd` of the strings that match a `LIKE` pattern such as `abc%`.
-/// The upper bound is exclusive, and `None` if there is none.
-pub fn like_bounds(pattern: &str) -> (&str, Option<String>) {
-    let prefix = &pattern[..pattern.find(['%', '_', '\\']).unwrap_or(pattern.len())];
-    let end = prefix.char_indices().rev().find_map(|(at, last)| {
-        Some(format!("{}{}", &prefix[..at], char::from_u32(u32::from(last) + 1)?))
-    });
-    (prefix, end)
 }
 
 /// Returns the value with which `conditions` equate the key column `column` of `table`, if any.
@@ -250,6 +291,8 @@ struct KeyRestriction<'c> {
     /// The position of the column in the key.
     position: usize,
     restriction: Restriction<'c>,
+    /// Whether it is a comparison whose value [needs rounding](needs_rounding).
+    is_loose: bool,
 }
 
 /// The spans of a conjunction that may be a branch of an `OR`.
@@ -265,8 +308,14 @@ impl Key<'_> {
     fn restriction<'c>(self, condition: &'c Expr) -> Option<KeyRestriction<'c>> {
         let (column, restriction) = Restriction::of(condition)?;
         let position = self.columns.iter().position(|key| usize::from(*key) == column)?;
-        let fits = restriction.fits_key(self.table.columns[column].ty);
-        fits.then_some(KeyRestriction { position, restriction })
+        let ty = self.table.columns[column].ty;
+        let is_loose =
+            matches!(restriction, Restriction::Compare(_, value) if needs_rounding(ty, value.ty()));
+        (is_loose || restriction.fits_key(ty)).then_some(KeyRestriction {
+            position,
+            restriction,
+            is_loose,
+        })
     }
 
     /// Returns the spans of `conditions`, given the restrictions `known` that hold around them.
@@ -278,11 +327,15 @@ impl Key<'_> {
                 sources.push(at);
             }
         }
+        // `held` has positions in `known`, whereas `sources` and `enforced` have those of conditions.
         let (span, mut held) = self.span(known);
         let has_own_pattern = span.pattern.as_ref().is_some_and(|pattern| {
             known[first..].iter().any(|own| own.restriction.values().first() == Some(pattern))
         });
-        let mut is_narrowed = has_own_pattern || held.iter().any(|at| *at >= first);
+        let has_own_bound =
+            known[first..].iter().any(|own| own.is_loose && own.position == span.prefix.len());
+        let mut is_narrowed =
+            has_own_pattern || has_own_bound || held.iter().any(|at| *at >= first);
         let is_complete = span.prefix.len() == self.columns.len();
         let (mut spans, mut enforced) = (vec![span], Vec::new());
         for (at, condition) in conditions.iter().enumerate().filter(|_| !is_complete) {
@@ -290,6 +343,7 @@ impl Key<'_> {
             let Some((union, is_exact)) = self.union(known, branches) else { continue };
             (spans, held, is_narrowed) = (union.found.spans, union.inherited, true);
             enforced.extend(is_exact.then_some(at));
+            // Further alternatives are left to the filter, because their branches would multiply.
             break;
         }
         known.truncate(first);
@@ -338,7 +392,7 @@ impl Key<'_> {
         known: &[KeyRestriction<'c>],
         branch: &'c Expr,
     ) -> Option<KeyRestriction<'c>> {
-        let KeyRestriction { position, restriction } = self.restriction(branch)?;
+        let KeyRestriction { position, restriction, is_loose } = self.restriction(branch)?;
         let (inclusive, value) = match restriction {
             Restriction::Compare(CompareOp::Gt, value) => (CompareOp::Ge, value),
             Restriction::Compare(CompareOp::Lt, value) => (CompareOp::Le, value),
@@ -350,7 +404,11 @@ impl Key<'_> {
                     Restriction::Compare(op, bound) if op == inclusive && bound == value)
         };
         let restriction = Restriction::Compare(CompareOp::Eq, value);
-        known.iter().any(is_inclusive_bound).then_some(KeyRestriction { position, restriction })
+        known.iter().any(is_inclusive_bound).then_some(KeyRestriction {
+            is_loose,
+            position,
+            restriction,
+        })
     }
 
     /// Returns the span of a conjunction of `restrictions`, and the positions of those it enforces.
@@ -364,6 +422,7 @@ impl Key<'_> {
             };
             let fixing = own().filter_map(|(at, restriction)| {
                 let count = match restriction {
+                    _ if restrictions[at].is_loose => return None,
                     Restriction::Compare(CompareOp::Eq, _) | Restriction::NotDistinct(_) => 1,
                     Restriction::List(values) => list_length(values).unwrap_or(usize::MAX).max(1),
                     _ => return None,
@@ -387,32 +446,14 @@ impl Key<'_> {
                 continue;
             }
             for (at, restriction) in own() {
-                match restriction {
-                    Restriction::Compare(op, value) => {
-                        let inclusive = matches!(op, CompareOp::Le | CompareOp::Ge);
-                        let is_lower = matches!(op, CompareOp::Gt | CompareOp::Ge);
-                        let bounds = if is_lower { &mut span.lower } else { &mut span.upper };
-                        bounds.push(BoundExpr { value: value.clone(), inclusive });
-                        held.push(at);
-                    }
-                    Restriction::NotNull => {
-                        span.is_not_null = true;
-                        held.push(at);
-                    }
-                    Restriction::Like(pattern) if may_have_prefix(pattern) => {
-                        span.pattern.get_or_insert_with(|| pattern.clone());
-                    }
-                    _ => {}
+                if span.add_bounds(restriction) && !restrictions[at].is_loose {
+                    held.push(at);
                 }
             }
             break;
         }
         (span, held)
     }
-}
-
-fn may_have_prefix(pattern: &Expr) -> bool {
-    !matches!(pattern.as_constant(), Some(Datum::Text(text)) if like_bounds(text).0.is_empty())
 }
 
 /// Returns the number of values in a list whose arrays stand for their elements, or `None` if it is

@@ -499,6 +499,16 @@ impl<'a> Planner<'a> {
     /// Plans the `subquery` whose result is the parameter `param`.
     fn subquery(&self, param: usize, subquery: &BoundSubquery) -> Subquery {
         let (plan, runs_after_main) = match &subquery.body {
+            SubqueryBody::Query(plan) if subquery.kind == SubqueryKind::Exists => {
+                // Only the optimizer needs the limit, because the execution stops at one row anyway.
+                let limit = Some(Expr::constant(basalt_types::Datum::Int8(1), SqlType::Int8));
+                let first = Logical::Limit { input: Box::new(plan.clone()), limit, offset: None };
+                let plan = match self.optimize(first) {
+                    Logical::Limit { input, .. } => *input,
+                    other => other,
+                };
+                (Plan::Query(self.lower(plan)), false)
+            }
             SubqueryBody::Query(plan) => {
                 let plan = self.optimize(plan.clone());
                 if subquery.kind == SubqueryKind::Rows {

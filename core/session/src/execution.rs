@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult};
 use basalt_exec::RowSink;
 use basalt_pgwire::backend;
 use basalt_plan::{AnalyzeOptions, Plan, Prepared};
@@ -126,15 +126,21 @@ async fn run_into<E: Engine>(
             let outlet = (!always_spools && is_streamable(prepared)).then_some(outlet);
             let mut rows = StreamedRows::new(writer, outlet);
             let running = async {
-                let began = engine.now();
-                let outcome = engine.execute(&call, &mut rows).await;
-                match (&prepared.analyze, &outcome.result) {
-                    (Some(AnalyzeOptions { json: false, summary: true, .. }), Ok(_)) => {
-                        engine.timer(engine.now()).await;
-                        append_execution_time(outcome, engine.now() - began, &mut rows.writer)
-                    }
-                    _ => outcome,
+                let Some(options @ AnalyzeOptions { summary: true, .. }) = &prepared.analyze else {
+                    return engine.execute(&call, &mut rows).await;
+                };
+                let (began, mut lines) = (engine.now(), ExplainLines::default());
+                let outcome = engine.execute(&call, &mut lines).await;
+                if outcome.result.is_err() {
+                    return outcome;
                 }
+                engine.timer(engine.now()).await;
+                basalt_plan::explain::add_execution_time(
+                    &mut lines.0,
+                    options,
+                    engine.now() - began,
+                );
+                lines.send(outcome, &mut rows.writer)
             };
             let mut outcome = wait(engine, &shared, &client.sessions, timeout, running).await;
             shared.waits_for_capacity.set(false);
@@ -229,13 +235,31 @@ fn is_plain_query(prepared: &Prepared) -> bool {
         && !prepared.access.locks_any_rows()
 }
 
-/// Appends the final line of `EXPLAIN ANALYZE`, which reports the execution `time`, to `rows`.
-/// Returns `outcome`, with its result replaced by an error if the line cannot be written.
-fn append_execution_time(outcome: Outcome, time: Duration, rows: &mut RowWriter<'_>) -> Outcome {
-    let line = format!("Execution Time: {:.3} ms", time.as_secs_f64() * 1_000.0);
-    match rows.row(&[Datum::text(line)]) {
-        Ok(()) => outcome,
-        Err(error) => Outcome { result: Err(error), ..outcome },
+/// The output of `EXPLAIN ANALYZE`, which is held until its execution time is known.
+#[derive(Default)]
+struct ExplainLines(Vec<String>);
+
+impl ExplainLines {
+    /// Writes the lines to `rows`. Returns `outcome`, with an error as its result if that fails.
+    fn send(self, outcome: Outcome, rows: &mut RowWriter<'_>) -> Outcome {
+        match self.0.into_iter().try_for_each(|line| rows.row(&[Datum::text(line)])) {
+            Ok(()) => outcome,
+            Err(error) => Outcome { result: Err(error), ..outcome },
+        }
+    }
+}
+
+impl RowSink for ExplainLines {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        let [Datum::Text(line)] = values else {
+            return Err(SqlError::internal("a row of EXPLAIN is not a line of text"));
+        };
+        self.0.push(line.to_string());
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        self.0.clear();
     }
 }
 

@@ -9,6 +9,7 @@
 //! | fetches from its cursor or portal | continues until there are enough rows |
 //! | closes that, or commits | stops, and keeps the reads so far in the transaction |
 //! | rolls back | is canceled |
+//! | is `SHOW` | stays suspended |
 //! | is any other | runs to its end, and its cursor or portal stores the remaining rows |
 //!
 //! A query that the engine does not stream ends before its first row is available.
@@ -290,7 +291,7 @@ impl<E: Engine> Session<E> {
         };
         match stmt {
             // The commit stops the producer itself, because a failure must end the block.
-            SessionStmt::Commit { .. } => Ok(()),
+            SessionStmt::Commit { .. } | SessionStmt::Show { .. } | SessionStmt::ShowAll => Ok(()),
             SessionStmt::Rollback { .. } | SessionStmt::RollbackTo { .. } => {
                 self.cancel_producer();
                 self.stop_producer().await

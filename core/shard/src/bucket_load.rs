@@ -67,8 +67,18 @@ impl BucketLoad {
     }
 
     /// Returns the counts of the scans so far. Those of lookups by primary key are sampled.
-    pub fn scans(&self) -> ScansByPath {
-        self.scans.borrow().clone()
+    /// A read of the hidden table of a global index in `store` counts as a scan of that index.
+    pub fn scans(&self, store: &Store) -> ScansByPath {
+        let global_index = |hidden: TableId| {
+            let table = store.table(store.table(hidden)?.indexed_table()?)?;
+            let global = table.global_indexes.iter().find(|global| global.table().id == hidden)?;
+            Some((table.id, Some(global.index())))
+        };
+        let mut scans = ScansByPath::default();
+        for (path, counters) in self.scans.borrow().iter() {
+            scans.entry(global_index(path.0).unwrap_or(*path)).or_default().add(*counters);
+        }
+        scans
     }
 
     /// Counts a batch of the scan `request` that has examined `keys`. `is_first` tells whether the

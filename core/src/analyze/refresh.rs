@@ -11,7 +11,7 @@ use basalt_session::{Interrupt, Notice, SessionContext};
 use basalt_types::schema::TableRef;
 
 use super::sample::analyze_table;
-use super::state::SampleOrigin;
+use super::state::{SampleOrigin, StoredRelation};
 use crate::rpc::broadcast;
 use crate::rpc::message::RequestKind;
 use crate::rpc::pending_requests::RpcOutcome;
@@ -54,24 +54,24 @@ pub fn advance(instance: &InstanceHandle) {
 
 /// Samples those of `tables` whose rows this instance stores.
 pub async fn analyze_locally(instance: &InstanceHandle, tables: &[TableId]) {
-    let mut silent = BTreeSet::new();
+    let mut unresponsive = BTreeSet::new();
     for table in tables {
         if analyze_table(instance, *table).await.is_some() {
-            publish(instance, *table, &mut silent).await;
+            publish(instance, *table, &mut unresponsive).await;
         }
     }
 }
 
 /// Sends the statistics of `table` to the online instances that have none of its rows, if this
-/// instance leads the first replica set that does. Skips the `silent` ones, and adds those that do
-/// not respond.
+/// instance leads the first replica set that does. Skips the `unresponsive` ones, and adds those
+/// that do not respond.
 async fn publish(
     instance: &InstanceHandle,
     table: TableId,
-    silent: &mut BTreeSet<InstanceId>,
+    unresponsive: &mut BTreeSet<InstanceId>,
 ) -> Option<()> {
-    let mut peers = &broadcast::online_peers(instance) - silent;
-    let (mut statistics, deadline) = {
+    let mut peers = &broadcast::online_peers(instance) - unresponsive;
+    let (mut statistics, sizes, deadline) = {
         let state = instance.borrow();
         let def = state.shard.as_ref()?.store.table(table).filter(|def| !def.is_global())?;
         let (owners, ring) =
@@ -80,23 +80,40 @@ async fn publish(
         peers.retain(|id| {
             ring.instances.get(id).is_some_and(|peer| !owners.contains(&peer.replicaset))
         });
-        (TableStatistics::clone(state.analyze.tables.get(&table)?), state.now.mono + PEER_TIMEOUT)
+        let tables = def.index_tables().chain([def]).map(|stored| (stored.id, None));
+        let relations = tables.chain(def.indexes.iter().map(|index| (table, Some(index.id))));
+        let sizes = relations
+            .map(|(table, index)| ((table, index), state.estimate_size(table, index)))
+            .collect();
+        (
+            TableStatistics::clone(state.analyze.tables.get(&table)?),
+            sizes,
+            state.now.mono + PEER_TIMEOUT,
+        )
     };
     statistics.columns.truncate(PUBLISHED_COLUMNS_MAX);
-    let request = RequestKind::TableStatistics(table, Arc::new(statistics));
+    let request = RequestKind::TableStatistics(table, Arc::new(statistics), sizes);
     for (peer, outcome) in broadcast::broadcast(instance, &peers, &request, deadline).await {
-        silent.extend((!matches!(outcome, RpcOutcome::Response(_))).then_some(peer));
+        if !matches!(outcome, RpcOutcome::Response(_)) {
+            unresponsive.insert(peer);
+        }
     }
     Some(())
 }
 
-/// Stores the `statistics` that another instance has sent, unless this one can sample `table`
-/// itself.
-pub fn receive(state: &mut State, table: TableId, statistics: Arc<TableStatistics>) {
+/// Stores the `statistics` and `sizes` that another instance has sent, unless this one can sample
+/// `table` itself.
+pub fn receive(
+    state: &mut State,
+    table: TableId,
+    statistics: Arc<TableStatistics>,
+    sizes: Vec<(StoredRelation, u64)>,
+) {
     if let Some(shard) = &state.shard
         && let Some(def) = shard.store.table(table)
         && state.scale_of(def).is_none()
     {
+        state.analyze.sizes.extend(sizes);
         state.analyze.insert(
             table,
             SampleOrigin::new(&shard.store, def, state.now.mono),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, TableId};
+use basalt_base::{CatalogVersion, IndexId, TableId};
 use basalt_catalog::statistics::{StatisticsByTable, TableStatistics};
 use basalt_plan::selectivity::SMALL_TABLE_ROWS;
 use basalt_runtime::Mono;
@@ -40,6 +40,9 @@ impl SampleOrigin {
     }
 }
 
+/// A table with all its local indexes, or one of those indexes.
+pub type StoredRelation = (TableId, Option<IndexId>);
+
 /// The statistics of an instance.
 #[derive(Debug, Default)]
 pub struct AnalyzeState {
@@ -47,6 +50,8 @@ pub struct AnalyzeState {
     /// The origin of each entry of `tables`, and its number among all samples so far.
     origins: BTreeMap<TableId, (SampleOrigin, u64)>,
     sample_count: u64,
+    /// The sizes that came with the statistics of the tables that other instances store.
+    pub sizes: BTreeMap<StoredRelation, u64>,
     /// The tables whose estimates have decided between plans.
     pub wanted: BTreeSet<TableId>,
     pub next_check: Mono,
@@ -70,6 +75,7 @@ impl AnalyzeState {
     pub fn remove_dropped(&mut self, store: &Store) {
         self.tables.retain(|id, _| store.table(*id).is_some());
         self.origins.retain(|id, _| store.table(*id).is_some());
+        self.sizes.retain(|(id, _), _| store.table(*id).is_some());
         self.wanted.retain(|id| store.table(*id).is_some());
     }
 
@@ -85,7 +91,11 @@ impl AnalyzeState {
         let (origin, _) = self.origins.get(&table)?;
         let growth = store.table_size(table) as f64 / origin.bytes.max(1) as f64;
         let rows = self.tables.get(&table)?.rows;
-        (rows >= LARGE_TABLE_ROWS && (0.5..2.0).contains(&growth)).then_some(rows * growth)
+        // A new index or key directory adds bytes, but only a write can add a row.
+        let written =
+            store.table_writes(table).abs_diff(origin.writes) as f64 / origin.keys.max(1) as f64;
+        (rows >= LARGE_TABLE_ROWS && (0.5..2.0).contains(&growth))
+            .then(|| rows * growth.clamp(1.0 - written, 1.0 + written))
     }
 
     /// Returns whether `table` should be sampled at `now`. The cluster has `scale` times as many of

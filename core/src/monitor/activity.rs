@@ -113,7 +113,11 @@ impl State {
         let advisory_table = self.ring_leader_term().and_then(|term| self.advisory.table.get(term));
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.bucket_usage(t.id))).collect(),
-            scans: self.shard.as_ref().map(|shard| shard.load.scans()).unwrap_or_default(),
+            scans: self
+                .shard
+                .as_ref()
+                .map(|shard| shard.load.scans(&shard.store))
+                .unwrap_or_default(),
             counts: self.clients.sessions.iter().flat_map(|all| all.database_counters()).collect(),
             cold: self
                 .cold_statistics()

@@ -123,9 +123,8 @@ impl<'a> CallContext<'a> {
     ) -> SqlResult<Datum> {
         let context = self.statement.context;
         self.with_state(|state| {
-            let table_bytes = |table| state.estimate_size(table, |store| store.table_size(table));
-            let index_bytes =
-                |table, index| state.estimate_size(table, |store| store.index_size(table, index));
+            let table_bytes = |table| state.estimate_size(table, None);
+            let index_bytes = |table, index| state.estimate_size(table, Some(index));
             let ring = state.ring_for(context)?;
             let own = ring.instances.get(&state.instance_id());
             let ring_functions = RingFunctions {

@@ -116,19 +116,25 @@ impl State {
         shard.ledger.owned_count(ring.state.buckets_in_tier_of(shard.group.id()))
     }
 
-    /// Estimates the size in the whole cluster of `table` or one of its indexes, whose size on this
-    /// replica `local_bytes` returns. The replica's buckets serve as a sample of a sharded table.
+    /// Estimates the bytes in the whole cluster of `table`, or only of its `index`. The replica's
+    /// buckets serve as a sample of a sharded table. If it has none, the last published size is used.
     pub fn estimate_size(
         &self,
         table: basalt_base::TableId,
-        local_bytes: impl FnOnce(&basalt_storage::Store) -> u64,
+        index: Option<basalt_base::IndexId>,
     ) -> u64 {
         let Some(shard) = &self.shard else { return 0 };
-        let bytes = local_bytes(&shard.store);
+        let bytes = index.map_or_else(
+            || shard.store.table_size(table),
+            |index| shard.store.index_size(table, index),
+        );
         let Some(def) = shard.store.table(table).filter(|def| !def.is_global()) else {
             return bytes;
         };
-        let owned = shard.ledger.owned_count(def.buckets()).max(1);
+        let owned = shard.ledger.owned_count(def.buckets());
+        if owned == 0 {
+            return self.analyze.sizes.get(&(table, index)).copied().unwrap_or(0);
+        }
         bytes.saturating_mul(u64::from(def.buckets().count())) / owned as u64
     }
 

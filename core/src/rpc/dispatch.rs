@@ -192,8 +192,8 @@ pub async fn dispatch(
             Box::pin(crate::analyze::refresh::analyze_locally(instance, &tables)).await;
             ResponseKind::Done
         }
-        RequestKind::TableStatistics(table, statistics) => {
-            crate::analyze::refresh::receive(&mut instance.borrow_mut(), table, statistics);
+        RequestKind::TableStatistics(table, statistics, sizes) => {
+            crate::analyze::refresh::receive(&mut instance.borrow_mut(), table, statistics, sizes);
             ResponseKind::Done
         }
         RequestKind::Checkpoint => {

@@ -476,7 +476,8 @@ mod tests {
         let prefixes =
             vec![PrefixStatistics { columns: vec!["a".into(), "b".into()], distinct: 8.0 }];
         let statistics = TableStatistics { rows: 16.0, columns: vec![column.into()], prefixes };
-        RequestKind::TableStatistics(basalt_base::TableId(16_384), statistics.into())
+        let table = basalt_base::TableId(16_384);
+        RequestKind::TableStatistics(table, statistics.into(), vec![((table, None), 4_096)])
     }
 
     fn statistics() -> basalt_cluster::statistics::Statistics {

@@ -168,6 +168,8 @@ pub enum RequestKind {
     TableStatistics(
         basalt_base::TableId,
         std::sync::Arc<basalt_catalog::statistics::TableStatistics>,
+        /// The sizes of the table and its indexes, in bytes.
+        Vec<((basalt_base::TableId, Option<basalt_base::IndexId>), u64)>,
     ),
     /// Has the recipient write a snapshot of its replica set.
     Checkpoint,
@@ -320,10 +322,11 @@ impl RequestKind {
                 w.u8(152);
                 tables.write(w);
             }
-            RequestKind::TableStatistics(table, statistics) => {
+            RequestKind::TableStatistics(table, statistics, sizes) => {
                 w.u8(162);
                 table.write(w);
                 statistics.write(w);
+                sizes.write(w);
             }
             RequestKind::Checkpoint => w.u8(154),
             RequestKind::NotificationsLost => w.u8(30),
@@ -395,7 +398,7 @@ impl RequestKind {
             150 => RequestKind::Statistics { statements: Wire::read(r)? },
             151 => RequestKind::ResetStatements(Wire::read(r)?),
             152 => RequestKind::Analyze(Wire::read(r)?),
-            162 => RequestKind::TableStatistics(Wire::read(r)?, Wire::read(r)?),
+            162 => RequestKind::TableStatistics(Wire::read(r)?, Wire::read(r)?, Wire::read(r)?),
             154 => RequestKind::Checkpoint,
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {

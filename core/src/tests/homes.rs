@@ -64,6 +64,7 @@ fn instances_outside_the_home_have_its_statistics() {
     let mut world = cluster();
     world.expect(1, A, &[("analyze member", "ANALYZE")]);
     for at in 0..3 {
+        world.expect(at, A, &[("select 'ok=' || (pg_relation_size('member') > 4000)", "ok=true")]);
         let rows = "select 'rows=' || reltuples from pg_class where relname = 'member'";
         let values = "select 'teams=' || n_distinct from pg_stats where attname = 'team'";
         world.expect(

@@ -22,6 +22,7 @@ mod cold_tables;
 mod cold_tiers;
 mod commit_cost;
 mod concurrent_ddl;
+mod condition_forms;
 mod constraints;
 mod controls;
 mod copy_header;

@@ -51,7 +51,7 @@ impl Session {
 
     /// Runs `sql` and returns its result and the number of rows and buckets that all instances
     /// examined for it.
-    fn examine(&mut self, sql: &str) -> (String, u64) {
+    pub(super) fn examine(&mut self, sql: &str) -> (String, u64) {
         let examined = |world: &World| -> u64 {
             let count = |s: &State| {
                 let load = s.shard.as_ref().map(|shard| &shard.load);
@@ -653,6 +653,44 @@ fn explain_analyze_counts_the_rows_that_scans_examine() {
         session.expect(&format!("explain analyze {query}"), "Rows Examined: 1200");
         session.expect(&format!("explain (analyze, format json) {query}"), "Buckets Visited");
     }
+}
+
+#[test]
+fn explain_has_estimates_qualified_names_and_the_execution_time() {
+    let mut session = shop(1);
+    session.examine("create table w (id int primary key)");
+    session.examine("insert into w select generate_series(1, 12000)");
+    session.examine("analyze");
+    // This builds the key directory, which adds bytes but no rows.
+    session.examine("select max(id) from w");
+    session.world.run(Duration::from_secs(1));
+    session.expect("explain select * from w", "rows=12000 ");
+    session.expect("select reltuples from pg_class where relname = 'w_pkey'", "12000");
+    session.expect("explain select distinct status from orders", "rows=2 ");
+    session.expect("explain select * from generate_series(1, 10)", "rows=10 ");
+    session.expect("explain select from orders a, orders b where a.id + b.id = 0", "a.id + b.id");
+    session.expect("explain (analyze, format json) select 1", "Execution Time");
+}
+
+#[test]
+fn join_keeps_the_whole_groups_that_match_its_few_keys() {
+    let mut session = shop(1);
+    session.examine("analyze");
+    let sum = "select sum(g.ids) from (select total, sum(id) as ids from orders group by 1) g
+        join product p on p.id = g.total where p.price = 7";
+    let expected = session.examine("select sum(id) from orders where total % 100 = 7").0;
+    assert_eq!(session.examine(sum).0, expected);
+    session.expect(&format!("explain (analyze, costs off) {sum}"), "HashAggregate (actual rows=9 ");
+}
+
+#[test]
+fn lookups_through_a_global_index_count_as_its_scans() {
+    let mut session = shop(3);
+    let [before, _] = index_usage(&mut session, "customer_email_key");
+    for id in 1..300 {
+        session.examine(&format!("select * from customer where email = 'c{id}'"));
+    }
+    assert!(index_usage(&mut session, "customer_email_key")[0] > before);
 }
 
 #[test]

@@ -294,6 +294,7 @@ fn cursor_computes_rows_as_they_are_fetched() {
             let statements = [
                 (declare.as_str(), "DECLARE CURSOR"),
                 ("fetch 10 from c", "FETCH 10"),
+                ("show work_mem", "SHOW"),
                 ("move 3000 in c", "MOVE 3000"),
                 ("move backward all in c", "MOVE 3009"),
                 (end, tag),

@@ -28,8 +28,69 @@ pub struct GroupTable {
     pub batch_ids: Vec<GroupIdCache>,
     /// The group ids in key order, which is the output order.
     pub order: SortedRuns<usize>,
-    /// The groups by id. An entry is `None` once its group has been emitted or spilled.
-    pub by_id: Vec<Option<Group>>,
+    pub by_id: Groups,
+}
+
+/// The groups by id.
+#[derive(Default)]
+pub struct Groups {
+    /// An entry is `None` once its group has been emitted or spilled.
+    all: Vec<Option<Group>>,
+    pending: Vec<PendingSums>,
+}
+
+/// The sums that the accumulators of one aggregate call have yet to receive. Adding a value to a
+/// dense array costs far fewer cache misses than finding its accumulator.
+struct PendingSums {
+    call: usize,
+    scale: u16,
+    /// The unscaled sum and the number of values, by group id.
+    sums: Vec<(i128, i64)>,
+}
+
+impl Groups {
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Removes and returns a group, which must not have been taken yet.
+    pub fn take(&mut self, number: usize) -> SqlResult<Group> {
+        let mut group = self.all[number].take().expect("a group is taken once");
+        for PendingSums { call, scale, sums } in &self.pending {
+            let (sum, count) = sums.get(number).copied().unwrap_or_default();
+            group.states[*call].accumulator.add_sum(sum, *scale, count)?;
+        }
+        Ok(group)
+    }
+
+    /// Adds `values`, which are group ids and unscaled numbers with this `scale`, to the sums of the
+    /// aggregate at position `call`. Fails with 53200 if the memory limit is exceeded.
+    pub fn add_to_sums(
+        &mut self,
+        call: usize,
+        scale: u16,
+        values: impl Iterator<Item = (usize, i128)>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let at = self.pending.iter().position(|known| known.call == call).unwrap_or_else(|| {
+            self.pending.push(PendingSums { call, scale, sums: Vec::new() });
+            self.pending.len() - 1
+        });
+        let pending = &mut self.pending[at];
+        context.memory.reserve((self.all.len() - pending.sums.len()) * size_of::<(i128, i64)>())?;
+        pending.sums.resize(self.all.len(), (0, 0));
+        for (number, digits) in values {
+            let (sum, count) = &mut pending.sums[number];
+            if let Some(new) = sum.checked_add(digits).filter(|_| scale == pending.scale) {
+                (*sum, *count) = (new, *count + 1);
+            } else {
+                let group =
+                    self.all[number].as_mut().expect("no group is taken before the input ends");
+                group.states[call].accumulator.add_sum(digits, scale, 1)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl GroupTable {
@@ -45,9 +106,8 @@ impl GroupTable {
     }
 
     /// Removes and returns the group with the smallest key. No group may be added afterward.
-    pub fn pop_first(&mut self) -> Option<(Key, Group)> {
-        let (key, number) = self.order.pop()?;
-        self.by_id[number].take().map(|group| (key, group))
+    pub fn pop_first(&mut self) -> SqlResult<Option<(Key, Group)>> {
+        self.order.pop().map(|(key, number)| Ok((key, self.by_id.take(number)?))).transpose()
     }
 
     /// Returns the id of the group with this encoded key, calling `new` to create a missing group.
@@ -62,12 +122,12 @@ impl GroupTable {
         let group = new()?;
         let number = self.ids.insert(key);
         self.order.add(Key::new(key), number);
-        self.by_id.push(Some(group));
+        self.by_id.all.push(Some(group));
         Ok(number)
     }
 
     pub fn group(&mut self, number: usize) -> SqlResult<&mut Group> {
-        let group = self.by_id.get_mut(number).and_then(Option::as_mut);
+        let group = self.by_id.all.get_mut(number).and_then(Option::as_mut);
         group.ok_or_else(|| SqlError::internal("aggregate group not found"))
     }
 }

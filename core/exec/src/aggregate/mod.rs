@@ -17,6 +17,7 @@ mod groups;
 mod spill;
 mod vectorized;
 
+use std::borrow::Cow;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
@@ -29,8 +30,11 @@ use super::ExecContext;
 use super::memory::{OutputReservation, row_bytes};
 use super::operator::{BATCH_BYTES, BATCH_ROWS, BatchSize, Operator, Row, RowInput, open};
 use crate::key_encoding::group_key;
+use crate::key_filter::KeyFilter;
 use crate::vectorized_plan::{BatchInput, BatchOutput};
-use groups::{Group, GroupTable, allocate_group, has_key, new_group, set_count, set_prefix};
+use groups::{
+    Group, GroupTable, Groups, allocate_group, has_key, new_group, set_count, set_prefix,
+};
 use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;
 
@@ -57,7 +61,7 @@ enum AggregateInput<'p> {
 
 enum Stage {
     Build(Box<GroupBuilder>),
-    Emit(SortedRuns<usize>, Vec<Option<Group>>, OutputReservation),
+    Emit(SortedRuns<usize>, Groups, OutputReservation),
     Merge(Box<GroupMerger>),
 }
 
@@ -70,6 +74,8 @@ struct GroupBuilder {
     /// The spill state, or `None` while all groups fit in memory.
     spill: Option<AggregateSpill>,
     scratch: Scratch,
+    /// The positions of some keys, each with a filter that the needed groups pass.
+    filters: Vec<(usize, KeyFilter)>,
 }
 
 /// Scratch buffers that are reused across rows.
@@ -119,7 +125,7 @@ fn is_one_group(plan: &HashAggregate) -> bool {
 impl GroupBuilder {
     /// Adds a row to its group in each grouping set.
     fn add(&mut self, plan: &HashAggregate, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
-        let GroupBuilder { groups, bytes, spill, scratch } = self;
+        let GroupBuilder { groups, bytes, spill, scratch, .. } = self;
         let Scratch { key, values, args } = scratch;
         values.clear();
         for expr in &plan.keys {
@@ -227,8 +233,14 @@ impl AggregateInput<'_> {
             *rows = found.into_iter();
             return Poll::Ready(Ok(true));
         }
-        let found =
-            input.next_with(context, |batch, eval| BatchValues::evaluate(plan, batch, eval));
+        let found = input.next_with(context, |batch, eval| {
+            let mut batch = Cow::Borrowed(batch);
+            for (key, filter) in &builder.filters {
+                let values = crate::vectorized::eval(&plan.keys[*key], &batch, eval)?;
+                batch = Cow::Owned(batch.into_owned().filter(&filter.admits(&values)));
+            }
+            BatchValues::evaluate(plan, &batch, eval)
+        });
         match ready!(found)? {
             None => return Poll::Ready(Ok(false)),
             Some(BatchOutput::Batch(values)) => {
@@ -301,8 +313,8 @@ impl HashAggregateExec<'_> {
         let batch = match &mut self.stage {
             Stage::Build(_) => Vec::new(),
             Stage::Emit(order, groups, reserved) => {
-                let next = order.take(BATCH_ROWS).filter_map(|(_, number)| groups[number].take());
-                let finish = || next.map(|group| group.finish(plan)).collect();
+                let next = order.take(BATCH_ROWS).map(|(_, number)| groups.take(number));
+                let finish = || next.map(|group| group?.finish(plan)).collect();
                 let batch: Vec<Row> = context.eval.budget.track(finish)?;
                 reserved.release(batch.len(), context.memory);
                 context.slice.charge_rows(batch.len());
@@ -322,6 +334,15 @@ impl Operator for HashAggregateExec<'_> {
             self.next_groups(context)
         })?;
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+    }
+
+    fn keep_keys(&mut self, column: usize, filter: KeyFilter) {
+        if let Stage::Build(builder) = &mut self.stage
+            && self.plan.sets.is_none()
+            && column < self.plan.keys.len()
+        {
+            builder.filters.push((column, filter));
+        }
     }
 
     fn require_order(&mut self, order: &[SortKey]) {

@@ -23,7 +23,7 @@ use basalt_storage::inline_key::Key;
 use basalt_storage::sorted_runs::SortedRuns;
 use basalt_types::{Datum, SqlType};
 
-use super::groups::{Group, GroupChunks, GroupTable, HEAD_TAG, allocate_group};
+use super::groups::{Group, GroupChunks, GroupTable, Groups, HEAD_TAG, allocate_group};
 use crate::ExecContext;
 use crate::external_sort::{KeyedRow, SortedRows, Sorter};
 use crate::memory::{OutputReservation, row_bytes};
@@ -105,7 +105,7 @@ impl AggregateSpill {
                     Some(chunk) => self.sorter.add(vec![key.clone()], chunk, context.memory)?,
                     None => self.evicting = None,
                 }
-            } else if let Some((key, group)) = groups.pop_first() {
+            } else if let Some((key, group)) = groups.pop_first()? {
                 self.evicting =
                     Some((Datum::Bytea(key.as_slice().into()), group.into_chunks(plan)?));
             } else {
@@ -151,7 +151,7 @@ impl AggregateSpill {
 /// key occurs in both.
 pub struct GroupMerger {
     order: Peekable<SortedRuns<usize>>,
-    groups: Vec<Option<Group>>,
+    groups: Groups,
     /// The memory reserved for the in-memory groups.
     reserved: OutputReservation,
     sorted: SortedRows,
@@ -225,7 +225,7 @@ impl GroupMerger {
             if self.current.is_none() && self.order.peek().is_some_and(is_before) {
                 let number = self.order.next().map_or(0, |(_, number)| number);
                 self.reserved.release(1, context.memory);
-                return Poll::Ready(Ok(self.groups[number].take()));
+                return Poll::Ready(self.groups.take(number).map(Some));
             }
             if let Some(current) = &mut self.current
                 && current.rows >= BATCH_ROWS

@@ -101,7 +101,8 @@ impl BatchValues {
             let is_done = match has_few_groups {
                 true => add_per_group(call.aggregate, at, &rows, groups, context)?,
                 false => {
-                    call.aggregate.accepts_sums() && add_to_sums(call.aggregate, at, &rows, groups)?
+                    call.aggregate.accepts_sums()
+                        && add_to_sums(call.aggregate, at, &rows, groups, context)?
                 }
             };
             if !is_done {
@@ -334,21 +335,22 @@ fn add_to_sums(
     at: usize,
     rows: &GroupedRows<'_>,
     groups: &mut GroupTable,
+    context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
     let values = rows.arguments.first().filter(|_| !aggregate.only_counts());
-    let values = values.map(|values| values.values());
-    for (row, group) in rows.groups.iter().enumerate() {
-        let (digits, scale) = match values {
-            None => (0, 0),
-            Some(Values::Integers(integers)) => (integers[row].into(), 0),
-            Some(Values::Decimals { digits, scale }) => (digits[row], *scale),
-            Some(_) => return Ok(false),
-        };
-        if rows.selected.as_ref().is_none_or(|selected| selected[row]) {
-            let state = &mut groups.group(*group as usize)?.states[at];
-            state.accumulator.add_sum(digits, scale, 1)?;
-        }
-    }
+    let (integers, decimals, scale): (&[i64], &[i128], _) = match values.map(|all| all.values()) {
+        None => (&[], &[], 0),
+        Some(Values::Integers(integers)) => (integers, &[], 0),
+        Some(Values::Decimals { digits, scale }) => (&[], digits, *scale),
+        Some(_) => return Ok(false),
+    };
+    let digits = |row: usize| {
+        integers.get(row).map(|value| i128::from(*value)).or(decimals.get(row).copied())
+    };
+    let selected = (0..rows.groups.len())
+        .filter(|row| rows.selected.as_ref().is_none_or(|selected| selected[*row]));
+    let values = selected.map(|row| (rows.groups[row] as usize, digits(row).unwrap_or(0)));
+    groups.by_id.add_to_sums(at, scale, values, context)?;
     Ok(true)
 }
 

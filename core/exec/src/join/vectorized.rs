@@ -26,6 +26,7 @@ use super::build_side::{BuildTable, KeyedBatch, Probe, RowPairs};
 use super::matcher::{may_skip_left, reads_left_first};
 use super::sort_merge::SortMergeJoin;
 use crate::ExecContext;
+use crate::key_filter::KeyFilter;
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 use crate::vectorized::{self, Batch, JoinedRows, NO_ROW, Vector};
 use crate::vectorized_plan::{BatchInput, BatchOutput};
@@ -264,9 +265,26 @@ impl<'p> VectorizedHashJoin<'p> {
             context.slice.charge_rows(BATCH_ROWS);
             if !self.table.link(LINKS_PER_ROW * BATCH_ROWS) {
                 self.stage = Stage::Probe;
+                self.filter_left_groups();
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Lets an aggregation on the left side skip the groups whose keys are not in the table.
+    fn filter_left_groups(&mut self) {
+        let (JoinKind::Inner | JoinKind::Semi, Some(groups)) =
+            (self.plan.kind, self.left.as_aggregation())
+        else {
+            return;
+        };
+        for (left, right) in self.plan.left_keys.iter().zip(&self.plan.right_keys) {
+            if let Some((left, right)) = left.column_position().zip(right.column_position())
+                && let Some(filter) = KeyFilter::new(&self.table.columns()[right])
+            {
+                groups.keep_keys(left, filter);
+            }
+        }
     }
 
     /// Feeds both inputs to the sort-merge fallback and returns its next batch.

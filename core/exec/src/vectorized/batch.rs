@@ -78,14 +78,15 @@ impl<'s> ScannedRows<'s> {
         ScannedRows { stored: Vec::with_capacity(expected), copies: buffer }
     }
 
-    pub fn rows(&self) -> Vec<&[u8]> {
+    pub fn rows(&self) -> Cow<'_, [&[u8]]> {
         match self.copies.len() {
-            0 => self.stored.clone(),
+            0 => Cow::Borrowed(&self.stored),
             count => (0..count).map(|number| self.copies.row(number)).collect(),
         }
     }
 
     pub fn into_copies(mut self) -> RowCopies {
+        self.copies.bytes.reserve(self.stored.iter().map(|row| row.len()).sum());
         self.copy();
         self.copies
     }

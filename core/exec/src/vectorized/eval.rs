@@ -594,6 +594,8 @@ fn equal_texts(text: &str, ends: &[usize], constant: &str, ty: SqlType, wanted: 
     let holds = |end: &usize| {
         let value = &text.as_bytes()[std::mem::replace(&mut start, *end)..*end];
         let is_equal = match is_padded {
+            // Most strings differ at once, which needs no call of `memcmp`.
+            _ if !constant.is_empty() && value.first() != constant.first() => false,
             true => value.strip_prefix(constant).is_some_and(|rest| all(rest, |at| *at == b' ')),
             false => value == constant,
         };
@@ -605,7 +607,7 @@ fn equal_texts(text: &str, ends: &[usize], constant: &str, ty: SqlType, wanted: 
 /// Converts dates to timestamps. Returns `None` if a date is infinite or too large for that.
 fn midnights(dates: &Vector) -> Option<Vector> {
     let Values::Integers(days) = dates.values() else { return None };
-    let micros = days.iter().map(|days| days.checked_mul(DAY_MICROS)).collect::<Option<_>>()?;
+    let micros = checked(days, days, |days, _| days.overflowing_mul(DAY_MICROS))?;
     Some(Vector::new(SqlType::Timestamp, Values::Integers(micros), dates.nulls().to_vec()))
 }
 

@@ -66,7 +66,7 @@ impl Planner<'_> {
         columns: &[(usize, SqlType)],
         demand: &Demand,
     ) -> Output {
-        let distinct = |input| Physical::Distinct { input, columns: columns.to_vec() };
+        let distinct = |input| Physical::Distinct { input, columns: columns.to_vec(), rows: 0 };
         let mobility = Mobility::of_node(input);
         // DISTINCT ON keeps the first row of each group in the sort order, and its result is sorted.
         if let Physical::Sort { input: unsorted, keys, top: None } = input {
@@ -192,7 +192,7 @@ fn remove_duplicates(node: &mut HashAggregate, input: &mut Output) {
     let columns = exprs.iter().map(Expr::ty).enumerate().collect();
     *input = input.clone().project(&exprs);
     wrap(&mut node.input, |input| Physical::Project { input, exprs });
-    wrap(&mut node.input, |input| Physical::Distinct { input, columns });
+    wrap(&mut node.input, |input| Physical::Distinct { input, columns, rows: 0 });
 }
 
 /// Turns `node` into the final phase of an aggregation, and inserts the partial phase below it.

@@ -32,6 +32,7 @@ mod planner;
 mod shipping;
 
 pub use join::{JoinMotion, JoinSide, join_motions};
+pub(crate) use operators::selectivity;
 pub use partitioning::hashes_alike;
 pub use planner::ClusterLayout;
 pub use shipping::is_closed;

@@ -59,7 +59,9 @@ impl Planner<'_> {
             Physical::Mark(mark) => self.place_mark_join(mark, mobility, demand),
             Physical::Aggregate(node) => self.place_aggregate(node, mobility),
             Physical::Window { input, windows } => self.place_window(input, windows, mobility),
-            Physical::Distinct { input, columns } => self.place_distinct(input, columns, demand),
+            Physical::Distinct { input, columns, .. } => {
+                self.place_distinct(input, columns, demand)
+            }
             Physical::SetOperation { left, right, types, .. } => {
                 self.place_set_operation([left, right], types)
             }

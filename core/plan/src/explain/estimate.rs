@@ -5,8 +5,9 @@ use basalt_expr::Expr;
 use basalt_types::{Datum, SqlType};
 
 use crate::cost::{self, Estimate};
+use crate::distribute::selectivity;
 use crate::physical::{HashAggregate, Physical, TopN};
-use crate::selectivity::{ColumnProfile, KnownValues, SMALL_TABLE_ROWS, Selectivity};
+use crate::selectivity::{KnownValues, SMALL_TABLE_ROWS};
 
 /// The assumed size in bytes of a value of variable length.
 const VARIABLE_WIDTH: usize = 32;
@@ -20,20 +21,24 @@ pub fn of_node(plan: &Physical, inputs: &[Estimate]) -> Estimate {
         Physical::Scan(scan) => scan.estimate,
         Physical::Values { rows } => leaf(rows.len() as f64),
         Physical::CteScan(scan) if scan.rows > 0 => leaf(scan.rows as f64),
-        Physical::VirtualScan(_)
-        | Physical::Series(_)
-        | Physical::CteScan(_)
-        | Physical::Receive(_) => leaf(SMALL_TABLE_ROWS),
-        Physical::Filter { condition, .. } => {
-            let values = KnownValues::default();
-            let selectivity = Selectivity { column: &|_| ColumnProfile::UNKNOWN, values };
-            first.streamed(cost::ROW, first.rows * selectivity.of(condition))
+        Physical::Series(series) => {
+            leaf(KnownValues::default().series_rows(series).unwrap_or(SMALL_TABLE_ROWS))
         }
-        Physical::Project { .. } | Physical::Window { .. } | Physical::LockRows { .. } => {
+        Physical::VirtualScan(scan) => {
+            leaf(SMALL_TABLE_ROWS * scan.filter.as_ref().map_or(1.0, selectivity))
+        }
+        Physical::CteScan(_) | Physical::Receive(_) => leaf(SMALL_TABLE_ROWS),
+        Physical::Filter { condition, .. } => {
+            first.streamed(cost::ROW, first.rows * selectivity(condition))
+        }
+        Physical::Project { .. } | Physical::LockRows { .. } => {
             first.streamed(cost::ROW, first.rows)
         }
-        Physical::ProjectSet(_) => first.streamed(cost::RESTART, first.rows * 10.0),
-        Physical::Distinct { .. } => first.streamed(cost::HASH_ROW, first.rows / 2.0),
+        Physical::ProjectSet(_) => first.streamed(cost::HASH_ROW, first.rows * 10.0),
+        Physical::Window { .. } | Physical::Distinct { rows: 0, .. } => {
+            first.streamed(cost::HASH_ROW, first.rows)
+        }
+        Physical::Distinct { rows, .. } => first.streamed(cost::HASH_ROW, *rows as f64),
         Physical::HashJoin(join) => first.hash_join(second, join.rows),
         Physical::NestedLoop(join) => first.nested_loop(second, join.rows),
         Physical::DependentJoin(join) => first.dependent_join(second.total, join.rows),
@@ -46,7 +51,7 @@ pub fn of_node(plan: &Physical, inputs: &[Estimate]) -> Estimate {
         }
         Physical::Aggregate(node) => first.consumed(cost::HASH_ROW, node.rows),
         Physical::Motion(_) => {
-            Estimate::new(first.rows, first.total + cost::ROUND_TRIP, first.rows * cost::ROW)
+            Estimate::new(first.rows, first.total + cost::ROUND_TRIP, first.rows * cost::MOTION_ROW)
         }
         Physical::Sort { .. } if !plan.presorted_keys().is_empty() => {
             first.streamed(cost::TOP_N_ROW, first.rows)

@@ -43,6 +43,8 @@ mod properties;
 
 pub use instrumentation::{Carrier, Instrumentation, NodeStats, Traffic};
 
+use std::time::Duration;
+
 use basalt_catalog::index_deparse;
 use basalt_expr::Expr;
 use basalt_expr::deparse::DeparseStyle;
@@ -142,6 +144,20 @@ pub fn analyze_lines(
         lines.push(format!("Buckets: {}", buckets_of(&prepared.plan)));
     }
     lines
+}
+
+/// Adds the execution `time` to the `lines` of `EXPLAIN ANALYZE`, which another instance may have
+/// produced. Only the client's session can measure that time.
+pub fn add_execution_time(lines: &mut Vec<String>, options: &AnalyzeOptions, time: Duration) {
+    let milliseconds = time.as_micros() as f64 / 1_000.0;
+    if !options.json {
+        lines.push(format!("Execution Time: {milliseconds:.3} ms"));
+    } else if let [text] = &mut lines[..]
+        && let Ok([mut json]) = serde_json::from_str::<[serde_json::Map<_, _>; 1]>(text)
+    {
+        json.insert("Execution Time".into(), milliseconds.into());
+        *text = serde_json::to_string_pretty(&[json]).unwrap_or_default();
+    }
 }
 
 /// A node of the EXPLAIN tree.
@@ -293,11 +309,7 @@ impl<'p> Node<'p> {
         else {
             return Vec::new();
         };
-        // Rows that are only counted are examined a leaf at a time.
-        let counts = [
-            ("Rows Examined", actual.examined.max(actual.rows)),
-            ("Buckets Visited", actual.buckets),
-        ];
+        let counts = [("Rows Examined", actual.examined), ("Buckets Visited", actual.buckets)];
         counts.into_iter().filter(|(_, count)| *count > 0).collect()
     }
 
@@ -488,7 +500,30 @@ fn plan_node(plan: &Plan) -> Node<'_> {
 }
 
 fn operator(plan: &Physical) -> Node<'_> {
-    let mut node = Node { plan: Some(plan), ..describe(plan) };
+    subtree(plan, false)
+}
+
+/// Returns the tree of `plan`. If it `is_joined`, the columns of its tables get qualified names.
+fn subtree(plan: &Physical, is_joined: bool) -> Node<'_> {
+    let is_join = matches!(
+        plan,
+        Physical::HashJoin(_)
+            | Physical::NestedLoop(_)
+            | Physical::DependentJoin(_)
+            | Physical::Mark(_)
+    );
+    let children = plan.inputs().into_iter().map(|input| subtree(input, is_joined || is_join));
+    let mut node = Node { plan: Some(plan), ..describe(plan, children.collect()) };
+    for (at, name) in node.columns.iter_mut().enumerate().filter(|_| is_joined) {
+        let alias = match plan {
+            Physical::Scan(scan) if !scan.table.columns[usize::from(scan.columns[at])].hidden => {
+                &scan.alias
+            }
+            Physical::VirtualScan(scan) => &scan.alias,
+            _ => continue,
+        };
+        *name = format!("{alias}.{name}");
+    }
     node.properties.splice(..0, properties::of_node(plan));
     match plan {
         Physical::Sort { keys, .. } => {
@@ -507,8 +542,7 @@ fn operator(plan: &Physical) -> Node<'_> {
     node
 }
 
-fn describe(plan: &Physical) -> Node<'_> {
-    let children: Vec<Node<'_>> = plan.inputs().into_iter().map(operator).collect();
+fn describe<'p>(plan: &'p Physical, children: Vec<Node<'p>>) -> Node<'p> {
     let below = children.first().map(|child| child.columns.clone()).unwrap_or_default();
     match plan {
         Physical::Scan(scan) => table_scan(scan),

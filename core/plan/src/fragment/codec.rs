@@ -17,6 +17,7 @@ use crate::foreign_key::{FkAction, FkConstraint, FkTable, ForeignKeyPlan};
 use crate::logical::{
     AggregateCall, CorrelatedParam, JoinKind, MarkKind, Series, SetKind, SortKey,
 };
+use crate::loose_bounds::PatternSyntax;
 use crate::lower::layout_of;
 use crate::physical::{
     Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashFallback, HashJoin,
@@ -312,7 +313,7 @@ code_enum!(Physical {
     10 = ProjectSet(expand),
     11 = Aggregate(node),
     12 = Window { input, windows },
-    13 = Distinct { input, columns },
+    13 = Distinct { input, columns, rows },
     14 = Sort { input, keys, top },
     15 = Limit { input, limit, offset },
     16 = Append { left, right },
@@ -338,7 +339,8 @@ code_enum!(Access {
     110 = Inverted { index, conditions, buckets },
 });
 code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), 6 = InKeyOrder, });
-code_struct!(Span { prefix, lower, upper, pattern, is_not_null });
+code_struct!(Span { prefix, lower, upper, pattern, syntax, is_not_null });
+code_enum!(PatternSyntax { 0 = Like, 1 = ILike, 2 = Regex, 3 = Literal, 4 = Subnet, });
 code_enum!(KeyValues { 1 = AnyOf(values), 2 = NotDistinct(value), });
 code_struct!(BoundExpr { value, inclusive });
 code_struct!(Series { start, stop, step, ty });

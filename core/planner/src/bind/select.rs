@@ -254,13 +254,14 @@ impl Binder<'_> {
         }
         let mut plan = Logical::Project { input: Box::new(plan), exprs };
         if all_distinct {
-            plan = Logical::Distinct { input: Box::new(plan), columns: (0..total).collect() };
+            plan =
+                Logical::Distinct { input: Box::new(plan), columns: (0..total).collect(), rows: 0 };
         }
         if !keys.is_empty() {
             plan = Logical::Sort { input: Box::new(plan), keys };
         }
         if let Some(columns) = distinct_on_columns {
-            plan = Logical::Distinct { input: Box::new(plan), columns };
+            plan = Logical::Distinct { input: Box::new(plan), columns, rows: 0 };
         }
         let has_ties = limit.has_ties();
         if let Some(late) = late.take_if(|_| !has_ties && !calls_after_locking) {
@@ -315,7 +316,7 @@ impl Binder<'_> {
         let columns = self.distinct_on(items, &mut exprs, &mut keys)?;
         let input = Box::new(std::mem::replace(plan, Logical::one_row()));
         let sorted = Logical::Sort { input: Box::new(Logical::Project { input, exprs }), keys };
-        let input = Box::new(Logical::Distinct { input: Box::new(sorted), columns });
+        let input = Box::new(Logical::Distinct { input: Box::new(sorted), columns, rows: 0 });
         (*plan, *distinct) = (Logical::Project { input, exprs: kept }, DistinctClause::None);
         Ok(())
     }

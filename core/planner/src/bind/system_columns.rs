@@ -18,6 +18,7 @@ use sqlparser::tokenizer::Span;
 use super::expr::column_ref;
 use super::scope::{Scope, ScopeColumn, ScopeTable, ambiguous};
 use super::{Binder, ExprBinder};
+use crate::row_identifier::identified_key;
 
 const XMAX: &str = "xmax";
 
@@ -146,27 +147,18 @@ impl Binder<'_> {
         let Expr::Compare { op: CompareOp::Eq, left, right } = &condition else {
             return Ok(condition);
         };
-        let (key, value) = match (&**left, &**right) {
-            (Expr::Call { function, args }, value) | (value, Expr::Call { function, args })
-                if *function == ROW_IDENTIFIER
-                    && !value.reads_columns()
-                    && !value.is_volatile() =>
-            {
-                (args, value)
-            }
-            _ => return Ok(condition),
+        let (ctid, value) = if matches!(**left, Expr::Call { function, .. } if function == ROW_IDENTIFIER)
+        {
+            (left, right)
+        } else {
+            (right, left)
         };
+        if value.ty() != SqlType::Tid || value.reads_columns() || value.is_volatile() {
+            return Ok(condition);
+        }
         let mut conditions = Vec::new();
-        for (position, column) in (0..).zip(key) {
-            let function = match column.ty() {
-                SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => "row_identifier_int8",
-                SqlType::Text | SqlType::Varchar => "row_identifier_text",
-                SqlType::Uuid => "row_identifier_uuid",
-                _ => continue,
-            };
+        for (column, wanted) in identified_key(ctid, value) {
             self.charge_inlined_nodes(value.node_count())?;
-            let args = vec![value.clone(), Expr::constant(Datum::Int4(position), SqlType::Int4)];
-            let wanted = self.exprs.call(function, args)?;
             conditions.push(self.exprs.binary("=", column.clone(), wanted)?);
         }
         conditions.push(condition);

@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{TableId, UserId};
+use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::Logical;
 use basalt_plan::access_path::{PathChooser, substitute_index_exprs};
 use basalt_plan::basis::{Basis, Guard};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::cost::{DEFAULT_LIMIT, clamp_rows};
-use basalt_plan::logical::{Join, JoinKind, Scan, Series, SetKind, WORKING_TABLE};
+use basalt_plan::logical::{Join, JoinKind, Scan, SetKind, WORKING_TABLE};
 use basalt_plan::selectivity::{ColumnProfile, SMALL_TABLE_ROWS, Selectivity, TableProfile};
-use basalt_plan::spans::Restriction;
+use basalt_plan::spans::{Restriction, is_key_compatible};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 
@@ -26,6 +27,8 @@ const WORKING_TABLE_ROWS: f64 = 10.0;
 const SET_ROWS: f64 = 10.0;
 /// The largest number of guards on estimates that each execution of a statement evaluates.
 const GUARDS_MAX: usize = 8;
+/// The largest number of conditions on parameters that each execution evaluates.
+const DECISIONS_MAX: usize = 64;
 /// The cost from which a query is unlikely to finish in one time slice.
 const LONG_RUN_COST: f64 = 4_000.0;
 
@@ -43,7 +46,7 @@ pub struct Estimator<'a> {
     profiles: RefCell<BTreeMap<TableId, TableProfile>>,
     /// The materialized CTEs that have been planned, by parameter number.
     ctes: RefCell<BTreeMap<usize, CteProfile>>,
-    null_guards: RefCell<Vec<usize>>,
+    decided: RefCell<Vec<Expr>>,
     guards: RefCell<Vec<Guard>>,
     /// Whether any decision has depended on an estimate.
     has_choice: Cell<bool>,
@@ -58,7 +61,7 @@ impl<'a> Estimator<'a> {
             statement_params,
             profiles: RefCell::default(),
             ctes: RefCell::default(),
-            null_guards: RefCell::default(),
+            decided: RefCell::default(),
             guards: RefCell::default(),
             has_choice: Cell::new(false),
             cost: Cell::new(0.0),
@@ -101,7 +104,7 @@ impl<'a> Estimator<'a> {
         }
         let mut guards = Vec::new();
         if self.catalog.known_values().params.is_empty() {
-            guards.extend(self.null_guards.borrow().iter().copied().map(Guard::IsNull));
+            guards.extend(self.decided.borrow().iter().cloned().map(Guard::Truth));
             if profiles.values().any(|profile| profile.rows >= SMALL_TABLE_ROWS) {
                 guards.extend(self.guards.borrow().iter().cloned());
             }
@@ -111,14 +114,27 @@ impl<'a> Estimator<'a> {
         Some(Basis { user, settings, tables: tables.collect(), guards })
     }
 
-    /// Returns whether the statement parameter `param` is NULL, if the plan is for a class of
-    /// values. Otherwise makes the answer part of the class.
-    pub fn is_null(&self, param: usize) -> Option<bool> {
-        if param < self.statement_params && !self.null_guards.borrow().contains(&param) {
-            self.null_guards.borrow_mut().push(param);
+    /// Returns the value of `condition` if it depends only on the statement's parameters, and the
+    /// plan is for a class of values. Otherwise makes that value part of the class, if possible.
+    ///
+    /// The plans for all classes must make the same calls in the same order.
+    pub fn decide(&self, condition: &Expr) -> Option<Datum> {
+        if !is_decidable(condition) || !self.depends_on_statement_params(condition) {
+            return None;
+        }
+        let decided = &mut *self.decided.borrow_mut();
+        if !decided.iter().any(|known| known.is_identical(condition)) {
+            if decided.len() == DECISIONS_MAX {
+                return None;
+            }
+            decided.push(condition.clone());
             self.record_choice();
         }
-        self.catalog.known_values().params.get(param).map(Datum::is_null)
+        self.catalog.known_values().value_of(condition)
+    }
+
+    pub fn has_params(&self) -> bool {
+        self.statement_params > 0
     }
 
     /// Returns whether `expr` reads parameters, but only those of the statement.
@@ -254,7 +270,9 @@ impl<'a> Estimator<'a> {
     pub fn rows(&self, plan: &Logical) -> f64 {
         clamp_rows(match plan {
             Logical::Scan(scan) => self.scan_rows(scan),
-            Logical::Series(series) => self.series_rows(series).unwrap_or(SMALL_TABLE_ROWS),
+            Logical::Series(series) => {
+                self.catalog.known_values().series_rows(series).unwrap_or(SMALL_TABLE_ROWS)
+            }
             Logical::CteScan(scan) if scan.param >= WORKING_TABLE => WORKING_TABLE_ROWS,
             Logical::CteScan(scan) => {
                 self.ctes.borrow().get(&scan.param).map_or(DEFAULT_LIMIT, |cte| cte.rows)
@@ -287,7 +305,7 @@ impl<'a> Estimator<'a> {
                 let keys = group.keys.iter().flat_map(Expr::columns);
                 group.rows.unwrap_or_else(|| self.groups(&group.input, keys))
             }
-            Logical::Distinct { input, columns } => self.groups(input, columns.iter().copied()),
+            Logical::Distinct { input, columns, .. } => self.groups(input, columns.iter().copied()),
             Logical::Limit { input, limit: Some(limit), .. } => {
                 self.rows(input).min(self.limit_rows(limit, None))
             }
@@ -302,17 +320,6 @@ impl<'a> Estimator<'a> {
     pub fn groups(&self, input: &Logical, columns: impl Iterator<Item = usize>) -> f64 {
         let combinations: f64 = columns.map(|at| self.column(input, at).distinct).product();
         if combinations > 1.0 { combinations.min(self.rows(input)) } else { 1.0 }
-    }
-
-    fn series_rows(&self, series: &Series) -> Option<f64> {
-        let number = |expr: &Expr| match self.catalog.known_values().value_of(expr)? {
-            Datum::Int4(value) => Some(f64::from(value)),
-            Datum::Int8(value) | Datum::Timestamp(value) => Some(value as f64),
-            Datum::Interval(value) => Some(value.span() as f64),
-            _ => None,
-        };
-        let steps = (number(&series.stop)? - number(&series.start)?) / number(&series.step)?;
-        steps.is_finite().then_some(steps + 1.0)
     }
 
     fn scan_rows(&self, scan: &Scan) -> f64 {
@@ -442,6 +449,30 @@ impl<'a> Estimator<'a> {
             _ => ColumnProfile::UNKNOWN,
         }
     }
+}
+
+/// Returns whether `expr` is cheap, and has the same value for the same parameters in any session.
+fn is_decidable(expr: &Expr) -> bool {
+    let is_cheap = match expr {
+        Expr::Constant { .. } | Expr::Param { .. } => return true,
+        Expr::Call { function, .. } => {
+            matches!(function.name, "cardinality" | "array_length" | "length")
+        }
+        Expr::AnyArray { op: OperatorAction::Compare(_), left, array, .. } => {
+            array.ty().element().is_some_and(|element| is_key_compatible(left.ty(), element))
+        }
+        Expr::Compare { .. }
+        | Expr::Cast { .. }
+        | Expr::And(_)
+        | Expr::Or(_)
+        | Expr::Not(_)
+        | Expr::IsNull { .. }
+        | Expr::IsTruth { .. }
+        | Expr::InList { .. }
+        | Expr::Coalesce { .. } => true,
+        _ => false,
+    };
+    is_cheap && !expr.depends_on_session() && expr.children().into_iter().all(is_decidable)
 }
 
 /// Returns the positions of the two columns that `condition` equates, if it has that form.

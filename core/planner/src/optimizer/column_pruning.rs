@@ -117,14 +117,14 @@ fn prune_to(plan: Logical, needed: &[bool]) -> (Logical, ColumnMap) {
         Logical::ProjectSet(expand) => prune_project_set(expand, needed),
         Logical::Aggregate(group) => prune_group(group, needed),
         Logical::Window { input, windows } => prune_windows(*input, windows, needed),
-        Logical::Distinct { input, mut columns } => {
+        Logical::Distinct { input, mut columns, rows } => {
             let mut below = needed.to_vec();
             columns.iter().for_each(|column| below[*column] = true);
             let (input, moves) = prune_to(*input, &below);
             for column in &mut columns {
                 *column = moves[*column].expect("DISTINCT columns are not pruned");
             }
-            (Logical::Distinct { input: Box::new(input), columns }, moves)
+            (Logical::Distinct { input: Box::new(input), columns, rows }, moves)
         }
         Logical::SetOperation { kind, all, left, right } => {
             // Any other operation compares whole rows.

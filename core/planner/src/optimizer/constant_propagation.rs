@@ -189,7 +189,7 @@ fn restrict(plan: &mut Logical, column: usize, restriction: &Expr) -> bool {
         Logical::Aggregate(group) if group.sets.is_none() => {
             through(&mut group.input, group.keys.get(column))
         }
-        Logical::Distinct { input, columns } if columns.contains(&column) => {
+        Logical::Distinct { input, columns, .. } if columns.contains(&column) => {
             restrict(input, column, restriction)
         }
         Logical::Window { input, windows } => {

@@ -23,19 +23,21 @@
 use basalt_expr::aggregate::Accumulator;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};
-use basalt_plan::access_path::substitute_index_exprs;
+use basalt_plan::access_path::{CostedPath, PathChooser, substitute_index_exprs};
 use basalt_plan::catalog::Relation;
 use basalt_plan::cost::Estimate;
 use basalt_plan::logical::{
-    CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan,
+    AggregateCall, CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan,
 };
 use basalt_plan::{Logical, cost, is_hashable, plain_columns, reads_arguments};
-use basalt_types::{Datum, SqlType};
+use basalt_types::schema::ColumnIndex;
+use basalt_types::{Datum, KeyOrder, SqlType};
 
 use super::cardinality::Estimator;
 use super::is_volatile;
 use super::lookup::push_to_scans;
 use super::predicate_pushdown::pushdown;
+use crate::row_identifier::identified_key;
 
 /// Converts subqueries to joins where possible.
 pub fn decorrelate(plan: Logical, estimator: &Estimator<'_>) -> Logical {
@@ -95,6 +97,14 @@ fn decorrelate_marks(
     // Subqueries that were moved above a sort run for few rows, and a join might not preserve the
     // order.
     let is_late = wanted.is_finite() && matches!(plan, Logical::Sort { .. });
+    // The conditions that need no subquery will be evaluated first.
+    let (width, mut wanted) = (plan.width(), wanted);
+    if !marks.is_empty() && !conditions.is_empty() {
+        let is_early = |condition: &&Expr| condition.columns().all(|at| at < width);
+        let early: Vec<Expr> = conditions.iter().filter(is_early).cloned().collect();
+        wanted = estimator.rows(&plan)
+            * estimator.selectivity(&early, &|at| estimator.column(&plan, at));
+    }
     while let Some(mut mark) = marks.pop() {
         mark.input = Box::new(plan);
         *mark.subquery =
@@ -145,7 +155,7 @@ fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<Sp
                 *input
             }
             Logical::Sort { input, .. } => *input,
-            Logical::Distinct { input, columns } if columns.len() == input.width() => *input,
+            Logical::Distinct { input, columns, .. } if columns.len() == input.width() => *input,
             Logical::Filter { input, conditions: all } => {
                 let (outer, own): (Vec<Expr>, Vec<Expr>) =
                     all.into_iter().partition(|condition| reads_arguments(condition, arguments));
@@ -198,7 +208,7 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     if matches!(mark.kind, MarkKind::Exists) && mark.arguments.is_empty() {
         return None;
     }
-    let SplitSubquery { plan, conditions, outputs } =
+    let SplitSubquery { mut plan, conditions, outputs } =
         split_subquery((*mark.subquery).clone(), &mark.arguments)?;
     let mut on: Vec<Expr> =
         conditions.into_iter().map(|expr| over_joined_row(expr, width, &mark.arguments)).collect();
@@ -209,6 +219,16 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
                 *part = outputs[*index].clone();
             }
         });
+        // No index has `ctid`, but it contains the primary key.
+        for (column, value) in identified_key(key, &found).filter(|_| mark.arguments.is_empty()) {
+            let (at, left) = (plan.width(), Box::new(column.clone()));
+            on.push(Expr::Compare {
+                op: CompareOp::Eq,
+                left,
+                right: Box::new(Expr::column(width + at, value.ty())),
+            });
+            plan = with_column(plan, at, value);
+        }
         let right = Box::new(over_joined_row(found, width, &mark.arguments));
         on.push(Expr::Compare { op: CompareOp::Eq, left: Box::new(key.clone()), right });
     }
@@ -359,7 +379,7 @@ fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -
         return None;
     }
     let outer_rows = estimator.rows(&mark.input).min(wanted);
-    if are_lookups_cheaper(&rows, &outer, outer_rows, estimator) {
+    if are_lookups_cheaper(&rows, &outer, &calls, outer_rows, estimator) {
         return None;
     }
     if !own.is_empty() {
@@ -398,10 +418,11 @@ fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -
 }
 
 /// Returns whether finding the rows of `plan` that satisfy the `correlated` conditions `count`
-/// times is cheaper than reading all of them once.
+/// times is cheaper than reading all of them once, in order to compute `calls`.
 fn are_lookups_cheaper(
     plan: &Logical,
     correlated: &[Expr],
+    calls: &[AggregateCall],
     count: f64,
     estimator: &Estimator<'_>,
 ) -> bool {
@@ -418,7 +439,21 @@ fn are_lookups_cheaper(
     estimator.record_choice();
     let (profile, conditions) =
         (estimator.table_profile(table), substitute_index_exprs(table, scan.conditions.clone()));
-    let lookup = estimator.path_chooser(table, &conditions, &profile).choose();
+    let chooser = estimator.path_chooser(table, &conditions, &profile);
+    let mut lookup = chooser.choose();
+    // A minimum or maximum needs only one row of a key that has its order.
+    if let [call] = calls
+        && call.aggregate.min_max_ordering().is_some()
+        && call.filter.is_none()
+        && let Some(at) = call.args[0].column_position()
+    {
+        let order = [(scan.columns[at] as ColumnIndex, KeyOrder::ASCENDING)];
+        let first =
+            PathChooser { order: &order, fraction: 1.0 / lookup.estimate.rows, ..chooser }.choose();
+        if first.is_ordered && first.path.access.is_lookup() {
+            lookup = CostedPath { estimate: first.estimate.limited(1.0), ..first };
+        }
+    }
     let all = estimator.path_chooser(table, &[], &profile).choose().estimate;
     let remote = if estimator.catalog.is_distributed() { cost::BATCHED_READ } else { 0.0 };
     lookup.path.access.is_lookup()

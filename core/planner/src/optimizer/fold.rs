@@ -1,49 +1,27 @@
 //! Constant folding: evaluates `1 + 1` to 2, drops `WHERE true`, and replaces `WHERE false` with an
 //! empty relation.
 
-use basalt_expr::Expr;
+use basalt_expr::{CompareOp, Expr};
 use basalt_plan::Logical;
-use basalt_types::{Datum, SqlType};
+use basalt_plan::normalize::normalize;
+use basalt_plan::spans::is_key_compatible;
+use basalt_types::Datum;
 
 use super::cardinality::Estimator;
 use super::or_factoring::factor_or;
+use super::parameter_classes::specialize;
+
+/// The number of conditions up to which each is compared with all others.
+const COMPARED_CONDITIONS_MAX: usize = 64;
 
 /// Folds every expression in the plan and simplifies constant filter conditions.
 pub fn fold(mut plan: Logical, estimator: &Estimator<'_>) -> Logical {
-    decide_optional_filters(&mut plan, estimator);
     plan.rewrite_exprs(&mut |expr| {
         let taken = std::mem::replace(expr, Expr::bool(true));
         *expr = taken.fold();
     });
-    simplify(plan)
-}
-
-/// Replaces the null test in each condition such as `$1 IS NULL OR a = $1` with its result, if the
-/// plan is for a class of parameter values.
-fn decide_optional_filters(plan: &mut Logical, estimator: &Estimator<'_>) {
-    plan.inputs_mut().into_iter().for_each(|input| decide_optional_filters(input, estimator));
-    let Logical::Filter { conditions, .. } = plan else { return };
-    let decide = |branch: &mut Expr| {
-        let Expr::IsNull { input, negated } = branch else { return };
-        let operand = match &**input {
-            Expr::Cast { input, ty, typmod: -1, .. } if input.ty() == *ty => input,
-            other => other,
-        };
-        // A row is also null if all of its fields are.
-        if let Expr::Param { index, ty } = *operand
-            && !matches!(ty, SqlType::Composite(_) | SqlType::Record)
-            && let Some(is_null) = estimator.is_null(index)
-        {
-            *branch = Expr::bool(is_null != *negated);
-        }
-    };
-    for condition in conditions {
-        condition.rewrite(&mut |part| {
-            if let Expr::Or(branches) = part {
-                branches.iter_mut().for_each(decide);
-            }
-        });
-    }
+    plan = simplify(plan);
+    if estimator.has_params() && specialize(&mut plan, estimator) { simplify(plan) } else { plan }
 }
 
 fn simplify(mut plan: Logical) -> Logical {
@@ -54,7 +32,7 @@ fn simplify(mut plan: Logical) -> Logical {
     match plan {
         Logical::Filter { input, conditions } => filter(*input, conditions),
         Logical::Join(mut join) => {
-            join.on = join.on.into_iter().flat_map(factor_or).collect();
+            join.on = normal_conjuncts(join.on);
             Logical::Join(join)
         }
         other => other,
@@ -63,7 +41,7 @@ fn simplify(mut plan: Logical) -> Logical {
 
 fn filter(input: Logical, conditions: Vec<Expr>) -> Logical {
     let mut retained = Vec::with_capacity(conditions.len());
-    for condition in conditions.into_iter().flat_map(Expr::conjuncts).flat_map(factor_or) {
+    for condition in resolve_row_comparisons(normal_conjuncts(conditions)) {
         match condition {
             Expr::Constant { value: Datum::Bool(true), .. } => {}
             Expr::Constant { .. } => {
@@ -76,4 +54,54 @@ fn filter(input: Logical, conditions: Vec<Expr>) -> Logical {
         return input;
     }
     Logical::Filter { input: Box::new(input), conditions: retained }
+}
+
+fn normal_conjuncts(conditions: Vec<Expr>) -> Vec<Expr> {
+    conditions.into_iter().map(normalize).flat_map(Expr::conjuncts).flat_map(factor_or).collect()
+}
+
+/// Returns the operands of `condition` if it compares a column with a fixed value by `wanted`.
+fn compared(condition: &Expr, wanted: CompareOp) -> Option<(&Expr, &Expr)> {
+    let Expr::Compare { op, left, right } = condition else { return None };
+    let is_match = *op == wanted
+        && left.column_position().is_some()
+        && right.is_row_independent()
+        && !right.is_volatile()
+        && is_key_compatible(left.ty(), right.ty());
+    is_match.then_some((left, right))
+}
+
+/// Puts the value of a fixed leading column into the row comparisons among `conditions`, so that
+/// their next column can bound a key.
+///
+/// ```text
+///   a = 2 AND (a, b) > (2, 9)    is    a = 2 AND a >= 2 AND (a > 2 OR b > 9)    ──►    … AND b > 9
+/// ```
+fn resolve_row_comparisons(mut conditions: Vec<Expr>) -> Vec<Expr> {
+    if conditions.len() > COMPARED_CONDITIONS_MAX {
+        return conditions;
+    }
+    for at in 0..conditions.len() {
+        if let Some(lower) = compared(&conditions[at], CompareOp::Ge)
+            && conditions.iter().any(|other| compared(other, CompareOp::Le) == Some(lower))
+            && let Expr::Compare { op, .. } = &mut conditions[at]
+        {
+            *op = CompareOp::Eq;
+        }
+    }
+    for at in 0..conditions.len() {
+        let Expr::Or(branches) = &conditions[at] else { continue };
+        let resolved = [CompareOp::Lt, CompareOp::Gt].into_iter().find_map(|op| {
+            let (column, bound) = compared(&branches[0], op)?;
+            let mut equalities =
+                conditions.iter().filter_map(|other| compared(other, CompareOp::Eq));
+            let (_, value) = equalities.find(|(fixed, _)| *fixed == column)?;
+            let (left, right) = (Box::new(value.clone()), Box::new(bound.clone()));
+            Some(Expr::Compare { op, left, right })
+        });
+        if let Some(first) = resolved {
+            conditions[at] = Expr::or([&[first][..], &branches[1..]].concat()).fold();
+        }
+    }
+    conditions.into_iter().flat_map(Expr::conjuncts).collect()
 }

@@ -43,9 +43,9 @@ const LOOKUPS_PER_INPUT_MAX: usize = 16;
 /// The factor by which a fact table and its dimension must both have more rows than the former has
 /// distinct references, for those to count as [concentrated](Graph::concentration).
 const CONCENTRATION_MIN: f64 = 10.0;
-/// The number of lookups that must cost less than their whole input, if neither side of the join is
+/// The factor by which a lookup must cost less than its whole input, if neither side of the join is
 /// a scan. The outer side is then often underestimated, and the inner side repeats much of its work.
-const UNCERTAIN_ROWS_MIN: f64 = 16.0;
+const LOOKUP_SAFETY_FACTOR: f64 = 16.0;
 
 /// Returns whether `plan` is a join, or a filter above one, whose inputs [`plan_joins`] can
 /// reorder.
@@ -77,6 +77,7 @@ pub fn plan_joins(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Plann
     let mut enumerator =
         Enumerator { search, graph: &graph, fraction, paths: Vec::new(), lookups: BTreeMap::new() };
     let all = enumerator.join_all(&leaves);
+    assert_eq!(all.inputs.count_ones() as usize, leaves.len(), "the join omits an input");
     let cheapest = (all.cheapest, goal.order.is_empty());
     let cost_of = |(path, is_ordered): &(usize, bool)| {
         goal.cost(enumerator.paths[*path].estimate, *is_ordered)
@@ -209,6 +210,7 @@ impl Graph {
     }
 
     fn add_input(&mut self, plan: Logical) -> Vec<usize> {
+        assert!(self.inputs.len() < InputSet::BITS as usize, "too many inputs");
         let (first, width) = (self.owners.len(), plan.width());
         self.owners.resize(first + width, self.inputs.len());
         self.inputs.push(Input {
@@ -396,7 +398,7 @@ impl Graph {
     }
 
     /// Returns the position and role of the only input in `set`, if it has only one.
-    fn only(&self, set: InputSet) -> Option<(usize, &Role)> {
+    fn single_input(&self, set: InputSet) -> Option<(usize, &Role)> {
         let at = set.trailing_zeros() as usize;
         set.is_power_of_two().then(|| (at, &self.inputs[at].role))
     }
@@ -404,19 +406,21 @@ impl Graph {
     /// Returns the part of the cost of hashing `set`, which has this `estimate`, that falls on
     /// other executions of the join.
     fn shared_build_cost(&self, set: InputSet, estimate: Estimate) -> f64 {
-        let executions = self.only(set).map_or(1.0, |(at, _)| self.inputs[at].executions);
+        let executions = self.single_input(set).map_or(1.0, |(at, _)| self.inputs[at].executions);
         (estimate.total + estimate.rows * cost::HASH_ROW) * (1.0 - 1.0 / executions)
     }
 
     /// Returns whether `set` has only one input, which is a scan.
     fn is_scan(&self, set: InputSet) -> bool {
-        self.only(set).is_some_and(|(at, _)| matches!(self.inputs[at].plan, Logical::Scan(_)))
+        self.single_input(set)
+            .is_some_and(|(at, _)| matches!(self.inputs[at].plan, Logical::Scan(_)))
     }
 
     /// Returns how the inputs `left` and `right` are joined, or `None` if they cannot be in this
     /// order.
     fn step(&self, left: InputSet, right: InputSet) -> Option<Step> {
-        if let Some((_, Role::Dependent { .. })) = self.only(left) {
+        assert_eq!(left & right, 0, "an input is on both sides of a join");
+        if let Some((_, Role::Dependent { .. })) = self.single_input(left) {
             return None;
         }
         let is_within = |inputs: InputSet, set: InputSet| inputs & !set == 0;
@@ -430,7 +434,7 @@ impl Graph {
         let select = |is_selected: &dyn Fn(&Condition) -> bool| -> Vec<usize> {
             (0..self.conditions.len()).filter(|at| is_selected(&self.conditions[*at])).collect()
         };
-        let kind = match self.only(right) {
+        let kind = match self.single_input(right) {
             Some((at, Role::Dependent { kind, after })) => {
                 is_within(*after, left).then_some(())?;
                 let on = select(&|of| of.join_of == Some(at));
@@ -680,16 +684,16 @@ impl Enumerator<'_> {
 
     /// Returns the estimate of `path` as a side of an inner join, which has no duplicates if it is
     /// the right side of a semi-join.
-    fn as_inner(&self, path: usize) -> Estimate {
+    fn deduplicated_estimate(&self, path: usize) -> Estimate {
         let Path { inputs, estimate, .. } = self.paths[path];
-        match self.graph.only(inputs) {
+        match self.graph.single_input(inputs) {
             Some((_, Role::Unique { rows, .. })) => estimate.streamed(cost::HASH_ROW, *rows),
             _ => estimate,
         }
     }
 
     fn rows(&self, step: &Step, left: Best, right: Best) -> f64 {
-        let sides = [left, right].map(|side| self.as_inner(side.cheapest).rows);
+        let sides = [left, right].map(|side| self.deduplicated_estimate(side.cheapest).rows);
         let joined = joined_rows(step.kind, sides, self.graph.selectivity(&step.on));
         cost::clamp_rows(joined * self.graph.selectivity(&step.filter))
     }
@@ -755,9 +759,9 @@ impl Enumerator<'_> {
     ) -> Path {
         let (graph, settings) = (self.graph, self.search.estimator.catalog.planner_settings());
         let sides = [left, right].map(|side| self.paths[side].inputs);
-        let (outer, inputs) = (self.as_inner(left), sides[0] | sides[1]);
+        let (outer, inputs) = (self.deduplicated_estimate(left), sides[0] | sides[1]);
         let inner = match step.kind {
-            JoinKind::Inner => self.as_inner(right),
+            JoinKind::Inner => self.deduplicated_estimate(right),
             _ => self.paths[right].estimate,
         };
         let has_keys = graph.has_keys(step, sides);
@@ -786,7 +790,7 @@ impl Enumerator<'_> {
             |cost| outer.dependent_join(cost, rows).penalized_unless(settings.enable_nestloop);
         let is_better = |cost| with_lookup(cost).cost_of(fraction) < joined.cost_of(fraction);
         let is_uncertain = !graph.is_scan(sides[0]) && !graph.is_scan(sides[1]);
-        let margin = if is_uncertain { UNCERTAIN_ROWS_MIN } else { 1.0 };
+        let margin = if is_uncertain { LOOKUP_SAFETY_FACTOR } else { 1.0 };
         // A lookup that costs as much as the whole input would be ruinous for one more outer row.
         if is_better(0.0)
             && let Some(cost) = self.lookup_cost(step, sides[1], keyed.is_colocated(loci))
@@ -804,7 +808,7 @@ impl Enumerator<'_> {
     /// Returns the cost of looking up the rows of `right` for one outer row of `step`, if possible.
     /// The lookup needs no messages if it `is_local` to the replica set of that row.
     fn lookup_cost(&mut self, step: &Step, right: InputSet, is_local: bool) -> Option<f64> {
-        let (at, role) = self.graph.only(right)?;
+        let (at, role) = self.graph.single_input(right)?;
         if matches!(role, Role::Unique { .. }) && step.kind != JoinKind::Semi {
             return None;
         }
@@ -836,10 +840,15 @@ impl Builder<'_> {
     /// Returns the plan of `path` as a side of an inner join, and the numbers of its columns.
     fn build(&mut self, path: usize) -> (Logical, Vec<usize>) {
         let (plan, columns) = self.build_with_duplicates(path);
-        match self.graph.only(self.paths[path].inputs) {
-            Some((_, Role::Unique { columns: keys, .. })) => {
-                (Logical::Distinct { input: Box::new(plan), columns: keys.clone() }, columns)
-            }
+        match self.graph.single_input(self.paths[path].inputs) {
+            Some((_, Role::Unique { columns: keys, rows })) => (
+                Logical::Distinct {
+                    input: Box::new(plan),
+                    columns: keys.clone(),
+                    rows: *rows as usize,
+                },
+                columns,
+            ),
             _ => (plan, columns),
         }
     }

@@ -208,7 +208,7 @@ pub fn push_to_scans(plan: &mut Logical, condition: &Expr) -> bool {
         Logical::Aggregate(group) => {
             group.sets.is_none() && !group.keys.is_empty() && through(&mut group.input, &group.keys)
         }
-        Logical::Distinct { input, columns } => {
+        Logical::Distinct { input, columns, .. } => {
             reads_only(&|at| columns.contains(&at)) && push_to_scans(input, condition)
         }
         Logical::Window { input, windows } => {

@@ -2,7 +2,7 @@
 //!
 //! Each rule is a function from plan to plan. They run in this order:
 //!
-//! 1. Constant folding and OR factoring.
+//! 1. Constant folding, normalization, OR factoring, and the decisions of parameter classes.
 //! 2. Late projection, which moves subqueries above a top-N sort.
 //! 3. Decorrelation, which converts other subqueries to joins.
 //! 4. Outer join simplification, predicate pushdown, constant propagation, and the removal of
@@ -25,6 +25,7 @@ mod leakproof;
 mod lookup;
 mod or_factoring;
 mod outer_joins;
+mod parameter_classes;
 mod partition_expansion;
 mod partition_pruning;
 mod predicate_pushdown;

@@ -14,6 +14,8 @@ use basalt_expr::operator::OperatorAction;
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind};
 
+use super::search::renumber;
+
 type Columns = BTreeSet<usize>;
 
 /// Sets of columns. A row is needed only if each set has a column that is not NULL. For example,
@@ -46,9 +48,30 @@ fn simplify(plan: &mut Logical, mut required: Required) {
             simplify_outer_joins(&mut mark.subquery);
         }
         Logical::Sort { input, .. } => simplify(input, required),
+        Logical::Join(join) if join.kind == JoinKind::Full && needs_only_right(join, &required) => {
+            let (width, right_width) = (join.left.width(), join.right.width());
+            let swapped = |at: usize| at.checked_sub(width).unwrap_or(at + right_width);
+            let types = join.left.types().into_iter().chain(join.right.types());
+            let exprs = types.enumerate().map(|(at, ty)| Expr::column(swapped(at), ty)).collect();
+            join.on.iter_mut().for_each(|condition| renumber(condition, swapped));
+            std::mem::swap(&mut join.left, &mut join.right);
+            join.kind = JoinKind::Left;
+            *plan = Logical::Project {
+                input: Box::new(std::mem::replace(plan, Logical::one_row())),
+                exprs,
+            };
+            simplify(plan, required);
+        }
         Logical::Join(join) => simplify_join(join, required),
         other => other.inputs_mut().into_iter().for_each(simplify_outer_joins),
     }
+}
+
+fn needs_only_right(join: &Join, required: &Required) -> bool {
+    let width = join.left.width();
+    let needs =
+        |is_right: bool| required.iter().any(|set| set.iter().all(|at| (*at >= width) == is_right));
+    join.arguments.is_empty() && needs(true) && !needs(false)
 }
 
 fn simplify_join(join: &mut Join, mut required: Required) {

@@ -69,12 +69,12 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             });
             filter(Logical::Window { input: Box::new(push(*input, below)), windows }, above)
         }
-        Logical::Distinct { input, columns } => {
+        Logical::Distinct { input, columns, rows } => {
             let (below, above) = split(conditions, |condition| {
                 !is_volatile(condition) && condition.columns().all(|at| columns.contains(&at))
             });
             let input = Box::new(push(*input, below));
-            filter(Logical::Distinct { input, columns }, above)
+            filter(Logical::Distinct { input, columns, rows }, above)
         }
         Logical::Sort { input, keys } => {
             Logical::Sort { input: Box::new(push(*input, conditions)), keys }

@@ -30,6 +30,7 @@ use basalt_plan::logical::{
     AggregateCall, CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan,
     SetKind, SortKey,
 };
+use basalt_plan::normalize::normalize;
 use basalt_plan::spans::equal_value;
 use basalt_plan::window::Windows;
 use basalt_plan::{Logical, plain_columns, reads_arguments};
@@ -140,19 +141,26 @@ pub fn search(plan: &mut Logical, estimator: &Estimator<'_>, params: &Cell<usize
     let search = Search { estimator, params, steps: Cell::new(0), repetition: RefCell::default() };
     let planned = search.plan(plan, &Goal::ALL);
     estimator.record_cost(planned.estimate.total);
-    // Every lookup copies all parameters, so those of rejected alternatives must not remain.
+    params.set(first + compact_params(plan, first));
+}
+
+/// Renumbers the parameters of `plan` from `first` on without gaps, and returns their number. Every
+/// lookup copies all parameters, so those of rejected alternatives must not remain.
+fn compact_params(plan: &mut Logical, first: usize) -> usize {
     let mut used = Vec::new();
     plan.rewrite_exprs(&mut |expr| {
         expr.rewrite(&mut |part| match part {
             Expr::Param { index, .. } if *index >= first => {
                 let known = used.iter().position(|known| known == index);
-                used.extend(known.is_none().then_some(*index));
+                if known.is_none() {
+                    used.push(*index);
+                }
                 *index = first + known.unwrap_or(used.len() - 1);
             }
             _ => {}
         });
     });
-    params.set(first + used.len());
+    used.len()
 }
 
 impl Search<'_> {
@@ -263,8 +271,10 @@ impl Search<'_> {
         let inputs = inputs.map(|input| self.plan_input(input, below.clone(), goal));
         let inputs = inputs.reduce(Planned::followed_by);
         let rows = self.estimator.rows(plan);
-        if let Logical::CteScan(scan) = plan {
-            scan.rows = rows as u64;
+        match plan {
+            Logical::CteScan(scan) => scan.rows = rows as u64,
+            Logical::Distinct { rows: own, .. } => *own = rows as usize,
+            _ => {}
         }
         match inputs {
             Some(inputs) => Planned { estimate: inputs.estimate.streamed(per_row, rows), ..inputs },
@@ -399,7 +409,9 @@ impl Search<'_> {
     /// Chooses the access path of `scan`. Also returns the cost by which it was chosen.
     fn choose_path(&self, scan: &mut Scan, table: &TableRef, goal: &Goal) -> (Planned, f64) {
         let conditions = substitute_index_exprs(table, scan.conditions.clone());
-        let may_stop = !conditions.iter().any(Expr::is_volatile);
+        let may_stop = !conditions
+            .iter()
+            .any(|condition| condition.is_volatile() && condition.calls_user_code());
         let order = goal.order.iter().map(|(at, order)| (scan.columns[*at] as ColumnIndex, *order));
         let order: Vec<_> = order.filter(|_| may_stop).collect();
         let profile = self.estimator.table_profile(table);
@@ -490,9 +502,12 @@ impl Search<'_> {
     }
 
     fn plan_sort(&self, input: &mut Logical, keys: &mut Vec<SortKey>, goal: &Goal) -> Planned {
-        // A leading key with a single value would hide the order of the others from the scans.
+        // A key with a single value would hide the order of the others from the scans.
         if let Some(first) = keys.iter().position(|key| !is_constant(input, &key.expr)) {
             keys.drain(..first);
+            while keys.last().is_some_and(|key| is_constant(input, &key.expr)) {
+                keys.pop();
+            }
         }
         self.plan_sorted(input, keys, goal)
     }
@@ -586,10 +601,13 @@ impl Search<'_> {
             "max" => true,
             _ => return None,
         };
+        let (mut input, mut call) = (Box::new(input.clone()), call.clone());
+        if let (Logical::Scan(scan), [argument]) = (&mut *input, &mut call.args[..]) {
+            read_indexed_expr(scan, argument);
+        }
         let ([column @ Expr::Column { index, .. }], None) = (&call.args[..], &call.filter) else {
             return None;
         };
-        let mut input = Box::new(input.clone());
         let not_null = Expr::IsNull { input: Box::new(column.clone()), negated: true };
         if input.is_volatile() || input.strongest_lock().is_some() {
             return None;
@@ -611,7 +629,7 @@ impl Search<'_> {
             limit: Some(Expr::constant(Datum::Int8(1), SqlType::Int8)),
             offset: None,
         };
-        let group = LogicalAggregate::new(first, Vec::new(), vec![call.clone()]);
+        let group = LogicalAggregate::new(first, Vec::new(), vec![call]);
         Some((
             Logical::Aggregate(group),
             Estimate::new(1.0, goal.cost(planned.estimate, true), 0.0),
@@ -619,9 +637,9 @@ impl Search<'_> {
     }
 }
 
-/// Returns whether `expr` is a column that has equal values in all rows of `plan`.
+/// Returns whether `expr` is a constant, or a column that has equal values in all rows of `plan`.
 fn is_constant(plan: &Logical, expr: &Expr) -> bool {
-    let Expr::Column { index: at, ty, .. } = *expr else { return false };
+    let Expr::Column { index: at, ty, .. } = *expr else { return expr.as_constant().is_some() };
     let through = |input, below: Option<&Expr>| {
         below.is_some_and(|below| below.ty() == ty && is_constant(input, below))
     };
@@ -654,7 +672,7 @@ fn read_indexed_expr(scan: &mut Scan, expr: &mut Expr) {
     if matches!(expr, Expr::Column { .. }) || table.is_partitioned() {
         return;
     }
-    let mut over_table = expr.clone();
+    let mut over_table = normalize(expr.clone());
     renumber(&mut over_table, |at| scan.columns[at]);
     if let [Expr::Column { index, ty, typmod }] =
         substitute_index_exprs(table, vec![over_table])[..]

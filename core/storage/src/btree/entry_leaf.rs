@@ -20,7 +20,7 @@ use std::ops::Range;
 use basalt_base::BucketId;
 use basalt_runtime::memory::allocation_bytes;
 
-use super::key_pattern::{KeyPattern, VARYING_MAX};
+use super::key_pattern::KeyPattern;
 use crate::inline_key::{Key, compare};
 
 /// The size in bytes of its entries at which a leaf is full. It is smaller than for rows, because
@@ -279,12 +279,11 @@ impl Leaf {
 
     /// Inserts an entry whose `key` matches the pattern.
     fn insert_matching(&mut self, at: usize, key: &[u8], entry: IndexEntry) {
-        let ((header, len), buffer) = (entry.encode(self.base), &mut [0; VARYING_MAX]);
-        let packed = self.pattern.pack(key, buffer);
-        let (start, added) = (self.offset(at), len + packed.len());
+        let (header, len) = entry.encode(self.base);
+        let (start, added) = (self.offset(at), len + key.len() - self.pattern.shared_bytes());
         reserve(&mut self.bytes, added);
-        self.bytes.extend_from_slice(&header[..len]);
-        packed.append_to(&mut self.bytes);
+        header[..len].iter().for_each(|byte| self.bytes.push(*byte));
+        self.pattern.pack_into(key, &mut self.bytes);
         if at < self.len() {
             self.bytes[start..].rotate_right(added);
         }

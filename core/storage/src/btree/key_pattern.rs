@@ -15,7 +15,7 @@ use std::cmp::Ordering;
 use crate::inline_key::{Key, KeyRef};
 
 /// The number of leading positions that can vary. A later difference ends the pattern.
-pub const VARYING_MAX: usize = u64::BITS as usize;
+const VARYING_MAX: usize = u64::BITS as usize;
 
 /// The positions at which all keys of a set have the same byte as one of them, the *template*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,28 +57,35 @@ impl KeyPattern {
         std::array::from_fn(|_| all.next().expect("the positions do not end"))
     }
 
-    /// Returns the packed form of `key`, which must match the pattern. `buffer` is scratch space.
+    /// Appends the packed form of `key`, which must match the pattern, to `out`.
     #[inline]
-    pub fn pack<'a>(self, key: &'a [u8], buffer: &'a mut [u8; VARYING_MAX]) -> KeyRef<'a> {
-        let mut count = 0;
-        for at in positions(self.varying) {
-            buffer[count] = key[at];
-            count += 1;
+    pub fn pack_into(self, key: &[u8], out: &mut Vec<u8>) {
+        positions(self.varying).for_each(|at| out.push(key[at]));
+        if key.len() > self.len {
+            out.extend_from_slice(&key[self.len..]);
         }
-        KeyRef::new(&buffer[..count], &key[self.len..])
+    }
+
+    #[inline]
+    fn pack(self, key: &[u8]) -> Key {
+        let mut packed = Key::new(&key[self.shared_bytes()..]);
+        for (at, byte) in positions(self.varying).zip(packed.as_mut_slice()) {
+            *byte = key[at];
+        }
+        packed
     }
 
     /// Packs the longest prefix of `key` that matches the pattern. Unless all of `key` matches, also
     /// returns how the keys of the set that have this prefix compare with `key`.
     #[inline]
     pub fn pack_prefix(self, template: &[u8], key: &[u8]) -> (Key, Option<Ordering>) {
-        let (wider, buffer) = (self.with(template, key), &mut [0; VARYING_MAX]);
+        let wider = self.with(template, key);
         if wider == self {
-            return (self.pack(key, buffer).to_key(), None);
+            return (self.pack(key), None);
         }
         let len = positions(wider.varying & !self.varying).next().unwrap_or(wider.len);
         let prefix = KeyPattern { len, varying: self.varying & bits_below(len) };
-        (prefix.pack(&key[..len], buffer).to_key(), Some(template.get(len).cmp(&key.get(len))))
+        (prefix.pack(&key[..len]), Some(template.get(len).cmp(&key.get(len))))
     }
 
     /// Restores the key whose packed form is `packed`, without its first `skipped` bytes.

@@ -241,6 +241,11 @@ impl Leaf {
         let before = rows.len();
         rows.resize(before + at.len(), &[]);
         let slots = self.bytes.len() - SLOT * at.end..self.bytes.len() - SLOT * at.start;
+        // Load the start of every row in a loop without branches, so that the cache misses overlap.
+        let first_byte =
+            |slot: &[u8; SLOT]| self.bytes[(u32::from_le_bytes(*slot) & OFFSET_MASK) as usize];
+        let all = self.bytes[slots.clone()].as_chunks().0.iter().rev();
+        std::hint::black_box(all.fold(0, |bits, slot| bits | first_byte(slot)));
         let mut end = self.end(at.end - 1);
         // Slots are stored in reverse order.
         let targets = rows[before..].iter_mut().rev();

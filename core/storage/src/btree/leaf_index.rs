@@ -184,6 +184,14 @@ impl<L> LeafIndex<L> {
             Unbounded => None,
             Included(start) | Excluded(start) => self.position_of(start),
         };
+        // Most ranges end in their first leaf, and need no second search.
+        if let (Some(at), Excluded(end)) = (start, range.1)
+            && let [first, (next, _), ..] = &self.pages()[at.page][at.leaf..]
+            && compare(end, next.as_slice()).is_le()
+            && compare(end, first.0.as_slice()).is_gt()
+        {
+            return Leaves { front: slice::from_ref(first).iter(), ..Leaves::default() };
+        }
         self.leaves_from(start.unwrap_or_default(), range)
     }
 

@@ -334,6 +334,11 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 bound: None,
             });
             row[RELHASSUBCLASS] = Datum::Bool(!table.partitioning.partitions.is_empty());
+            let is_partial =
+                table.indexes.iter().any(|def| def.id.0 == index.oid && def.is_partial);
+            if let Some(statistics) = view.statistics.get(&table.id).filter(|_| !is_partial) {
+                row[RELPAGES + 1] = Datum::Float4(statistics.rows as f32);
+            }
             row
         }));
     }

@@ -1,0 +1,143 @@
+//! The normal form of conditions, in which [spans](crate::spans) and indexes can recognize them.
+//!
+//! | written | normal form |
+//! |---|---|
+//! | `NOT (a > 1 AND b IS NULL)` | `a <= 1 OR b IS NOT NULL` |
+//! | `(a = 1) = true`, `CASE WHEN true THEN a = 1 END`, `a = coalesce(1, a)` | `a = 1` |
+//! | `lower(name::text) = 'x'`, if `name` is a `varchar` | `lower(name) = 'x'` |
+//! | `name LIKE 'a!_%' ESCAPE '!'` | `name LIKE 'a\_%'` |
+//!
+//! Every rule preserves the type and the value of its expression, even if that is NULL.
+
+use basalt_expr::operator::OperatorAction;
+use basalt_expr::{CompareOp, Expr, function};
+use basalt_types::{Datum, SqlType};
+
+/// The OID of the function `like_escape`.
+const LIKE_ESCAPE: u32 = 1637;
+
+/// Returns the normal form of `expr`, whose constants must have been folded.
+pub fn normalize(mut expr: Expr) -> Expr {
+    let mut has_changed = false;
+    expr.rewrite(&mut |part| {
+        remove_text_casts(part);
+        if let Some(simpler) = simplified(part) {
+            (*part, has_changed) = (simpler, true);
+        }
+    });
+    if has_changed { expr.fold() } else { expr }
+}
+
+fn take(expr: &mut Expr) -> Expr {
+    std::mem::replace(expr, Expr::bool(true))
+}
+
+/// Returns the replacement for `expr`, whose operands are in normal form, if it needs one.
+fn simplified(expr: &mut Expr) -> Option<Expr> {
+    match expr {
+        Expr::Not(input) => Some(negation(take(input))),
+        Expr::And(all) if all.iter().any(|part| matches!(part, Expr::And(_))) => {
+            Some(Expr::and(std::mem::take(all)))
+        }
+        Expr::Or(any) if any.iter().any(|part| matches!(part, Expr::Or(_))) => {
+            Some(Expr::or(std::mem::take(any)))
+        }
+        Expr::Compare { op: op @ (CompareOp::Eq | CompareOp::Ne), left, right }
+            if left.ty() == SqlType::Bool && left.column_position().is_none() =>
+        {
+            let Datum::Bool(value) = right.as_constant()? else { return None };
+            Some(if *value == (*op == CompareOp::Eq) { take(left) } else { negation(take(left)) })
+        }
+        Expr::Case { operand: None, arms, otherwise, ty } => {
+            let is_skipped =
+                |when: &Expr| matches!(when.as_constant(), Some(Datum::Bool(false) | Datum::Null));
+            let result = match (arms.iter_mut().find(|arm| !is_skipped(&arm.when)), otherwise) {
+                (Some(arm), _) if arm.when.as_constant().is_some() => &mut arm.then,
+                (Some(_), _) => return None,
+                (None, Some(otherwise)) => &mut **otherwise,
+                (None, None) => return Some(Expr::null(*ty)),
+            };
+            (result.ty() == *ty).then(|| take(result))
+        }
+        Expr::Coalesce { args, ty } => {
+            let at = args.iter().position(|arg| arg.as_constant() != Some(&Datum::Null))?;
+            let is_result = at + 1 == args.len() || args[at].as_constant().is_some();
+            (is_result && args[at].ty() == *ty).then(|| take(&mut args[at]))
+        }
+        Expr::Like { pattern, escape, case_insensitive: false, .. } if is_text(pattern.ty()) => {
+            let Datum::Text(character) = escape.as_ref()?.as_constant()? else { return None };
+            if &**character != "\\" {
+                let function = function::by_oid(LIKE_ESCAPE).expect("like_escape is built in");
+                let args = vec![
+                    take(pattern),
+                    Expr::constant(Datum::Text(character.clone()), SqlType::Text),
+                ];
+                **pattern = Expr::Call { function, args }.fold();
+            }
+            *escape = None;
+            None
+        }
+        _ => None,
+    }
+}
+
+fn negation(mut expr: Expr) -> Expr {
+    match &mut expr {
+        Expr::Not(input) => return take(input),
+        Expr::And(all) => return Expr::or(all.drain(..).map(negation)),
+        Expr::Or(any) => return Expr::and(any.drain(..).map(negation)),
+        Expr::Compare { op, .. } => *op = op.negated(),
+        Expr::AnyArray { op: OperatorAction::Compare(op), all, .. } => {
+            (*op, *all) = (op.negated(), !*all)
+        }
+        // A row with some NULL fields satisfies neither `IS NULL` nor `IS NOT NULL`.
+        Expr::IsNull { input, negated }
+            if !matches!(input.ty(), SqlType::Composite(_) | SqlType::Record) =>
+        {
+            *negated = !*negated
+        }
+        Expr::InList { negated, .. }
+        | Expr::IsDistinct { negated, .. }
+        | Expr::IsTruth { negated, .. }
+        | Expr::Like { negated, .. } => *negated = !*negated,
+        _ => return Expr::Not(Box::new(expr)),
+    }
+    expr
+}
+
+fn is_text(ty: SqlType) -> bool {
+    matches!(ty.uncollated(), SqlType::Text | SqlType::Varchar)
+}
+
+/// Removes the casts between `varchar` and `text` from the operands that `expr` treats as `text`.
+fn remove_text_casts(expr: &mut Expr) {
+    let remove = |operand: &mut Expr| {
+        while let Expr::Cast { input, ty, typmod: -1, .. } = operand
+            && is_text(*ty)
+            && is_text(input.ty())
+            && collation(*ty) == collation(input.ty())
+        {
+            *operand = take(input);
+        }
+    };
+    match expr {
+        Expr::Call { function, args } => {
+            let texts = args.iter_mut().zip(function.args).filter(|(_, ty)| **ty == SqlType::Text);
+            texts.for_each(|(arg, _)| remove(arg));
+        }
+        Expr::Compare { .. } | Expr::InList { .. } | Expr::AnyArray { .. } | Expr::Like { .. } => {
+            let operands = expr.children_mut();
+            if operands
+                .iter()
+                .all(|operand| is_text(operand.ty().element().unwrap_or(operand.ty())))
+            {
+                operands.into_iter().for_each(remove);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn collation(ty: SqlType) -> Option<impl PartialEq> {
+    if let SqlType::Collated(ty) = ty { Some(ty.collation()) } else { None }
+}
