@@ -133,6 +133,17 @@ fn replica_sets_share_the_rows_of_an_ordered_limit() {
 }
 
 #[test]
+fn limit_without_an_order_stops_a_distributed_lookup_join() {
+    let mut session = shop(3);
+    session.examine("analyze");
+    let (_, examined) = session.examine(
+        "select o.total from customer c join orders o on o.customer = c.id
+        where c.name < 'n000050' limit 1",
+    );
+    assert!(examined < 20, "{examined} rows");
+}
+
+#[test]
 fn merged_range_without_a_match_is_not_read_to_its_end() {
     let mut session = shop(1);
     session.expect("create index on orders (status, total)", "CREATE INDEX");

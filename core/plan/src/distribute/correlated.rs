@@ -38,7 +38,15 @@ struct Correlation<'p> {
 }
 
 impl Planner<'_> {
-    pub fn place_dependent_join(&self, join: &mut DependentJoin, mobility: Mobility) -> Output {
+    pub fn place_dependent_join(
+        &self,
+        join: &mut DependentJoin,
+        mobility: Mobility,
+        demand: &Demand,
+    ) -> Output {
+        // A motion would move all outer rows, although the first page may satisfy a limit.
+        let may_page = matches!(demand, Demand::First(_))
+            && matches!(&*join.left, Physical::Scan(scan) if scan.filter.is_none());
         let subplan_demand = match (join.kind.is_left_only(), &join.condition) {
             (false, _) => Demand::All,
             (true, None) => Demand::first(1),
@@ -50,7 +58,7 @@ impl Planner<'_> {
             arguments: &join.arguments,
             mobility,
             is_conditional: false,
-            outer_demand: &Demand::All,
+            outer_demand: if may_page { &Demand::Unknown } else { &Demand::All },
             subplan_demand,
         });
         output.rows = join.rows;

@@ -55,7 +55,7 @@ impl Planner<'_> {
             }
             Physical::HashJoin(join) => self.place_hash_join(join, mobility),
             Physical::NestedLoop(join) => self.place_nested_loop(join, mobility),
-            Physical::DependentJoin(join) => self.place_dependent_join(join, mobility),
+            Physical::DependentJoin(join) => self.place_dependent_join(join, mobility, demand),
             Physical::Mark(mark) => self.place_mark_join(mark, mobility, demand),
             Physical::Aggregate(node) => self.place_aggregate(node, mobility),
             Physical::Window { input, windows } => self.place_window(input, windows, mobility),

@@ -766,9 +766,11 @@ impl Enumerator<'_> {
         };
         let has_keys = graph.has_keys(step, sides);
         // A fragment runs to its end, so the coordinator drives a join that stops early.
-        let outer_locus = match (&self.paths[left].locus, fraction) {
-            (Locus::Sharded(_), Some(_)) => Locus::Coordinator,
-            (locus, _) => locus.clone(),
+        let (outer, outer_locus) = match (&self.paths[left].locus, fraction) {
+            (Locus::Sharded(_), Some(_)) => {
+                (outer.streamed(cost::MOTION_ROW, outer.rows), Locus::Coordinator)
+            }
+            (locus, _) => (outer, locus.clone()),
         };
         let loci = [&outer_locus, &self.paths[right].locus.clone()];
         let keyed = graph.keyed_join(step, loci);
