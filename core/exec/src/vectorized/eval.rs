@@ -34,6 +34,7 @@ pub fn select<'a>(
     context: &EvalContext<'_>,
 ) -> SqlResult<Batch<'a>> {
     if let Expr::And(operands) = condition {
+        charge_operands(operands, &batch, context)?;
         for operand in operands {
             batch = select(operand, batch, context)?;
         }
@@ -41,6 +42,19 @@ pub fn select<'a>(
     }
     let holds = condition_holds(condition, &batch, context)?;
     Ok(batch.filter(&holds))
+}
+
+/// Charges the evaluation of a long AND or OR for all rows of `batch` to the step budget.
+fn charge_operands(
+    operands: &[Expr],
+    batch: &Batch<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<()> {
+    if operands.len() > SHORT_LIST_MAX {
+        let steps = if operands.iter().all(cannot_fail) { 1 } else { COMPARISON_STEPS };
+        context.budget.charge((operands.len() * batch.len()) as u64 * steps)?;
+    }
+    Ok(())
 }
 
 /// Returns the batch whose columns are the values of `exprs` for the rows of `batch`.
@@ -139,10 +153,7 @@ fn eval_vectorized(
             Some(Vector::new(SqlType::Bool, Values::Bools(values), input.nulls().to_vec()))
         }
         Expr::And(operands) | Expr::Or(operands) => {
-            if operands.len() > SHORT_LIST_MAX {
-                let steps = if operands.iter().all(cannot_fail) { 1 } else { COMPARISON_STEPS };
-                context.budget.charge((operands.len() * batch.len()) as u64 * steps)?;
-            }
+            charge_operands(operands, batch, context)?;
             eval_and_or(operands, matches!(expr, Expr::Or(_)), batch, context)?
         }
         Expr::InList { .. } | Expr::AnyArray { .. } => eval_short_list(expr, batch, context)?,
