@@ -81,8 +81,9 @@ impl BatchSize {
         }
     }
 
-    /// Returns the sizes for each of `count` remote inputs that are merged. Hashing spreads the rows
-    /// evenly, so a share with a margin of two standard deviations rarely needs a second round trip.
+    /// Returns the sizes for each of `count` remote inputs that are merged. Hashing spreads the
+    /// rows evenly, so a share with a margin of two standard deviations rarely needs a second round
+    /// trip.
     #[must_use]
     pub fn shared(self, count: usize) -> BatchSize {
         let share = self.rows.div_ceil(count);

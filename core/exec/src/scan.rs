@@ -585,8 +585,8 @@ fn start<'p>(
     Ok(ScanState::Range { request, prefix, position, others })
 }
 
-/// Returns whether `plan` may read many rows, and a part of its filter is false whatever the row. An
-/// error is left to the first row that evaluates that part.
+/// Returns whether `plan` may read many rows, and a part of its filter is false whatever the row.
+/// An error is left to the first row that evaluates that part.
 fn rejects_all_rows(plan: &TableScan, context: &ExecContext<'_>) -> bool {
     let parts = match &plan.filter {
         _ if plan.access.is_lookup() => return false,

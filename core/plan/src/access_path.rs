@@ -372,7 +372,8 @@ impl<'a> PathChooser<'a> {
             }
             let has_filter = (0..self.conditions.len()).any(|at| !path.enforced.contains(&at));
             let rank = match is_ordered {
-                // A filter may reject all rows, so a limit alone hardly favors a path that needs one.
+                // A filter may reject all rows, so a limit alone hardly favors a path that needs
+                // one.
                 _ if self.order.is_empty() && has_filter => {
                     estimate.cost_of(self.fraction.max(0.5))
                 }

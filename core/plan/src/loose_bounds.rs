@@ -1,6 +1,7 @@
 //! The key bounds that a condition implies but that do not replace it, so that it remains a filter.
 //!
-//! They come from the fixed prefix of a pattern, and from a comparison with a value of another type.
+//! They come from the fixed prefix of a pattern, and from a comparison with a value of another
+//! type.
 
 use basalt_types::datetime::zone::TimeZone;
 use basalt_types::datetime::{self, DAY_MICROS, SECOND_MICROS};
@@ -32,7 +33,8 @@ impl PatternSyntax {
     }
 
     /// Returns the bounds `abc` and `abd` of the values that match a `pattern` such as `abc%`. The
-    /// upper bound is exclusive, and `None` if there is none. The lower one is NULL if `pattern` is.
+    /// upper bound is exclusive, and `None` if there is none. The lower one is NULL if `pattern`
+    /// is.
     pub fn bounds(self, pattern: &Datum) -> (Datum, Option<Datum>) {
         let prefix = match (self, pattern) {
             (PatternSyntax::Subnet, Datum::Bytea(network)) => return subnet_bounds(network),
@@ -103,8 +105,8 @@ pub fn needs_rounding(column: SqlType, value: SqlType) -> bool {
     column != value && (is_time(column) && is_time(value) || is_float(column) && is_float(value))
 }
 
-/// Converts `value` from the type `from` to a lower and an upper bound of type `to`. In `zone`, keys
-/// below the former are less than `value`, and keys above the latter are greater.
+/// Converts `value` from the type `from` to a lower and an upper bound of type `to`. In `zone`,
+/// keys below the former are less than `value`, and keys above the latter are greater.
 pub fn rounded(value: &Datum, from: SqlType, to: SqlType, zone: &TimeZone) -> [Datum; 2] {
     const ALL: [i64; 2] = [datetime::TIMESTAMP_NEG_INFINITY, datetime::TIMESTAMP_INFINITY];
     let micros = match *value {

@@ -327,7 +327,8 @@ impl Key<'_> {
                 sources.push(at);
             }
         }
-        // `held` has positions in `known`, whereas `sources` and `enforced` have those of conditions.
+        // `held` has positions in `known`, whereas `sources` and `enforced` have those of
+        // conditions.
         let (span, mut held) = self.span(known);
         let has_own_pattern = span.pattern.as_ref().is_some_and(|pattern| {
             known[first..].iter().any(|own| own.restriction.values().first() == Some(pattern))

@@ -500,7 +500,8 @@ impl<'a> Planner<'a> {
     fn subquery(&self, param: usize, subquery: &BoundSubquery) -> Subquery {
         let (plan, runs_after_main) = match &subquery.body {
             SubqueryBody::Query(plan) if subquery.kind == SubqueryKind::Exists => {
-                // Only the optimizer needs the limit, because the execution stops at one row anyway.
+                // Only the optimizer needs the limit, because the execution stops at one row
+                // anyway.
                 let limit = Some(Expr::constant(basalt_types::Datum::Int8(1), SqlType::Int8));
                 let first = Logical::Limit { input: Box::new(plan.clone()), limit, offset: None };
                 let plan = match self.optimize(first) {

@@ -117,7 +117,8 @@ impl State {
     }
 
     /// Estimates the bytes in the whole cluster of `table`, or only of its `index`. The replica's
-    /// buckets serve as a sample of a sharded table. If it has none, the last published size is used.
+    /// buckets serve as a sample of a sharded table. If it has none, the last published size is
+    /// used.
     pub fn estimate_size(
         &self,
         table: basalt_base::TableId,

@@ -145,8 +145,8 @@ fn position(item: u64) -> usize {
 
 /// Sorts `items`, whose lowest 16 bits are positions in `run`, by the keys at those positions.
 ///
-/// The other bits are set to the first bytes in which the keys differ, because integers sort several
-/// times faster than keys. That is repeated up to `rounds` times for the items that tie.
+/// The other bits are set to the first bytes in which the keys differ, because integers sort
+/// several times faster than keys. That is repeated up to `rounds` times for the items that tie.
 fn sort_positions<V>(run: &[(Key, V)], items: &mut [u64], rounds: usize) {
     let key = |item: u64| &run[position(item)].0;
     if items.len() < ABBREVIATED_MIN || rounds == 0 {

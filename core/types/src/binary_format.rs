@@ -473,9 +473,9 @@ pub fn decode_small_numeric(bytes: &[u8]) -> Option<(i64, u16)> {
     Some((short.or_else(|| small_digits(groups, weight, negative, scale))?, scale))
 }
 
-/// Returns the magnitude of [`small_digits`] for a whole binary `numeric` in `bytes`, if it is below
-/// 10^8 and has at most four decimals. No branch depends on the number of digits, which varies from
-/// row to row.
+/// Returns the magnitude of [`small_digits`] for a whole binary `numeric` in `bytes`, if it is
+/// below 10^8 and has at most four decimals. No branch depends on the number of digits, which
+/// varies from row to row.
 #[inline]
 fn short_digits(bytes: &[u8], weight: i16, scale: u16) -> Option<i64> {
     const TENS: [u64; 5] = [1, 10, 100, 1_000, 10_000];

@@ -596,8 +596,8 @@ impl<'a> ColumnReader<'a> {
         row.get(range).map(Some).ok_or_else(|| self.out_of_bounds())
     }
 
-    /// Converts a column of `N` bytes in the leading `rows` that have the same header as the last row
-    /// that was read, and a value. Stores the results in `values`, and returns their number.
+    /// Converts a column of `N` bytes in the leading `rows` that have the same header as the last
+    /// row that was read, and a value. Stores the results in `values`, and returns their number.
     ///
     /// The loop is short enough for the cache misses of many rows to overlap.
     #[inline]

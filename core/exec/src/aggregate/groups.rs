@@ -63,8 +63,8 @@ impl Groups {
         Ok(group)
     }
 
-    /// Adds `values`, which are group ids and unscaled numbers with this `scale`, to the sums of the
-    /// aggregate at position `call`. Fails with 53200 if the memory limit is exceeded.
+    /// Adds `values`, which are group ids and unscaled numbers with this `scale`, to the sums of
+    /// the aggregate at position `call`. Fails with 53200 if the memory limit is exceeded.
     pub fn add_to_sums(
         &mut self,
         call: usize,

@@ -105,7 +105,8 @@ impl Planner<'_> {
 
     /// Has the coordinator merge the ordered scans below `plan`, if it would otherwise read all
     /// rows to meet a smaller `demand`, or would sort about as many rows as they have. In a
-    /// fragment, each replica set would have to find all rows of a top-N sort, and not just its share.
+    /// fragment, each replica set would have to find all rows of a top-N sort, and not just its
+    /// share.
     fn page_for_order(&self, plan: &mut Physical, demand: &Demand) {
         let may_stop = !matches!(demand, Demand::All);
         let needs_order = match plan {

@@ -1,8 +1,8 @@
 //! A leaf of an index, which holds the entries of adjacent keys in key order.
 //!
 //! An entry is a header followed by its [packed](super::key_pattern) key. The header is relative to
-//! the leaf's *base* entry. It starts with 16 bits: a tag in the lowest 3, and then the distance from
-//! the base's bucket.
+//! the leaf's *base* entry. It starts with 16 bits: a tag in the lowest 3, and then the distance
+//! from the base's bucket.
 //!
 //! | tag | further bytes | meaning |
 //! |---|---|---|
@@ -313,7 +313,8 @@ impl Leaf {
         has_same_size
     }
 
-    /// Removes the entries at the positions `at`, and shrinks the allocation once it is half unused.
+    /// Removes the entries at the positions `at`, and shrinks the allocation once it is half
+    /// unused.
     pub fn remove(&mut self, at: Range<usize>) {
         let (start, end) = (self.offset(at.start), self.offset(at.end));
         self.bytes.drain(start..end);

@@ -84,7 +84,8 @@ impl EntryMap {
         }
     }
 
-    /// Adds the leaves for a nonempty list of ascending `entries`, starting at the separator `first`.
+    /// Adds the leaves for a nonempty list of ascending `entries`, starting at the separator
+    /// `first`.
     fn add_leaves(&mut self, mut first: Key, mut entries: &[(Key, IndexEntry)]) {
         loop {
             let leaf = Leaf::from_first(entries);

@@ -75,8 +75,8 @@ impl KeyPattern {
         packed
     }
 
-    /// Packs the longest prefix of `key` that matches the pattern. Unless all of `key` matches, also
-    /// returns how the keys of the set that have this prefix compare with `key`.
+    /// Packs the longest prefix of `key` that matches the pattern. Unless all of `key` matches,
+    /// also returns how the keys of the set that have this prefix compare with `key`.
     #[inline]
     pub fn pack_prefix(self, template: &[u8], key: &[u8]) -> (Key, Option<Ordering>) {
         let wider = self.with(template, key);
