@@ -39,6 +39,7 @@ fn cluster(directory: &Path) -> Vec<Instance> {
             log_line.split_once("advertised=").expect("the log has the advertised address");
         let at = at.split(' ').next().unwrap().to_owned();
         first_address.get_or_insert(at);
+        symlink(directory.join("data/admin.sock"), directory.join(".s.PGSQL.5432")).unwrap();
         instances.push(Instance { process, directory });
         let online = "SELECT count(*) FROM _pico_instance WHERE current_state->>0 = 'Online';";
         let start = Instant::now();
@@ -56,8 +57,6 @@ fn admin(instance: &Instance, script: &str) -> String {
 
 /// Connects as the superuser through the instance's admin socket.
 async fn connect(instance: &Instance) -> Client {
-    let socket = instance.directory.join(".s.PGSQL.5432");
-    symlink(instance.directory.join("data/admin.sock"), socket).unwrap();
     let mut config = Config::new();
     config.host_path(&instance.directory).user("admin");
     let (client, connection) = config.connect(NoTls).await.unwrap();
@@ -121,9 +120,14 @@ fn aborted_transactions_are_retried_on_the_same_connection() {
     );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let mut clients = Vec::new();
-        for instance in &instances {
+        // Whether a fault aborts a transfer depends on timing, because a first statement is retried
+        // internally. A transaction that stays open during all faults is certain to be aborted.
+        let insert = |at: usize| format!("BEGIN; INSERT INTO account VALUES ({}, 0)", 10 + at);
+        let (mut clients, mut idle_clients) = (Vec::new(), Vec::new());
+        for (at, instance) in instances.iter().enumerate() {
             clients.push(connect(instance).await);
+            idle_clients.push(connect(instance).await);
+            idle_clients[at].batch_execute(&insert(at)).await.unwrap();
         }
         let counts: [TransferCounts; 3] = Default::default();
         let stop_flag: [Cell<bool>; 3] = Default::default();
@@ -155,7 +159,11 @@ fn aborted_transactions_are_retried_on_the_same_connection() {
             )
         };
         let (killed, ..) = timeout(READY_TIMEOUT, work).await.expect("the clients timed out");
-        let rest = &clients[(killed + 1) % 3];
+        let survivor = (killed + 1) % 3;
+        let rest = &idle_clients[survivor];
+        let error = rest.batch_execute("COMMIT").await.expect_err("the leader has changed");
+        assert_eq!(error.code().map(|state| state.code()), Some("40001"), "{error:?}");
+        rest.batch_execute(&format!("{}; COMMIT", insert(survivor))).await.unwrap();
         let row = rest.query_one("SELECT min(v), max(v) FROM account", &[]).await.unwrap();
         let (least, most): (i32, i32) = (row.get(0), row.get(1));
         let sum =
@@ -168,7 +176,7 @@ fn aborted_transactions_are_retried_on_the_same_connection() {
             (done..=done + unknown).contains(&i64::from(most)),
             "{most} of {done} and {unknown}"
         );
-        assert!(done > 0 && refused > 0, "{done} done, {refused} refused");
+        assert!(done > 0, "{done} done, {refused} refused");
     });
     instances.clear();
 }
