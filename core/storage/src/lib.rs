@@ -17,7 +17,7 @@
 //! | [`snapshot`], `dropped_buckets` | Raft snapshots, taken without blocking writes |
 //! | [`spill`] | temporary files for operators that exceed their memory budget |
 //! | [`disk`], `read_ahead` | submission of disk operations |
-//! | `deque`, [`ordered_map`], `sorted_runs` | supporting data structures |
+//! | `deque`, [`ordered_map`], `sorted_runs`, `table_map` | supporting data structures |
 //! | `row_changes` | comparison of row versions, for validation and locking |
 //! | `verify`, `model_disk` | consistency checks and a crash model, for tests |
 //!
@@ -63,6 +63,7 @@ pub mod store;
 #[cfg(test)]
 mod store_tests;
 pub mod table;
+mod table_map;
 pub mod term_search;
 mod verify;
 pub mod version;

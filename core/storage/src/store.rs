@@ -55,6 +55,7 @@ use crate::detached_bucket::DetachedBucket;
 use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::VersionChain;
 use crate::ordered_map::KeyRange;
+use crate::table_map::TableMap;
 
 /// A key written by a log entry, as queued for rollback, read validation and garbage collection.
 #[derive(Clone, Debug)]
@@ -175,14 +176,14 @@ impl PendingFree {
 /// The MVCC store that holds all tables of one Raft group.
 #[derive(Debug, Default)]
 pub struct Store {
-    pub(super) tables: BTreeMap<TableId, Table>,
+    pub(super) tables: TableMap<Table>,
     /// For each table, the store's table change count when it was last created, truncated or
     /// altered. A running statement compares it to detect such a change.
     definition_epochs: BTreeMap<TableId, u64>,
     table_changes: u64,
     /// For each table, the store's table change count when it was last created, truncated, or
     /// altered in a way that is incompatible with its previous definition.
-    incompatible_since: BTreeMap<TableId, u64>,
+    incompatible_since: TableMap<u64>,
     /// For each table, the store's table change count when it was last created, truncated or
     /// rewritten. It changes whenever all of the table's rows are replaced.
     generation: BTreeMap<TableId, u64>,
@@ -570,7 +571,7 @@ impl Store {
 
     /// Returns the tables that store relations, which excludes the segments of the change feed.
     pub fn tables(&self) -> impl Iterator<Item = &TableRef> {
-        self.tables.range(..TableId::FIRST_SEGMENT).map(|(_, table)| table.def())
+        self.tables.values_before(TableId::FIRST_SEGMENT).map(Table::def)
     }
 
     /// Returns all tables, including the segments of the change feed.
@@ -1045,7 +1046,7 @@ impl Store {
     /// have applied the same entries. Repeated calls only rehash the buckets that changed.
     pub fn state_hash(&self) -> u64 {
         let mut hash = Xxh3::new();
-        for (id, table) in &self.tables {
+        for (id, table) in self.tables.iter() {
             hash.update(&id.0.to_le_bytes());
             let intents = self.has_intents_in(*id).then(|| self.commit_of_intents());
             hash.update(&table.digest(intents).to_le_bytes());
@@ -1060,7 +1061,7 @@ impl Store {
         table: TableId,
         from: KeyPosition<'_>,
     ) -> impl Iterator<Item = (TableId, BucketId, KeyRef<'_>, VersionChain<'_>)> {
-        self.tables.range(table..).flat_map(move |(id, rows)| {
+        self.tables.iter_from(table).flat_map(move |(id, rows)| {
             let from = if *id == table { from } else { KeyPosition::START };
             let found = rows_of(rows, from);
             found.map(move |(bucket, key, chain)| (*id, bucket, key, chain))

@@ -88,7 +88,11 @@ pub fn compare_ordered(ty: SqlType, a: &Datum, b: &Datum, order: KeyOrder) -> Or
 #[inline]
 pub fn trim_padding(text: &str) -> &str {
     // Searching bytes is several times faster than decoding characters.
-    &text[..text.bytes().rposition(|byte| byte != b' ').map_or(0, |last| last + 1)]
+    let mut bytes = text.as_bytes();
+    while let Some((rest, b"        ")) = bytes.split_last_chunk::<8>() {
+        bytes = rest;
+    }
+    &text[..bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1)]
 }
 
 /// Compares two doubles as PostgreSQL does: NaN equals itself and is greater than all other values,

@@ -28,6 +28,7 @@
 
 pub mod assembler;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
@@ -419,6 +420,11 @@ impl<'a> RowRef<'a> {
         self.layout.types.is_empty()
     }
 
+    /// Returns the length of the encoded row in bytes.
+    pub fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Returns whether the row stores `column`, or has a constant for it. Otherwise its value is
     /// computed, and [`RowRef::raw`] fails.
     #[inline]
@@ -472,31 +478,68 @@ impl<'a> RowRef<'a> {
         (0..self.len()).map(|column| self.datum(column)).collect()
     }
 
-    /// Returns whether [`RowRef::encode_with`] can set `column` to `value`, because that changes
-    /// neither the length nor the header of the row.
-    pub fn can_overwrite(&self, column: usize, value: &Datum) -> bool {
-        self.present == self.len()
-            && schema_version(self.bytes) == Some(self.layout.version)
-            && matches!(self.layout.slots.get(column), Some(ColumnSlot::Fixed { .. }))
-            && !self.is_null_bit(column)
-            && !value.is_null()
-    }
-
     /// Appends the encoding of this row with other `values` in some columns, without decoding the
-    /// rest. [`RowRef::can_overwrite`] must hold for each.
+    /// rest. Returns `false` and appends nothing if a value is NULL, or if the header or the null
+    /// bitmap would change.
     ///
     /// Errors: as [`RowLayout::encode`].
-    pub fn encode_with(&self, values: &[(usize, Datum)], out: &mut Vec<u8>) -> SqlResult<()> {
-        let fixed = out.len() + self.fixed;
+    pub fn encode_with(&self, values: &[(usize, Datum)], out: &mut Vec<u8>) -> SqlResult<bool> {
+        if self.present != self.len()
+            || schema_version(self.bytes) != Some(self.layout.version)
+            || values.iter().any(|(column, value)| value.is_null() || self.is_null_bit(*column))
+        {
+            return Ok(false);
+        }
+        let start = out.len();
         out.extend_from_slice(self.bytes);
         for (column, value) in values {
-            let ColumnSlot::Fixed { offset, width } = self.layout.slots[*column] else {
-                panic!("column {column} has no fixed width");
-            };
             check_readable(value)?;
-            self.layout.encode_fixed(*column, value, fixed + offset, width, out)?;
+            match self.layout.slots[*column] {
+                ColumnSlot::Fixed { offset, width } => {
+                    let slot = start + self.fixed + offset;
+                    self.layout.encode_fixed(*column, value, slot, width, out)?;
+                }
+                ColumnSlot::Variable { index } => {
+                    let row = start..out.len();
+                    binary_format::encode(self.layout.types[*column], value, out)?;
+                    if !self.splice_variable(index, row, out) {
+                        out.truncate(start);
+                        return Ok(false);
+                    }
+                }
+            }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Moves the bytes that follow `out[row]`, a row with the same header as this one, into its
+    /// `index`th variable-width column. Returns `false` if the end offsets would need another width,
+    /// or if the row is corrupt or may become too large.
+    fn splice_variable(&self, index: usize, row: Range<usize>, out: &mut Vec<u8>) -> bool {
+        let copy = RowRef { bytes: &out[row.clone()], ..*self };
+        let old = index.checked_sub(1).map_or(0, |previous| copy.end(previous))..copy.end(index);
+        let (data, new_bytes) = (row.start + self.variable, out.len() - row.end);
+        let stored_ends = (self.variable - self.ends) >> self.end_width;
+        let moved = |end: usize| (end + new_bytes).saturating_sub(old.len());
+        if old.start > old.end
+            || data + old.end > row.end
+            || moved(row.len()) + self.len() * END_BYTES > limits::VALUE_BYTES_MAX
+            || index < stored_ends && end_width(moved(copy.end(stored_ends - 1))) != self.end_width
+        {
+            return false;
+        }
+        if new_bytes == old.len() {
+            out.copy_within(row.end.., data + old.start);
+            out.truncate(row.end);
+            return true;
+        }
+        let width = 1 << self.end_width;
+        for end in out[row.start + self.ends..data].chunks_exact_mut(width).skip(index) {
+            end.copy_from_slice(&moved(read_end(end, self.end_width)).to_le_bytes()[..width]);
+        }
+        out[data + old.end..].rotate_right(new_bytes);
+        out.drain(data + old.start..data + old.end);
+        true
     }
 
     fn is_null_bit(&self, column: usize) -> bool {
@@ -802,12 +845,12 @@ mod tests {
                 (2, or_null(new.1.map(Datum::Int8))),
                 (3, or_null(new.2.map(Datum::Bool))),
             ];
-            let values: Vec<_> =
-                values.into_iter().filter(|(at, value)| stored.can_overwrite(*at, value)).collect();
-            if !values.is_empty() {
+            let mut values = values.to_vec();
+            values.retain(|(at, value)| !row[*at].is_null() && !value.is_null());
+            let mut out = vec![9];
+            prop_assert_eq!(stored.encode_with(&values, &mut out).unwrap(), stored_columns == 4);
+            if stored_columns == 4 {
                 values.iter().for_each(|(at, value)| row[*at] = value.clone());
-                let mut out = vec![9];
-                stored.encode_with(&values, &mut out).unwrap();
                 prop_assert_eq!(&out[1..], encoded(&layout, &row));
             }
         }

@@ -36,6 +36,8 @@ use crate::{
 
 /// The space that is reserved for an encoded row, in bytes, so that most need one allocation.
 const ROW_BYTES: usize = 256;
+/// The space that is reserved for the growth of an updated row, in bytes.
+const GROWTH_BYTES: usize = 48;
 
 /// A statement that changes or locks at most one row.
 pub struct PointWrite<'p> {
@@ -465,8 +467,10 @@ impl<'p> PointWrite<'p> {
         {
             return Ok(None);
         }
-        if values.iter().all(|(column, value)| old.can_overwrite(*column, value)) {
-            return self.encode(location, context, |out| old.encode_with(values, out)).map(Some);
+        let mut bytes = Vec::with_capacity(location.1.len() + old.size() + GROWTH_BYTES);
+        bytes.extend_from_slice(&location.1);
+        if old.encode_with(values, &mut bytes)? {
+            return self.write_of(location, bytes, context).map(Some);
         }
         let value = |column| match assigned(column) {
             Some((_, value)) => NewValue::Computed(value),
@@ -512,13 +516,23 @@ impl<'p> PointWrite<'p> {
     /// Returns the write of the row that `encode` appends. Its key and value share one allocation.
     fn encode(
         &self,
-        (bucket, key): &RowLocation,
+        location: &RowLocation,
         context: &ExecContext<'_>,
         encode: impl FnOnce(&mut Vec<u8>) -> SqlResult<()>,
     ) -> SqlResult<RowWrite> {
-        let mut bytes = Vec::with_capacity(key.len() + ROW_BYTES);
-        bytes.extend_from_slice(key);
+        let mut bytes = Vec::with_capacity(location.1.len() + ROW_BYTES);
+        bytes.extend_from_slice(&location.1);
         encode(&mut bytes)?;
+        self.write_of(location, bytes, context)
+    }
+
+    /// Returns the write whose key and row follow each other in `bytes`.
+    fn write_of(
+        &self,
+        (bucket, key): &RowLocation,
+        bytes: Vec<u8>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<RowWrite> {
         context.memory.reserve(bytes.len())?;
         let mut row = Bytes::from(bytes);
         let (table, key) = (self.rules.table.id, row.split_to(key.len()));

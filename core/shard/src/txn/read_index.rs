@@ -48,6 +48,8 @@ pub(super) struct ReadIndex {
     ranges: BTreeMap<ReadSource, RangeSet>,
     /// The primary keys for which only the existence of a row was read.
     presences: BTreeSet<(TableId, BucketId, Key)>,
+    /// The heap bytes of the keys in `presences`. Every statement asks for the size of the set.
+    presence_key_bytes: u64,
     buckets: BTreeSet<BucketId>,
     /// The buckets of the tables that were scanned as a whole.
     scanned_buckets: Vec<TierBuckets>,
@@ -94,7 +96,11 @@ impl ReadIndex {
     /// Records an existence check for a primary key.
     pub fn add_presence(&mut self, table: TableId, bucket: BucketId, key: &[u8]) {
         self.buckets.insert(bucket);
-        self.presences.insert((table, bucket, Key::new(key)));
+        let key = Key::new(key);
+        let key_bytes = key.heap_bytes();
+        if self.presences.insert((table, bucket, key)) {
+            self.presence_key_bytes += key_bytes;
+        }
     }
 
     /// Returns whether a write invalidates a recorded existence check of `key`, by inserting or
@@ -162,9 +168,15 @@ impl ReadIndex {
     }
 
     /// Merges another read set into this one.
-    pub fn absorb(&mut self, other: ReadIndex) {
+    pub fn absorb(&mut self, mut other: ReadIndex) {
         merge_sets(&mut self.buckets, other.buckets);
-        merge_sets(&mut self.presences, other.presences);
+        if other.presences.len() > self.presences.len() {
+            std::mem::swap(&mut self.presences, &mut other.presences);
+            self.presence_key_bytes = other.presence_key_bytes;
+        }
+        for (table, bucket, key) in other.presences {
+            self.add_presence(table, bucket, key.as_slice());
+        }
         other.scanned_buckets.into_iter().for_each(|buckets| self.add_buckets(buckets));
         if self.ranges.is_empty() {
             self.ranges = other.ranges;
@@ -184,11 +196,9 @@ impl ReadIndex {
         let of = |ranges: &RangeSet| {
             ranges.ends.len() * size_of::<(Key, RangeEnd)>() + ranges.key_bytes as usize
         };
-        let presence = |(_, _, key): &(TableId, BucketId, Key)| {
-            size_of::<(TableId, BucketId, Key)>() + key.heap_bytes() as usize
-        };
         self.ranges.values().map(of).sum::<usize>()
-            + self.presences.iter().map(presence).sum::<usize>()
+            + self.presences.len() * size_of::<(TableId, BucketId, Key)>()
+            + self.presence_key_bytes as usize
             + self.buckets.len() * size_of::<BucketId>()
     }
 

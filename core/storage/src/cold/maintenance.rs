@@ -161,7 +161,7 @@ impl Store {
     /// Decodes the files of all cold tables and registers them in `space`. The store must have the
     /// same tables as the encoded one, and no rows.
     pub fn read_cold_manifests(&mut self, r: &mut Reader, space: &FileSpace) -> CodecResult<()> {
-        for (id, table) in &mut self.tables {
+        for (id, table) in self.tables.iter_mut() {
             let Some(cold) = &mut table.cold else { continue };
             if TableId::read(r)? != *id {
                 return r.invalid("files belong to an unknown table");

@@ -244,7 +244,8 @@ impl Store {
     /// The index does not cover the spilled writes yet.
     pub fn spilled_index(&self, table: TableId, id: IndexId) -> Result<Option<&Tree>, ColdWait> {
         let Some(spilled) = self.spilled_writes(table) else { return Ok(None) };
-        let index = self.tables[&table].index(id).ok_or_else(ColdWait::for_index)?;
+        let index = self.tables.get(&table).and_then(|table| table.index(id));
+        let index = index.ok_or_else(ColdWait::for_index)?;
         let files = spilled.indexes.iter().find(|files| index.implements(&files.def));
         let files = files.filter(|files| files.unbuilt_from.is_none());
         Ok(Some(&files.ok_or_else(ColdWait::for_index)?.tree))

@@ -124,6 +124,30 @@ mod tests {
 
     proptest! {
         #[test]
+        fn spliced_rows_equal_encoded_rows(
+            columns in prop::collection::vec((column(), prop::option::of(0..200_usize)), 0..9),
+        ) {
+            let layout = RowLayout::from_types(columns.iter().map(|((ty, _), _)| *ty), 1);
+            let mut row: Vec<Datum> = columns.iter().map(|((_, value), _)| value.clone()).collect();
+            let (mut old, mut values) = (Vec::new(), Vec::new());
+            layout.encode(&row, &mut old).unwrap();
+            for (at, (_, length)) in columns.iter().enumerate() {
+                if let (Datum::Text(_), Some(length)) = (&row[at], length) {
+                    row[at] = Datum::text(at.to_string().repeat(*length));
+                    values.push((at, row[at].clone()));
+                }
+            }
+            let (mut expected, mut found) = (vec![7], vec![7]);
+            layout.encode(&row, &mut expected).unwrap();
+            if RowRef::new(&layout, &old).unwrap().encode_with(&values, &mut found).unwrap() {
+                assert_eq!(found, expected);
+            } else {
+                assert_eq!(found, [7]);
+                assert!(values.len() > 1 || old[..HEADER_BYTES] != expected[1..=HEADER_BYTES]);
+            }
+        }
+
+        #[test]
         fn assembled_rows_equal_encoded_rows(columns in prop::collection::vec(column(), 0..20)) {
             let layout = RowLayout::from_types(columns.iter().map(|(ty, _)| *ty), 0x1234);
             let values: Vec<Datum> = columns.iter().map(|(_, value)| value.clone()).collect();
