@@ -12,10 +12,11 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::leader_state::Freeze;
 use super::message::SnapshotCoverage;
-use super::write_admission::POLL_INTERVAL;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
+/// The interval at which a reader checks whether the freezes and commits before it have ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum duration of a freeze, and of the pause after it.
 pub const FREEZE_MAX: Duration = Duration::from_millis(500);
 /// The ratio of the pause after a freeze to its duration, if it has delayed a writer.
@@ -67,6 +68,8 @@ pub async fn begin(
         let since = overlapping.map(|other| other.since).fold(now, Mono::min);
         let freeze = Freeze { coverage, since, until, has_delayed_writer: false, in_doubt };
         leader.freezes.by_transaction.insert(transaction, freeze);
+        // A freeze that has expired leaves its writers behind. Those that still wait register again.
+        leader.freezes.writers.clear();
         undecided
     };
     let is_draining = |state: &State| {
@@ -78,13 +81,27 @@ pub async fn begin(
     }
 }
 
+/// Waits for the next thaw, or until it is time to check for interrupts and expired freezes. Timers
+/// alone would not do, because a freeze within one data center is shorter than their resolution.
+pub async fn wait_for_thaw(instance: &InstanceHandle) {
+    let (thawed, timer) = {
+        let state = &mut *instance.borrow_mut();
+        let (thawed, resolver) = state.spawner.completion();
+        let Some(leader) = state.current_leader_state_mut() else { return };
+        leader.freezes.writers.push(resolver);
+        (thawed, state.sleep_until(state.now.mono + wait::INTERRUPT_POLL_INTERVAL))
+    };
+    wait::with_timeout(thawed, timer).await;
+}
+
 impl State {
     /// Records that a writer is waiting. Returns whether there is a freeze that may be the reason.
     pub fn note_delayed_writer(&mut self) -> bool {
+        let now = self.now.mono;
         let Some(leader) = self.current_leader_state_mut() else { return false };
         let freezes = &mut leader.freezes.by_transaction;
         freezes.values_mut().for_each(|freeze| freeze.has_delayed_writer = true);
-        !freezes.is_empty()
+        leader.freezes.active(now).next().is_some()
     }
 
     /// Ends the freeze of `transaction`.
@@ -97,6 +114,9 @@ impl State {
         let freezes = &mut self.current_leader_state_mut().ok_or_else(transaction_lost)?.freezes;
         let freeze = freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
         freezes.by_transaction.retain(|_, freeze| freeze.until > now);
+        for writer in freezes.writers.drain(..) {
+            writer.resolve(());
+        }
         let pauses = if freeze.has_delayed_writer { PAUSES_PER_FREEZE } else { 1 };
         let pause = FREEZE_MAX.min(pauses * freeze.until.min(now).since(freeze.since));
         freezes.not_before = freezes.not_before.max(now + pause);

@@ -216,17 +216,16 @@ impl State {
     }
 }
 
-/// Sleeps briefly before a delayed writer checks again. The sleep is shorter during a freeze
-/// and while writers are throttled, because both are brief.
+/// Sleeps briefly before a delayed writer checks again. The sleep ends with a freeze, and is shorter
+/// while writers are throttled.
 pub async fn pause(instance: &InstanceHandle) {
     let is_frozen = instance.borrow_mut().note_delayed_writer();
-    if !is_frozen
-        && !instance.borrow().is_throttled()
-        && !instance.borrow().cold.throttle.is_delaying
-    {
-        wait::pause(instance).await;
-    } else {
+    if is_frozen {
+        super::freeze::wait_for_thaw(instance).await;
+    } else if instance.borrow().is_throttled() || instance.borrow().cold.throttle.is_delaying {
         wait::pause_for(instance, POLL_INTERVAL).await;
+    } else {
+        wait::pause(instance).await;
     }
 }
 
