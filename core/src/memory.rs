@@ -273,8 +273,8 @@ impl State {
         limits.log_before_snapshot.min(pressure_limit)
     }
 
-    /// Returns whether log compaction, a flush, MVCC garbage collection or a revocation is about
-    /// to free memory.
+    /// Returns whether log compaction, a flush, MVCC garbage collection, a bucket move or a
+    /// revocation is about to free memory.
     pub fn is_reclaiming_memory(&self) -> bool {
         let limit = self.log_limit();
         let will_be_compacted = |group: &Group| {
@@ -289,6 +289,7 @@ impl State {
             self.cold.space.has_files() && self.now.mono < self.cold.changed_at + PRESSURE_DURATION;
         self.replication.snapshots.in_progress() > 0
             || self.budgets.instance.has_revoked_sessions()
+            || self.current_leader_state().is_some_and(|leader| leader.migration.outbound.is_some())
             || self.cold.is_flushing
             || has_flushed_recently
             || self.cold_buffer_bytes() > self.cold.unflushable_bytes

@@ -42,6 +42,9 @@ impl State {
         if is_due {
             self.timers.fire(now);
             self.rpc.requests.expire(now);
+            for (to, request) in self.rpc.requests.due_boot_id_requests(now) {
+                self.send_to(to, Lane::Fast, Body::Request(request));
+            }
             while let Some((to, body)) = self.rpc.riders.take_due(now) {
                 self.send(to, Lane::Fast, body);
             }

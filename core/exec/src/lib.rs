@@ -110,7 +110,7 @@ pub use host::Host;
 pub use join::KeptTables;
 pub use memory::Memory;
 pub use prefetch::announce_inserted_nextval;
-pub use sink::{Flow, NullSink, RowSink};
+pub use sink::{BoundedRows, Flow, NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
 pub use storage_reader::{
     FirstRows, IndexUse, KeyProbe, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink,

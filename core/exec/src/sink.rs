@@ -78,3 +78,44 @@ impl RowSink for NullSink {
 
     fn restart(&mut self) {}
 }
+
+/// A sink that keeps rows up to a total size.
+#[derive(Debug)]
+pub struct BoundedRows {
+    rows: Vec<Vec<Datum>>,
+    bytes: usize,
+    bytes_max: usize,
+    overflow: fn() -> basalt_base::SqlError,
+}
+
+impl BoundedRows {
+    /// Creates a sink that fails with the error of `overflow` once its rows exceed `bytes_max`.
+    pub fn new(bytes_max: usize, overflow: fn() -> basalt_base::SqlError) -> BoundedRows {
+        BoundedRows { rows: Vec::new(), bytes: 0, bytes_max, overflow }
+    }
+
+    /// Returns the approximate size of the rows, which is at most the limit.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn into_rows(self) -> Vec<Vec<Datum>> {
+        self.rows
+    }
+}
+
+impl RowSink for BoundedRows {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        let bytes = size_of::<Vec<Datum>>() + values.iter().map(Datum::data_bytes).sum::<usize>();
+        if self.bytes + bytes > self.bytes_max {
+            return Err((self.overflow)());
+        }
+        self.bytes += bytes;
+        self.rows.push(values.to_vec());
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        (self.rows, self.bytes) = (Vec::new(), 0);
+    }
+}

@@ -80,9 +80,22 @@ impl Prepared {
         Some(packed)
     }
 
+    /// Returns whether the statement does nothing but read and write rows and advance sequences, so
+    /// that it can run before the statements that precede it in a pipeline have been answered.
+    pub fn may_run_ahead(&self) -> bool {
+        use Plan::{Delete, Insert, Merge, Point, Query, Update};
+        let effects = &self.access.effects;
+        matches!(self.plan, Point(_) | Query(_) | Insert(_) | Update(_) | Delete(_) | Merge(_))
+            && self.hosted.is_none()
+            && self.analyze.is_none()
+            && effects.session_use != Some(basalt_expr::SessionUse::Changes)
+            && !(effects.may_wait || effects.has_lasting_effects || effects.exports_snapshot)
+            && !(effects.reads_statement_time || effects.reads_channels)
+    }
+
     /// Returns whether consecutive executions of this statement have the same effect as one of
     /// [`Prepared::with_parameter_sets`], provided that none of them fails.
-    pub fn may_be_batched(&self) -> bool {
+    pub fn may_be_merged(&self) -> bool {
         let Plan::Insert(insert) = &self.plan else { return false };
         let (exprs, input) = match &insert.source {
             Physical::Project { input, exprs } => (exprs.as_slice(), &**input),
@@ -99,26 +112,24 @@ impl Prepared {
         let reorders_calls = || is_volatile(&rows[0]) && is_volatile(exprs);
         // Its foreign keys are checked at the end, when a later row could be the parent.
         let mut keys = self.foreign_keys.iter().flat_map(|plan| &plan.keys);
-        let access = &self.access;
+        let returning = insert.returning.as_deref().unwrap_or_default();
         matches!((&rows[..], &insert.on_conflict), ([_], OnConflict::Error))
             && !reorders_calls()
             && !exprs.iter().any(has_parameter)
             && !keys.any(|key| key.child == key.parent)
             && !self.params.is_empty()
-            && self.columns.is_none()
-            && self.hosted.is_none()
+            && !is_volatile(returning)
+            && !returning.iter().any(has_parameter)
+            && self.plan.returning_query().is_none()
             && self.subqueries.is_empty()
             && self.outer_params == 0
-            && !access.effects.may_wait
-            && !access.effects.has_lasting_effects
-            && !access.effects.notifies
-            && !access.effects.reads_statement_time
+            && self.may_run_ahead()
     }
 
-    /// Converts an `INSERT` that [may be batched](Prepared::may_be_batched) to one that inserts a
+    /// Converts an `INSERT` that [may be merged](Prepared::may_be_merged) to one that inserts a
     /// row for each of `count` consecutive sets of its parameters.
     pub fn with_parameter_sets(&self, count: usize) -> Prepared {
-        assert!(self.may_be_batched(), "the statement is not an INSERT of one row");
+        assert!(self.may_be_merged(), "the statement is not an INSERT of one row");
         let mut batch = Prepared {
             params: self.params.repeat(count),
             basis: Default::default(),

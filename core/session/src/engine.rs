@@ -165,6 +165,28 @@ pub trait Engine: Authenticator + 'static {
     /// returns.
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult;
 
+    /// Returns whether this instance leads a replica set that has the whole database of `context`.
+    fn is_home(&self, context: &SessionContext) -> bool {
+        let _ = context;
+        true
+    }
+
+    /// Runs some of the first `statements` as consecutive statements of the transaction of
+    /// `context`, if that saves round trips. Returns their results, of which only the last can be an
+    /// error. The caller must run the others.
+    ///
+    /// # Errors
+    /// `40001`, or the error of `interrupt`. None of the statements has had an effect then.
+    fn execute_batch(
+        &self,
+        context: &SessionContext,
+        statements: &[BoundStatement],
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<Vec<SqlResult<BatchResult>>>> {
+        let _ = (context, statements, interrupt);
+        async { Ok(Vec::new()) }
+    }
+
     /// Runs a statement for which `try_execute` returned `MustWait`. The future checks
     /// `call.interrupt` on every poll and stops early if that is still safe. It is always polled to
     /// completion, never dropped.
@@ -429,8 +451,22 @@ pub struct Outcome {
     pub barrier: Option<CommitBarrier>,
 }
 
+/// A statement with the values of its parameters.
+#[derive(Debug)]
+pub struct BoundStatement {
+    pub prepared: Arc<Prepared>,
+    pub params: Vec<Datum>,
+}
+
+/// The result of a statement that has succeeded in a batch.
+#[derive(Debug)]
+pub struct BatchResult {
+    pub rows: Vec<Vec<Datum>>,
+    pub completion: CommandCompletion,
+}
+
 /// The command tag and notices of a successful statement.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct CommandCompletion {
     pub tag: Tag,
     pub notices: Vec<Notice>,

@@ -11,7 +11,9 @@ use basalt_plan::{AnalyzeOptions, Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::{ClientStream, drive};
-use super::engine::{Call, CommandCompletion, Engine, FastPathResult, Outcome, Tag};
+use super::engine::{
+    BatchResult, BoundStatement, Call, CommandCompletion, Engine, FastPathResult, Outcome, Tag,
+};
 use super::handle::SessionShared;
 use super::sessions::Sessions;
 use crate::context::SessionContext;
@@ -32,6 +34,8 @@ pub(super) struct Execution<'a> {
     pub timeout: Option<Duration>,
     /// The maximum result size in bytes for this execution.
     pub result_bytes: usize,
+    /// The result, if the statement has already run in a batch.
+    pub result: Option<&'a SqlResult<BatchResult>>,
 }
 
 /// The destination of a statement's result rows.
@@ -91,7 +95,7 @@ async fn run_into<E: Engine>(
     spooled: &mut SpooledRows,
     always_spools: bool,
 ) -> SqlResult<Tag> {
-    let Execution { prepared, params, formats, context, timeout, result_bytes } = execution;
+    let Execution { prepared, params, formats, context, timeout, result_bytes, result } = execution;
     let shared = client.shared.clone();
     let call = Call { prepared, params, context, interrupt: &shared.interrupt };
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
@@ -108,8 +112,13 @@ async fn run_into<E: Engine>(
     let mut rows = RowWriter::new(bytes, columns, presentation, limit, memory)
         .with_overflow(spooled, result_bytes)
         .with_style_changes(&context.values.style_changes);
-    let attempt =
-        if must_wait { FastPathResult::MustWait } else { engine.try_execute(&call, &mut rows) };
+    let attempt = match result {
+        Some(result) => {
+            FastPathResult::Done(Outcome { result: replay(result, &mut rows), barrier: None })
+        }
+        None if must_wait => FastPathResult::MustWait,
+        None => engine.try_execute(&call, &mut rows),
+    };
     let outcome = match attempt {
         FastPathResult::Done(outcome) => outcome,
         FastPathResult::MustWait => {
@@ -151,6 +160,40 @@ async fn run_into<E: Engine>(
         client.out.truncate(mark);
     }
     conclude(client, engine, context, prepared, outcome, mark)
+}
+
+/// Sends the rows of a statement that has run in a batch to `rows`.
+fn replay(result: &SqlResult<BatchResult>, rows: &mut dyn RowSink) -> SqlResult<CommandCompletion> {
+    let result = result.as_ref().map_err(Clone::clone)?;
+    result.rows.iter().try_for_each(|row| rows.row(row))?;
+    Ok(result.completion.clone())
+}
+
+/// Awaits [`Engine::execute_batch`] for the nonempty `batch`, which may take `timeout` as a whole.
+pub(super) async fn run_batch<E: Engine>(
+    client: &mut ClientStream,
+    engine: &E,
+    context: &SessionContext,
+    batch: &[BoundStatement],
+    timeout: Option<Duration>,
+) -> SqlResult<Vec<SqlResult<BatchResult>>> {
+    enter_statement(context, &batch[0].prepared);
+    client.submit_output();
+    let mut results = Vec::new();
+    let running = async {
+        let done = engine.execute_batch(context, batch, &client.shared.interrupt).await;
+        let result = done.map(|done| results = done).map(|()| CommandCompletion::default());
+        Outcome { result, barrier: None }
+    };
+    let Outcome { result, .. } =
+        wait(engine, &client.shared, &client.sessions, timeout, running).await;
+    result.map_err(|error| engine.redact(context.user, context.database, None, &[], error))?;
+    if let Some(transaction) = context.transaction.as_ref().filter(|own| own.is_read_committed())
+        && batch.iter().all(|bound| is_plain_query(&bound.prepared))
+    {
+        transaction.forget_new_participants();
+    }
+    Ok(results)
 }
 
 /// Records the `outcome` of `prepared` in its transaction, and applies it to the reply that starts

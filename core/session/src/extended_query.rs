@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
-use basalt_exec::CommandTag;
 use basalt_pgwire::backend::{self, Field};
 use basalt_pgwire::frontend::{Oids, Parameters, utf8};
 use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
@@ -20,7 +19,6 @@ use crate::deferred_rows::{
 };
 use crate::engine::Tag;
 use crate::fairness::TEXT_BYTES_PER_TURN;
-use crate::insert_batch::BatchState;
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::producer::{Owner, Query};
@@ -241,10 +239,10 @@ impl<E: Engine> Session<E> {
             complete(&mut self.client, tag);
             return Ok(());
         }
+        let returns_all = max_rows == 0 || prepared.columns.is_none();
         let may_be_in_batch =
-            self.batch != BatchState::None || !is_last && prepared.may_be_batched();
-        if may_be_in_batch && Box::pin(self.insert_in_batch(name, prepared)).await? {
-            complete(&mut self.client, CommandTag::Insert(1).into());
+            !self.batch.is_empty() || !is_last && returns_all && self.may_start_batch(prepared);
+        if may_be_in_batch && Box::pin(self.execute_in_batch(name, prepared)).await? {
             return Ok(());
         }
         let start = self.statement_start();

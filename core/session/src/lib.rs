@@ -23,7 +23,7 @@
 //! | `context`, `transaction` | the state of a session and of its transaction that statements use |
 //! | [`sessions`], [`handle`] | the instance's interface to its sessions |
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
-//! | `simple_query`, `extended_query`, `query_text` | the query protocols |
+//! | `simple_query`, `extended_query`, [`batch`], `query_text` | the query protocols |
 //! | `portal`, `cursors` | prepared statements, portals and cursors |
 //! | `deferred_rows`, `deferred_locks`, `locking_query` | the work that waits for a fetch |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
@@ -59,6 +59,7 @@
 
 mod activity;
 pub mod audit;
+pub mod batch;
 mod client_frontend;
 mod client_stream;
 mod context;
@@ -77,7 +78,6 @@ pub mod functions;
 pub mod handle;
 pub mod horizon;
 mod identity;
-mod insert_batch;
 mod lifecycle;
 pub mod listen_notify;
 mod locking_query;
@@ -114,8 +114,9 @@ mod transaction_block;
 
 pub use context::{SessionContext, session_values};
 pub use engine::{
-    Call, CommandCompletion, Engine, FastPathResult, Interrupt, InterruptReason, LockReleaseScope,
-    LockWait, Notice, Outcome, ReplicationCall, Tag, depends_on_schema,
+    BatchResult, BoundStatement, Call, CommandCompletion, Engine, FastPathResult, Interrupt,
+    InterruptReason, LockReleaseScope, LockWait, Notice, Outcome, ReplicationCall, Tag,
+    depends_on_schema,
 };
 pub use fairness::{TurnQueue, is_long_text};
 pub use handle::{FlushAction, SessionHandle};

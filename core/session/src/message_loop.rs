@@ -26,9 +26,9 @@ use super::cursors::Cursors;
 use super::engine::{Engine, Notice};
 use super::execution::{self, Execution};
 use super::settings::{LoginInfo, Settings};
+use crate::batch::BatchState;
 use crate::context::{SessionContext, session_values};
 use crate::fairness::TurnQuota;
-use crate::insert_batch::BatchState;
 use crate::lifecycle::AuthenticatedClient;
 use crate::login::{Role, SessionDatabase};
 use crate::portal::{Portals, Statements};
@@ -132,7 +132,7 @@ impl<E: Engine> Session<E> {
             reported_settings_version: 0,
             portals: Portals::default(),
             producer: None,
-            batch: BatchState::None,
+            batch: BatchState::default(),
             share: TurnQuota::default(),
             role_settings: database.settings,
             startup_settings: startup.settings,
@@ -446,7 +446,15 @@ pub(super) fn execution<'a>(
     formats: &'a ResultFormats,
 ) -> Execution<'a> {
     let timeout = settings.borrow().timeouts().statement;
-    Execution { prepared, params, formats, context, timeout, result_bytes: usize::MAX }
+    Execution {
+        prepared,
+        params,
+        formats,
+        context,
+        timeout,
+        result_bytes: usize::MAX,
+        result: None,
+    }
 }
 
 /// Returns the `pg_stat_activity` state that corresponds to a `ReadyForQuery` status.

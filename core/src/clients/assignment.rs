@@ -30,8 +30,15 @@ impl State {
         let is_empty = ring.catalog.databases.objects(database).tables.stored().next().is_none();
         let future_home = ring.tiers.values().find_map(|tier| tier.home_of(database));
         let future_home = future_home.filter(|_| is_empty && ring.uses_homes());
-        let owner =
-            self.sole_owner(database).or_else(|| self.bucket_map.sole_owner_of(future_home?));
+        // The home's leader has a copy of the global tables.
+        let mut tables = ring.catalog.databases.objects(database).tables.stored();
+        let owner = self.sole_owner(database).or_else(|| match future_home {
+            Some(home) => self.bucket_map.sole_owner_of(home),
+            None if tables.all(|table| table.is_at_home() || table.is_global()) => {
+                self.home_owner(database)
+            }
+            None => None,
+        });
         let leader = owner.and_then(|group| self.leader_of(group));
         if leader == Some(self.instance_id()) {
             return None;

@@ -101,6 +101,9 @@ impl GovernorState {
         let liveness = self.liveness.entry(report.from).or_insert_with(fresh);
         liveness.last_report = now;
         self.dirty |= liveness.memory.is_nearly_full() != report.memory.is_nearly_full();
+        // Homes spread and gather at multiples of 5% of the memory limit.
+        let level = |memory: MemoryUse| memory.counted.checked_div(memory.limit / 20);
+        self.dirty |= level(liveness.memory) != level(report.memory);
         liveness.memory = report.memory;
         // Plan again whenever the available disk space has grown by an eighth.
         let available = report.disk.map_or(u64::MAX, |disk| disk.available);

@@ -1,12 +1,12 @@
 //! The record of the statements that are worth sending to the leader of their database.
 //!
 //! A statement that runs user code sends each of its parts to the leader that has the rows. If one
-//! replica set has the whole database, [delegating](crate::routine::routed) the statement to that
+//! replica set has the database's home, [delegating](crate::routine::routed) the statement to that
 //! leader takes a single round trip instead.
 //!
 //! The plan does not show what user code will do. It may use no table, or need its session, in
 //! which case the leader sends it back after using up sequence values. A statement therefore first
-//! runs at its session, and is delegated only after an execution that could have been.
+//! runs at its session, and is delegated once an execution has needed only that leader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

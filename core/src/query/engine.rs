@@ -19,9 +19,10 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::audit::LoginAttempt;
 use basalt_session::{
-    Authenticator, Call, Channels, CommandCompletion, CommitBarrier, Credentials, Engine,
-    FastPathResult, Interrupt, LockReleaseScope, LockWait, Notice, Notification, Outcome,
-    ReplicationCall, ReplicationClient, Role, SessionContext, SessionDatabase, Transaction,
+    Authenticator, BatchResult, BoundStatement, Call, Channels, CommandCompletion, CommitBarrier,
+    Credentials, Engine, FastPathResult, Interrupt, LockReleaseScope, LockWait, Notice,
+    Notification, Outcome, ReplicationCall, ReplicationClient, Role, SessionContext,
+    SessionDatabase, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::function_def::FunctionVolatility;
@@ -298,6 +299,20 @@ impl Engine for InstanceEngine {
         })
     }
 
+    fn is_home(&self, context: &SessionContext) -> bool {
+        let state = self.instance.borrow();
+        state.sole_owner(context.database).is_some_and(|owner| state.serves_group(owner))
+    }
+
+    async fn execute_batch(
+        &self,
+        context: &SessionContext,
+        statements: &[BoundStatement],
+        interrupt: &Interrupt,
+    ) -> SqlResult<Vec<SqlResult<BatchResult>>> {
+        boxed(|| super::batch::execute(&self.instance, context, statements, interrupt)).await
+    }
+
     fn record_statement(&self, statement: basalt_session::FinishedStatement<'_>) {
         self.instance.borrow_mut().monitor.statements.record(statement);
     }
@@ -502,13 +517,10 @@ impl State {
 #[inline]
 fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
     let (prepared, transaction) = (call.prepared, call.context.transaction.as_ref());
-    let reached = statement.side_effects.reached_tables.borrow();
-    state.can_run_locally(prepared)
-        && state.write_delay(&prepared.access, &reached).is_none()
+    state.may_start_now(*statement)
         && exported_snapshot::pending_export(call).is_none()
         && !needs_admission(call)
         && !may_overtake_releases(state, prepared)
-        && !state.waits_for_table(transaction.map(|own| own.id()), &prepared.access, &reached)
         && !transaction.is_some_and(|own| {
             own.needs_validation_after(state.own_group()) && !reads_ring_only(prepared)
         })

@@ -192,7 +192,16 @@ impl State {
             self.read_report(progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
         });
         let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            transactions.record(shard, progress, attempt.reads.take(), writes)
+            let mut reads = attempt.reads.take();
+            if attempt.statement.side_effects.is_speculative.get() {
+                transactions.record_speculative(
+                    shard,
+                    progress,
+                    std::mem::take(&mut reads),
+                    writes,
+                )?;
+            }
+            transactions.record(shard, progress, reads, writes)
         });
         let transaction = attempt.statement.context.transaction.as_ref();
         let group = self.own_group();

@@ -10,7 +10,7 @@ use basalt_exec::{CommandTag, Spool};
 use basalt_session::{Call, Interrupt, SessionSequences};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
-use basalt_types::{Datum, binary_format};
+use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
 use super::forwarded_rows::Outbox;
@@ -38,6 +38,28 @@ pub fn build_request(
     call: &Call<'_>,
     effects: &SideEffects,
 ) -> SqlResult<RequestKind> {
+    Ok(RequestKind::Statement { group, statement: describe(instance, group, call, effects)? })
+}
+
+/// Returns the binary value of each parameter of `call`, with `None` for NULL.
+pub fn encode_parameters(call: &Call<'_>) -> SqlResult<Vec<Option<Bytes>>> {
+    let encode = |(ty, value): (&SqlType, &Datum)| {
+        if value.is_null() {
+            return Ok(None);
+        }
+        let mut out = Vec::new();
+        binary_format::encode(*ty, value, &mut out).map(|()| Some(out.into()))
+    };
+    call.prepared.params.iter().zip(call.params).map(encode).collect()
+}
+
+/// Returns the statement in the request of [`build_request`], which has the same errors.
+pub fn describe(
+    instance: &InstanceHandle,
+    group: GroupId,
+    call: &Call<'_>,
+    effects: &SideEffects,
+) -> SqlResult<ForwardedStatement> {
     if call
         .prepared
         .access
@@ -52,25 +74,14 @@ pub fn build_request(
             SqlError::unsupported(feature).with_hint("Query the view in a separate statement.")
         );
     }
-    let mut parameters = Vec::with_capacity(call.params.len());
-    for (ty, value) in call.prepared.params.iter().zip(call.params) {
-        let bytes = match value {
-            Datum::Null => None,
-            value => {
-                let mut out = Vec::new();
-                binary_format::encode(*ty, value, &mut out)?;
-                Some(Bytes::from(out))
-            }
-        };
-        parameters.push(bytes);
-    }
+    let parameters = encode_parameters(call)?;
     let sizes = parameters.iter().map(|value| value.as_ref().map_or(0, Bytes::len));
     check_forwarded_size(call.prepared.text.len() + sizes.sum::<usize>())?;
     // A plan does not cover the statements of the routines that it calls.
     let reads_channels = call.prepared.access.effects.reads_channels || needs_host(call.prepared);
     let channels = if reads_channels { call.context.channels.names() } else { Vec::new() };
     let (handle, template) = template_of(&mut instance.borrow_mut().rpc.sent_templates, call);
-    let statement = ForwardedStatement {
+    Ok(ForwardedStatement {
         handle,
         template: Some(template),
         parameters,
@@ -92,8 +103,7 @@ pub fn build_request(
         sequence_values: effects.sequence_values.borrow().clone(),
         follower: None,
         inbox: None,
-    };
-    Ok(RequestKind::Statement { group, statement })
+    })
 }
 
 /// Executes a statement forwarded by another instance, and returns the response once everything

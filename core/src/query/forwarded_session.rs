@@ -13,7 +13,8 @@ use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{
     Call, Channels, Interrupt, SessionContext, Transaction, depends_on_schema, session_values,
 };
-use basalt_types::{Datum, binary_format};
+use basalt_types::{Datum, SqlType, binary_format};
+use bytes::Bytes;
 
 use super::planning::prepare_long;
 use crate::errors::starting;
@@ -102,13 +103,7 @@ pub async fn resolve(
 ) -> SqlResult<ResolvedStatement> {
     let template = forwarded.template.as_deref();
     let template = template.ok_or_else(|| SqlError::internal("the statement has no template"))?;
-    let mut params = Vec::with_capacity(forwarded.parameters.len());
-    for (ty, value) in template.parameter_types.iter().zip(&forwarded.parameters) {
-        params.push(match value {
-            None => Datum::Null,
-            Some(bytes) => binary_format::decode(*ty, bytes)?,
-        });
-    }
+    let params = decode_parameters(&template.parameter_types, &forwarded.parameters)?;
     let renewed = wait_for_known_catalog(instance, interrupt).await;
     interrupt.check()?;
     // Report a retryable error, because a leader with a stale catalog will soon transfer
@@ -137,6 +132,14 @@ pub async fn resolve(
         *place = Some(ResolvedTemplate { plan: Arc::downgrade(&prepared), ..resolved });
     }
     Ok(ResolvedStatement { context, prepared, params })
+}
+
+/// Decodes the binary `values` of parameters that have these `types`. `None` is NULL.
+pub fn decode_parameters(types: &[SqlType], values: &[Option<Bytes>]) -> SqlResult<Vec<Datum>> {
+    let decode = |(ty, value): (&SqlType, &Option<Bytes>)| {
+        value.as_ref().map_or(Ok(Datum::Null), |bytes| binary_format::decode(*ty, bytes))
+    };
+    types.iter().zip(values).map(decode).collect()
 }
 
 /// Returns the session and plan of an earlier execution of `forwarded`, if they are still valid.

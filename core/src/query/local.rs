@@ -426,6 +426,17 @@ async fn finish_large(
 }
 
 impl State {
+    /// Returns whether `statement` can run on this instance, and no lock or limit delays it.
+    #[inline]
+    pub fn may_start_now(&self, statement: Statement<'_>) -> bool {
+        let Statement { prepared, context, side_effects, .. } = statement;
+        let transaction = context.transaction.as_ref().map(|own| own.id());
+        let reached = side_effects.reached_tables.borrow();
+        self.can_run_locally(prepared)
+            && self.write_delay(&prepared.access, &reached).is_none()
+            && !self.waits_for_table(transaction, &prepared.access, &reached)
+    }
+
     /// Checks that `attempt` may continue after other tasks have run. Returns its outcome if it may
     /// not, for example after a loss of leadership.
     pub fn check_attempt(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {

@@ -11,6 +11,8 @@
 //! | [`forward`] | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
 //!
+//! Pipelined statements are forwarded as a [`batch`].
+//!
 //! A statement whose writes do not fit in memory runs again as an [`oversized`] one.
 //!
 //! If the session's `read_preference` allows it, a query is first offered to
@@ -21,6 +23,7 @@
 //! starts [`streaming`] its rows before it ends. A [`long_text`] is planned in time slices.
 
 pub mod attempt;
+pub mod batch;
 mod blind_update;
 mod bucket_function;
 pub mod call_context;

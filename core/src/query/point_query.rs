@@ -33,6 +33,7 @@ impl State {
         let touches = &call.prepared.access;
         match &call.context.transaction {
             _ if self.is_row_in_doubt(plan, call.params) => None,
+            _ if basalt_runtime::buggify!("statement: a point read takes the general path") => None,
             None => self.point(plan, call.params, Timestamp::MAX, sink),
             Some(_) if touches.locks_any_rows() || touches.relations.reads_sequence => None,
             Some(transaction) => self.point_in_transaction(transaction, plan, call, sink),

@@ -156,6 +156,13 @@ impl State {
         self.bucket_map.sole_owner().or_else(|| self.owner_of_home(database))
     }
 
+    /// Returns the replica set that owns the whole home of `database`, which may have other tables.
+    pub fn home_owner(&self, database: DatabaseId) -> Option<GroupId> {
+        self.bucket_map.sole_owner().or_else(|| {
+            self.bucket_map.sole_owner_of(self.ring.as_ref()?.homes().get(&database)?.buckets)
+        })
+    }
+
     /// Returns the replica set that owns the whole home of `database`, if all its tables are there.
     fn owner_of_home(&self, database: DatabaseId) -> Option<GroupId> {
         let home = self.ring.as_ref()?.homes().get(&database)?;

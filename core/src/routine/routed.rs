@@ -4,7 +4,7 @@
 //! one log entry. The leader is known in two cases:
 //!
 //! - A procedure's `basalt.route_by` names the row that it works on.
-//! - One replica set has the whole database, and the statement has proved to be
+//! - One replica set has the database's home, and the statement has proved to be
 //!   [worth delegating](crate::query::delegation).
 //!
 //! The statement is a [forwarded write](crate::txn::forwarded_write): its result is logged with its
@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, format, wire_struct};
-use basalt_exec::{CommandTag, Host, RowSink, key_encoding};
+use basalt_exec::{BoundedRows, CommandTag, Host, key_encoding};
 use basalt_parser::ForwardMode;
 use basalt_plan::{CallPlan, Plan, Prepared};
 use basalt_session::follower_reads::ReadPreference;
@@ -84,28 +84,6 @@ fn command_of(prepared: &Prepared) -> Option<fn(u64) -> CommandTag> {
     }
 }
 
-/// The rows of a routed statement.
-#[derive(Default)]
-struct BoundedRows {
-    rows: Vec<Vec<Datum>>,
-    bytes: usize,
-}
-
-impl RowSink for BoundedRows {
-    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
-        self.bytes += size_of::<Vec<Datum>>() + values.iter().map(Datum::data_bytes).sum::<usize>();
-        if self.bytes > RESULT_BYTES_MAX {
-            return Err(SqlError::bucket_not_owned());
-        }
-        self.rows.push(values.to_vec());
-        Ok(())
-    }
-
-    fn restart(&mut self) {
-        *self = BoundedRows::default();
-    }
-}
-
 /// Restores the severity of a notice that has been sent to another instance.
 pub fn as_notice(message: SqlError) -> Notice {
     let is_warning = message.state.code().starts_with("01");
@@ -137,9 +115,9 @@ fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
     is_allowed.then_some((context.database, prepared.query_id))
 }
 
-/// Returns the replica set that has the whole database of `call`, unless this instance leads it.
+/// Returns the replica set that has the whole home of `call`, unless this instance leads it.
 fn remote_home(state: &State, call: &Call<'_>) -> Option<GroupId> {
-    state.sole_owner(call.context.database).filter(|owner| is_remote(state, *owner))
+    state.home_owner(call.context.database).filter(|owner| is_remote(state, *owner))
 }
 
 fn is_remote(state: &State, group: GroupId) -> bool {
@@ -151,7 +129,13 @@ fn is_remote(state: &State, group: GroupId) -> bool {
 pub(super) fn review(host: &SqlHost<'_>, call: &Call<'_>, rows: u64) {
     let state = &mut *host.instance.borrow_mut();
     let Some((owner, key)) = remote_home(state, call).zip(delegation_key(call)) else { return };
-    let has_used_owner = |own: &Transaction| own.involved().contains(&owner);
+    // The owner has its own copy of the global tables that were read on this replica set.
+    let has_used_owner = |own: &Transaction| {
+        let may_move = |(group, wrote): (GroupId, bool)| {
+            group == owner || group == state.own_group() && !wrote
+        };
+        own.involved().contains(&owner) && own.participants().into_iter().all(may_move)
+    };
     if rows <= RESULT_ROWS_MAX
         && !needs_session(host)
         && host.context.transaction.as_deref().is_some_and(has_used_owner)
@@ -170,12 +154,19 @@ fn needs_session(host: &SqlHost<'_>) -> bool {
 /// Returns the replica set that the autocommit statement `call` should be sent to, or `None` if
 /// this instance should run it. `arguments` are those of a `CALL`.
 pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Option<GroupId> {
-    match &call.prepared.plan {
+    let destination = match &call.prepared.plan {
         Plan::Call(plan) if plan.route.is_some() => remote_owner(state, plan, arguments),
         _ => remote_home(state, call).filter(|_| {
             delegation_key(call).is_some_and(|key| state.query.delegation.is_delegated(key))
         }),
-    }
+    }?;
+    // A row that cannot be converted must prevent the commit, and a cursor's name must be unique.
+    let Call { prepared, context, .. } = call;
+    let converts_rows = prepared.hosted.is_some()
+        && prepared.columns.is_some()
+        && context.settings.borrow().client_encoding().converts();
+    (!converts_rows && context.routines.cursors.borrow().rows().next().is_none())
+        .then_some(destination)
 }
 
 /// Returns the owner of the row that a procedure's route names, or `None` if this instance leads
@@ -220,8 +211,7 @@ pub async fn send(
         if instance.borrow().now.mono >= deadline {
             return Err(no_leader(group));
         }
-        let Ok(RequestKind::Statement { mut statement, .. }) =
-            forward::build_request(instance, group, call, &SideEffects::default())
+        let Ok(mut statement) = forward::describe(instance, group, call, &SideEffects::default())
         else {
             return Ok(None);
         };
@@ -346,11 +336,12 @@ fn attempt(
     let settings = host.context.settings.clone();
     let (version, overrides) = (settings.borrow().version(), settings.borrow().overrides());
     host.begin(!must_be_serializable(prepared) && settings.borrow().is_read_committed());
-    let mut rows = BoundedRows::default();
+    let mut rows = BoundedRows::new(RESULT_BYTES_MAX, SqlError::bucket_not_owned);
+    let mut outputs = None;
     let count = match &prepared.plan {
         Plan::Call(plan) => {
             host.frames.current.owns_transaction = true;
-            body::run(host, plan, values).map(|outputs| rows.rows.push(outputs)).map(|()| 0)
+            body::run(host, plan, values).map(|row| outputs = Some(row)).map(|()| 0)
         }
         _ => {
             basalt_runtime::sometimes!("routine: a statement is delegated to its leader");
@@ -385,7 +376,7 @@ fn attempt(
     let notices = host.notices.drain(..).map(|notice| notice.message).collect();
     let sequences = host.context.sequences.borrow().clone();
     let has_written = transaction.has_written();
-    let (rows, error) = (rows.rows, None);
+    let (rows, error) = (outputs.map_or_else(|| rows.into_rows(), |row| vec![row]), None);
     let result = encode(&RoutedResult { rows, count, notices, sequences, has_written, error });
     if !has_written {
         return host.commit_durably().map(|()| ResponseKind::Payload(result));

@@ -183,7 +183,7 @@ pub async fn call_instance(
     kind: RequestKind,
     deadline: Mono,
 ) -> RpcOutcome {
-    let is_statement = matches!(kind, RequestKind::Statement { .. });
+    let is_statement = matches!(kind, RequestKind::Statement { .. } | RequestKind::Batch { .. });
     let Some((guard, completion)) = start_request(instance, to, group, kind, deadline) else {
         return note_redirect(instance, to, group, RpcOutcome::NotExecuted);
     };
@@ -261,6 +261,9 @@ fn start_request(
     let (mut request, completion) =
         state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
     let id = request.id;
+    if request.boot.is_none() {
+        state.rpc.requests.expect_boot_id(state.now.mono);
+    }
     if let Some(complete) = state.rpc.sent_templates.abbreviate(to, &mut request.kind) {
         state.rpc.requests.keep_complete(id, complete);
     }

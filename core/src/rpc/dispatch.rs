@@ -115,6 +115,12 @@ pub async fn dispatch(
             }
             Box::pin(forward::run_forwarded(instance, &statement, write_id, interrupt)).await
         }
+        RequestKind::Batch { group, batch } => {
+            if !instance.borrow().serves_group(group) || !instance.borrow().membership.caught_up {
+                return not_leader(instance, group);
+            }
+            Box::pin(crate::query::batch::serve(instance, &batch, interrupt)).await
+        }
         RequestKind::Call { group, statement, arguments } => match write_id {
             Some(id) if instance.borrow().serves_group(group) => {
                 Box::pin(crate::routine::routed::serve(

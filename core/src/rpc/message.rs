@@ -13,8 +13,8 @@
 
 pub use super::cancel_request::{Signal, SignalOutcome};
 pub use super::request::{
-    BootId, DescribeFormat, ForwardedStatement, Request, RequestKind, Response, ResponseKind,
-    StatementTemplate,
+    BatchExecution, BootId, DescribeFormat, ForwardedBatch, ForwardedStatement, Request,
+    RequestKind, Response, ResponseKind, StatementTemplate,
 };
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};

@@ -17,6 +17,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
@@ -68,7 +69,13 @@ pub struct PendingRequests {
     next: u64,
     /// The last boot ID that each peer reported.
     boots: BTreeMap<InstanceId, BootId>,
+    /// The time at which to ask again for the boot IDs that pending requests lack.
+    ask_at: Mono,
 }
+
+/// The interval at which a boot ID is requested. A restarting peer can receive a request before it
+/// is able to respond.
+const BOOT_ID_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The deduplication state for incoming requests, which ensures at-most-once execution.
 ///
@@ -114,7 +121,12 @@ impl PendingRequests {
     /// `first`. That argument must be random, so that a restarted sender does not reuse request
     /// IDs.
     pub fn new(first: u64) -> PendingRequests {
-        PendingRequests { waiting: BTreeMap::new(), next: first >> 1, boots: BTreeMap::new() }
+        PendingRequests {
+            waiting: BTreeMap::new(),
+            next: first >> 1,
+            boots: BTreeMap::new(),
+            ask_at: Mono::NEVER,
+        }
     }
 
     /// Registers a request of `kind` to the instance `to` about the Raft group `group`, which times
@@ -248,6 +260,29 @@ impl PendingRequests {
         }
     }
 
+    /// Records that a request without a boot ID has been sent at `now`.
+    pub fn expect_boot_id(&mut self, now: Mono) {
+        self.ask_at = self.ask_at.min(now + BOOT_ID_INTERVAL);
+    }
+
+    /// Returns the messages that ask again for overdue boot IDs, with their recipients. They are
+    /// never executed, so a small request can stand in for the pending one.
+    pub fn due_boot_id_requests(&mut self, now: Mono) -> Vec<(InstanceId, Request)> {
+        let mut due = Vec::new();
+        if now >= self.ask_at {
+            for (&id, pending) in &self.waiting {
+                if matches!(pending.addressee, Addressee::Unaddressed(_)) {
+                    due.push((
+                        pending.to,
+                        Request { id, boot: None, kind: RequestKind::RingIndex },
+                    ));
+                }
+            }
+            self.ask_at = if due.is_empty() { Mono::NEVER } else { now + BOOT_ID_INTERVAL };
+        }
+        due
+    }
+
     /// Ends the request `id` as not executed if it has no boot ID yet, so that it is not resent.
     fn end_if_unaddressed(&mut self, id: u64) {
         let is_unnamed =
@@ -269,9 +304,9 @@ impl PendingRequests {
         self.waiting.get(&id).is_some_and(|pending| pending.is_interrupted)
     }
 
-    /// Returns the earliest deadline, at which [`PendingRequests::expire`] must be called.
+    /// Returns the earliest time at which a request expires or a boot ID is overdue.
     pub fn next_wake(&self) -> Mono {
-        self.waiting.values().map(|w| w.deadline).min().unwrap_or(Mono::NEVER)
+        self.waiting.values().map(|pending| pending.deadline).fold(self.ask_at, Mono::min)
     }
 
     /// Returns the recipient of each pending request.

@@ -136,6 +136,11 @@ pub enum RequestKind {
         statement: ForwardedStatement,
         arguments: Bytes,
     },
+    /// Runs consecutive statements of a transaction.
+    Batch {
+        group: GroupId,
+        batch: ForwardedBatch,
+    },
     /// A request about a plugin, or to one of its services.
     Plugin(Box<crate::plugin::message::PluginRequest>),
     /// Executes `request`, a `Statement` or `Commit` that commits writes, and logs `id`
@@ -333,6 +338,11 @@ impl RequestKind {
                 statement.write(w);
                 arguments.write(w);
             }
+            RequestKind::Batch { group, batch } => {
+                w.u8(163);
+                group.write(w);
+                batch.write(w);
+            }
             RequestKind::Plugin(request) => {
                 w.u8(51);
                 request.write(w);
@@ -396,6 +406,7 @@ impl RequestKind {
             151 => RequestKind::ResetStatements(Wire::read(r)?),
             152 => RequestKind::Analyze(Wire::read(r)?),
             162 => RequestKind::TableStatistics(Wire::read(r)?, Wire::read(r)?),
+            163 => RequestKind::Batch { group: Wire::read(r)?, batch: Wire::read(r)? },
             154 => RequestKind::Checkpoint,
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {
@@ -471,6 +482,30 @@ impl Wire for StatementTemplate {
         })
     }
 }
+
+/// One replica set's share of a [batch](crate::query::batch).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ForwardedBatch {
+    /// The different statements, without parameters. The first has the state of the session.
+    pub statements: Vec<ForwardedStatement>,
+    pub executions: Vec<BatchExecution>,
+    /// The number of replica sets that have a share.
+    pub shares: u32,
+}
+
+/// One execution in a [`ForwardedBatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BatchExecution {
+    /// The number of executions that precede this one in the batch, on any replica set.
+    pub position: u32,
+    /// The index in [`ForwardedBatch::statements`].
+    pub statement: u32,
+    /// The binary value of each parameter. `None` is NULL.
+    pub parameters: Vec<Option<Bytes>>,
+}
+
+basalt_base::wire_struct!(ForwardedBatch { statements, executions, shares });
+basalt_base::wire_struct!(BatchExecution { position, statement, parameters });
 
 /// One execution of a statement that another instance has forwarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -143,3 +143,46 @@ fn a_setting_is_reset_to_the_default_of_its_session() {
     world.expect(0, A, &[("set app.who = 'ann'", "SET"), (&insert("plain"), "<1>")]);
     world.expect(0, A, &[(&insert("default"), "guest.")]);
 }
+
+#[test]
+fn other_placements_in_the_database_do_not_prevent_delegation() {
+    let mut world = cluster();
+    let others = "create table plan (id int primary key) distributed globally;
+        create table event (id int primary key) distributed by (id)";
+    world.expect(0, A, &[(others, "CREATE TABLE"), (&insert("plain"), "<1>")]);
+    assert_eq!(requests(&mut world, &insert("plain"), "<2>"), ["execute"]);
+}
+
+#[test]
+fn a_row_that_the_client_encoding_lacks_prevents_the_commit() {
+    let mut world = cluster();
+    let insert = |code| format!("insert into item (kind) values (chr({code})) returning kind");
+    world.expect(0, A, &[("set client_encoding = latin1", "SET"), (&insert(65), "INSERT 0 1")]);
+    world.expect(0, A, &[(&insert(1046), "22P05"), ("select from item", "SELECT 1")]);
+}
+
+#[test]
+fn a_routine_sees_the_cursors_and_the_login_user_of_its_session() {
+    let mut world = cluster();
+    let schema = "create role clerk; grant all on log to clerk;
+        create function act(kind int) returns text language plpgsql as $$
+          declare held refcursor := 'held';
+          begin
+            insert into log values (kind);
+            if kind = 1 then open held for select 1; end if;
+            if kind = 2 then set local session authorization admin; end if;
+            return 'as ' || session_user;
+          end $$";
+    world.expect(
+        0,
+        A,
+        &[
+            (schema, "CREATE FUNCTION"),
+            ("select act(0)", "as admin"),
+            ("declare held cursor with hold for select 1", "DECLARE"),
+            ("select act(1)", "42P03"),
+            ("close held; set session authorization clerk", "SET"),
+            ("select act(2)", "as admin"),
+        ],
+    );
+}

@@ -938,3 +938,26 @@ fn late_duplicate_of_a_handover_does_not_change_the_bucket_map() {
         assert_eq!(ring.buckets.range_of(bucket).unwrap().owner, to, "{outcome:?}");
     }
 }
+
+#[test]
+fn a_lost_boot_id_is_requested_again() {
+    use crate::rpc::message::{Response, ResponseKind};
+    let mut world = replica_sets(2);
+    let id = one_account_per_set(&world, 2)[1];
+    world.kill(1);
+    world.start(1);
+    world.nodes[1].drops_outgoing =
+        |body| matches!(body, Body::Response(Response { kind: ResponseKind::WrongBootId(_), .. }));
+    world.run(Duration::from_secs(3));
+    let peer = world.state(1, State::instance_id);
+    let peer = world.state(0, |state| state.address_of(peer)).unwrap();
+    for event in [Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }] {
+        world.push(0, 0, NodeInput::Event(Box::new(event)));
+    }
+    world.query(0, ConnId(1), &format!("select from account where id = {id}"));
+    world.run(Duration::from_millis(50));
+    assert!(!world.is_ready(0, ConnId(1)));
+    world.nodes[1].drops_outgoing = |_| false;
+    world.run(Duration::from_millis(500));
+    assert!(world.received(0, ConnId(1), "SELECT 1"), "{:?}", world.response(0, ConnId(1)));
+}

@@ -2,8 +2,10 @@
 
 use basalt_base::{BucketId, DatabaseId, TierBuckets};
 
+use super::cold_tables::change_limits;
 use super::commit_cost::requests;
 use super::distributed::{move_bucket, replica_sets, served_buckets};
+use super::transaction_budgets::simple_query;
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -226,5 +228,52 @@ fn transactions_at_a_home_outlive_the_arrival_of_other_buckets() {
         world.expect(0, B, &[(concurrent, "Z")]);
         move_bucket(&mut world, foreign, own);
         world.expect(0, A, &[(last, result), ("commit", "COMMIT")]);
+    }
+}
+
+#[test]
+fn a_growing_home_spreads_without_waiting_for_the_balancing_of_leaders() {
+    let mut world = cluster();
+    let home = home_of(&world, "basalt");
+    change_limits(&mut world, |limits| limits.memory = 32 << 20);
+    let schema = "create table wide (id serial primary key, pad text) distributed by (id);
+        create table tall (id serial primary key, pad text)";
+    world.expect(0, A, &[(schema, "CREATE TABLE")]);
+    // The other replica sets are a third full, and one could not hold the rest.
+    for table in [["wide"; 60], ["tall"; 60]].concat() {
+        let sql = format!(
+            "insert into {table} (pad) select repeat('x', 5000) from generate_series(1, 90)"
+        );
+        world.exchange(0, A, simple_query(&sql));
+        assert!(world.received(0, A, "INSERT 0 90"), "{:?}", world.response(0, A));
+        world.run(Duration::from_millis(100));
+    }
+    assert!(world.state(0, |state| state.bucket_map.sole_owner_of(home)).is_none());
+}
+
+#[test]
+fn the_shared_port_leads_to_the_home_unless_a_table_is_sharded() {
+    let mut world = cluster();
+    let address = |at| world.state(at, |state| state.address_of(state.instance_id()).unwrap());
+    let neighbors = [0, 2].map(address);
+    let (user, database) = ("admin".into(), "basalt".into());
+    let startup = basalt_pgwire::Startup {
+        user,
+        database,
+        has_database: true,
+        minor: 0,
+        settings: Vec::new(),
+        is_replication: false,
+    };
+    for (clause, is_always_home) in [("globally", true), ("by (id)", false)] {
+        let sql =
+            format!("create table t_{is_always_home} (id int primary key) distributed {clause}");
+        world.expect(1, A, &[(&sql, "CREATE TABLE")]);
+        let assign =
+            |number| world.state(1, |state| state.assign_session(&startup, &neighbors, number));
+        assert_eq!(
+            (0..3).all(|number| assign(number).as_ref() == neighbors.first()),
+            is_always_home
+        );
     }
 }

@@ -134,9 +134,11 @@ fn explain_and_the_cluster_page_show_the_placement() {
         let ring = &state.ring.as_ref().unwrap().state;
         basalt_cluster::admin::activity_json(&Default::default(), ring, 0)
     });
-    for (table, placement) in
-        [("near", "home"), ("wide", "sharded by (k) in tier default"), ("copied", "global")]
-    {
+    for (table, placement) in [
+        ("near", "home on default_1"),
+        ("wide", "sharded by (k) in tier default"),
+        ("copied", "global"),
+    ] {
         let entry = format!(r#""table":"{table}","placement":"{placement}""#);
         assert!(page.contains(&entry), "{page}");
     }

@@ -2,11 +2,11 @@
 //! transaction's state.
 //!
 //! A transaction that neither wrote nor locked rows commits immediately, because its results were
-//! consistent when they were sent, and the leaders are only notified. A transaction that wrote is committed by the leader that buffers its writes, and a new
-//! leader that does not have them reports a retryable failure. If the leader does not respond to
-//! the commit request, the outcome is [looked up](forwarded_write). A transaction that only locked
-//! rows also commits through the leader, because its client relies on the locks having been held
-//! until the commit.
+//! consistent when they were sent, and the leaders are only notified. A transaction that wrote is
+//! committed by the leader that buffers its writes, and a new leader that does not have them
+//! reports a retryable failure. If the leader does not respond to the commit request, the outcome
+//! is [looked up](forwarded_write). A transaction that only locked rows also commits through the
+//! leader, because its client relies on the locks having been held until the commit.
 //!
 //! A leader that knows of a newer catalog than the one in which the transaction's
 //! [definitions](super::definitions) were validated does not commit it, but keeps it open. The

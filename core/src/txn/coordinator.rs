@@ -43,9 +43,10 @@
 //! # Failures
 //!
 //! A prepared participant that times out asks the primary for the outcome. If no decision is
-//! logged, the primary aborts (presumed abort). The primary redelivers a commit decision until all
-//! participants have applied it, and its replica set is not removed before then. If the primary has
-//! been removed, an in-doubt transaction therefore did not commit.
+//! logged, the primary aborts (presumed abort), unless its own vote was [final](one_round). It then
+//! asks for the other votes. The primary redelivers a commit decision until all participants have
+//! applied it, and its replica set is not removed before then. If the primary has been removed, an
+//! in-doubt transaction therefore did not commit.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -76,8 +77,8 @@ pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 /// It returns the catalog version in which they hold, or `None` if the commit depends on none.
 pub type DefinitionCheck<'a> = &'a dyn Fn(&State) -> SqlResult<Option<CatalogVersion>>;
 
-/// Commits a transaction in two phases, the first of which also delivers its `unsent` writes.
-/// `check` runs after its reads have been validated.
+/// Commits a transaction in one round if possible, and otherwise in two phases. The first request
+/// also delivers its `unsent` writes. `check` runs after its reads have been validated.
 ///
 /// # Errors
 /// `08007` if the outcome is unknown. After any other error, typically `40001`, the transaction is
@@ -131,6 +132,7 @@ async fn prepare_and_decide(
         match one_round::prepare(instance, transaction, primary, &offer, unsent, deadline).await {
             Votes::Final(stamp) => {
                 basalt_runtime::sometimes!("transaction: commits in one round");
+                assert!(unsent.is_empty(), "a participant has voted without its writes or locks");
                 let decision = CommitDecision { primary, stamp, is_logged: false };
                 broadcast_outcome(instance, transaction, Some(decision));
                 return Ok(());

@@ -67,6 +67,7 @@ pub async fn prepare(
     unsent: &UnsentWrites,
     deadline: Mono,
 ) -> Votes {
+    assert!(offer.writers.contains(&primary), "the primary participant is not a writer");
     let prepare = async |group: &GroupId| {
         let (progress, offer) = (transaction.progress(*group), Some(offer.clone()));
         let request = ShardRequest::Prepare { transaction: progress, primary, offer };
@@ -83,6 +84,7 @@ pub async fn prepare(
 }
 
 fn count_votes(votes: Vec<(GroupId, RpcOutcome)>) -> Votes {
+    assert!(!votes.is_empty(), "a transaction without votes would count as committed");
     let (mut stamp, mut readers) = (Timestamp(0), Vec::new());
     let (mut is_final, mut is_complete) = (true, true);
     for (group, vote) in votes {
@@ -111,14 +113,23 @@ fn count_votes(votes: Vec<(GroupId, RpcOutcome)>) -> Votes {
     }
 }
 
+/// The outcome of a transaction, as the votes of its participants determine it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoveredOutcome {
+    /// The transaction has committed with this stamp.
+    Committed(Timestamp),
+    Aborted,
+    /// A participant has not answered.
+    InDoubt,
+}
+
 /// Asks the other participants of the transaction `id` for their votes, on the primary that has
-/// given the final vote `own`. Returns the stamp if it has committed and `Some(None)` if it cannot,
-/// or `None` if a participant does not answer.
+/// given the final vote `own`.
 pub async fn recover(
     instance: &InstanceHandle,
     id: TransactionId,
     own: FinalVote,
-) -> Option<Option<Timestamp>> {
+) -> RecoveredOutcome {
     basalt_runtime::sometimes!("transaction: the primary asks for final votes");
     let (primary, deadline) = {
         let state = instance.borrow();
@@ -136,7 +147,9 @@ pub async fn recover(
     for answer in wait::join(others.map(query)).await {
         match answer {
             // This outweighs the refusal of a replica set that has lost its vote with its data.
-            RpcOutcome::Response(ResponseKind::Stamp(stamp)) => return Some(Some(stamp)),
+            RpcOutcome::Response(ResponseKind::Stamp(stamp)) => {
+                return RecoveredOutcome::Committed(stamp);
+            }
             RpcOutcome::Response(ResponseKind::FinalVote(timestamp)) => {
                 stamp = stamp.max(timestamp)
             }
@@ -144,7 +157,11 @@ pub async fn recover(
             _ => is_complete = false,
         }
     }
-    if is_refused { Some(None) } else { is_complete.then_some(Some(stamp)) }
+    match (is_refused, is_complete) {
+        (true, _) => RecoveredOutcome::Aborted,
+        (false, true) => RecoveredOutcome::Committed(stamp),
+        (false, false) => RecoveredOutcome::InDoubt,
+    }
 }
 
 /// Responds to [`ShardRequest::QueryVote`] for the transaction `id`.

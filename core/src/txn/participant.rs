@@ -15,6 +15,7 @@ use basalt_storage::Store;
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::LOCK_POLL_INTERVAL;
 use super::message::OneRoundOffer;
+use super::one_round::RecoveredOutcome;
 use super::remote_read::{ReadMode, read};
 use super::write_admission;
 use super::{apply, freeze, global_snapshot, one_round};
@@ -337,9 +338,13 @@ async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Respon
     if let Some(own_vote) = own_vote.filter(|_| !instance.borrow().is_recovered_commit(id)) {
         let outcome = one_round::recover(instance, id, own_vote).await;
         let state = &mut *instance.borrow_mut();
-        let is_known = outcome.is_some_and(|commit| {
-            commit.is_none() || state.apply_outcome(id, commit, false).is_ok()
-        });
+        let is_known = match outcome {
+            RecoveredOutcome::Committed(stamp) => {
+                state.apply_outcome(id, Some(stamp), false).is_ok()
+            }
+            RecoveredOutcome::Aborted => true,
+            RecoveredOutcome::InDoubt => false,
+        };
         if !is_known || !state.is_shard_leader() {
             return ResponseKind::NotLeader(state.presumed_leader(state.own_group()));
         }

@@ -30,6 +30,17 @@ pub fn script(tables: &[Table], workload: &Workload, advice: &Advice, tier: &str
         ];
         lines.splice(1..1, warning.map(comment));
     }
+    let statements = workload.statements.iter().zip(&advice.is_local);
+    let remote_calls: u64 =
+        statements.filter(|(_, is_local)| !**is_local).map(|(statement, _)| statement.calls).sum();
+    let transactions = if workload.blocks == 0 { calls } else { workload.blocks };
+    if 2 * remote_calls > transactions {
+        let warning = [
+            "Warning: even with this key, most transactions may need several replica sets, which",
+            "makes them slower. Keep the database in its home unless it has outgrown one core.",
+        ];
+        lines.splice(1..1, warning.map(comment));
+    }
     let header = lines.len();
     for (table, placement) in tables.iter().zip(&advice.placements) {
         lines.extend(alterations(table, placement, tier));
@@ -65,6 +76,7 @@ fn alterations(table: &Table, placement: &Placement, tier: &str) -> Vec<String> 
         Placement::OtherTier => return lines,
         Placement::Global => "DISTRIBUTED GLOBALLY".to_owned(),
         Placement::Sharded(key) if key.is_empty() => {
+            lines.push(comment("This shards the table by a hidden key."));
             format!("SET (tier = '{}')", tier.replace('\'', "''"))
         }
         Placement::Sharded(key) => {
@@ -90,7 +102,7 @@ fn prediction(workload: &Workload, advice: &Advice) -> Vec<String> {
     if calls == 0 {
         return vec![
             "No statement could be analyzed, so this follows from the schema alone. For a".into(),
-            "prediction, run CREATE EXTENSION pg_stat_statements, and then the application.".into(),
+            "prediction, run the application with the extension pg_stat_statements.".into(),
         ];
     }
     let statements = workload.statements.iter().zip(&advice.is_local);
@@ -118,8 +130,9 @@ fn prediction(workload: &Workload, advice: &Advice) -> Vec<String> {
     }
     for statement in remote.iter().take(LISTED_STATEMENTS_MAX) {
         let text = Vec::from_iter(statement.text.split_whitespace()).join(" ");
-        let text: String = text.chars().take(STATEMENT_CHARACTERS_MAX).collect();
-        lines.push(format!("{:>10}  {text}", statement.calls));
+        let shown: String = text.chars().take(STATEMENT_CHARACTERS_MAX).collect();
+        let ellipsis = if shown.len() < text.len() { "..." } else { "" };
+        lines.push(format!("{:>10}  {shown}{ellipsis}", statement.calls));
     }
     lines
 }
@@ -165,6 +178,7 @@ mod tests {
 -- or local by chance. Run the application for longer before you apply this.
 
 ALTER TABLE public.org DISTRIBUTED BY (id);
+-- This shards the table by a hidden key.
 ALTER TABLE public.log SET (tier = 'hot');
 -- This makes org_id NOT NULL.
 -- This adds a global index for the primary key (id).
@@ -181,6 +195,17 @@ ALTER TABLE public.task DISTRIBUTED BY (org_id);
 ";
         let script = script(&tables, &workload, &advise(&tables, &workload).unwrap(), "hot");
         assert!(script.starts_with(expected), "{script}");
+    }
+
+    #[test]
+    fn script_warns_if_most_transactions_would_be_distributed() {
+        let tables = testing::tables("org 1: *id\ntask 1: *id org_id");
+        let mut workload = Workload::default();
+        for sql in ["BEGIN", "SELECT * FROM task WHERE org_id = $1", "DELETE FROM task"] {
+            workload.add(&tables, sql, 1_000);
+        }
+        let script = script(&tables, &workload, &advise(&tables, &workload).unwrap(), "hot");
+        assert!(script.contains("Keep the database in its home"), "{script}");
     }
 
     #[test]

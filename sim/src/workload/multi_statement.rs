@@ -28,6 +28,11 @@ pub trait MultiStatementOp: Debug {
     /// Returns the next statement to send. Must be called once per reply.
     fn statement(&mut self) -> Statement;
 
+    /// Returns the statements that are certain to follow the current one unless one fails.
+    fn lookahead(&self) -> Vec<Statement> {
+        Vec::new()
+    }
+
     /// Processes the reply to the last statement. Returns the operation's result, or `None` if more
     /// statements follow.
     ///

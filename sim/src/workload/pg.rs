@@ -73,7 +73,9 @@ pub struct Codec {
     prepared: StatementCache,
     /// The statement that was sent last.
     last_sql: &'static str,
-    /// The multi-statement operation in progress, which is never pipelined.
+    /// Whether further statements were sent after it, before one `Sync`.
+    is_batch: bool,
+    /// The multi-statement operation in progress, which is never pipelined with another.
     multi_statement: Option<Box<dyn MultiStatementOp>>,
     options: SessionOptions,
 }
@@ -178,6 +180,7 @@ impl Codec {
             client,
             prepared: StatementCache::default(),
             last_sql: "",
+            is_batch: false,
             multi_statement: None,
             options,
         }
@@ -199,8 +202,25 @@ impl Codec {
 
     /// Appends the next statement of the multi-statement operation in progress to `out`.
     pub fn encode_next_statement(&mut self, out: &mut BytesMut) {
-        let statement = self.multi_statement.as_mut().expect("the operation continues").statement();
-        self.encode_statement(statement, out);
+        let operation = self.multi_statement.as_mut().expect("the operation continues");
+        let (statement, mut batch) = (operation.statement(), operation.lookahead());
+        self.is_batch = self.client % 4 == 1 && !batch.is_empty();
+        if !self.is_batch {
+            return self.encode_statement(statement, out);
+        }
+        self.last_sql = statement.sql;
+        batch.insert(0, statement);
+        for (at, statement) in batch.iter().enumerate() {
+            client::close_statement(out, &at.to_string());
+            client::parse(out, &at.to_string(), statement.sql, &[]);
+        }
+        for (at, Statement { parameters, .. }) in batch.iter().enumerate() {
+            let parameters = parameters.iter().map(|value| value.text().map(Bytes::from)).collect();
+            let statement = &at.to_string();
+            client::bind(out, client::BindRequest { statement, parameters, ..Default::default() });
+            client::execute(out, "", 0);
+        }
+        client::sync(out);
     }
 
     /// Returns the reads of the open transaction block, if it has read anything.
@@ -263,6 +283,14 @@ impl Codec {
         let Some(operation) = &mut self.multi_statement else {
             return interpret_reply(op, &reply, tight_limit).map(Some);
         };
+        while self.is_batch
+            && reply.results.len() > usize::from(reply.error.is_none())
+            && reply.results[0].end != client::ResultEnd::Open
+        {
+            let results = vec![reply.results.remove(0)];
+            operation
+                .on_reply(&Reply { results, status: b'T', ..Reply::default() }, tight_limit)?;
+        }
         let response = operation.on_reply(&reply, tight_limit)?;
         self.multi_statement.take_if(|_| response.is_some());
         Ok(response)

@@ -3,6 +3,8 @@
 //! The output omits client addresses and the texts of running queries. Statements appear only in
 //! their normalized form, which has no constants.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{DatabaseId, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
@@ -86,7 +88,7 @@ pub fn activity_json(activity: &Activity, ring: &RingState, now: i64) -> String 
         "top_statements": top_statements(activity, catalog),
         "lock_waits": lock_waits(activity, catalog, now),
         "hot_buckets": hot_buckets(activity, ring),
-        "tables": largest_tables(activity, catalog),
+        "tables": largest_tables(activity, ring),
     })
     .to_string()
 }
@@ -102,8 +104,8 @@ pub fn table_label(catalog: &Catalog, id: TableId) -> Option<String> {
     })
 }
 
-fn largest_tables(activity: &Activity, catalog: &Catalog) -> Vec<Value> {
-    let databases = &catalog.databases;
+fn largest_tables(activity: &Activity, ring: &RingState) -> Vec<Value> {
+    let (catalog, databases) = (&ring.catalog, &ring.catalog.databases);
     let tables = databases.iter().flat_map(|def| databases.objects(def.id).tables.iter());
     let mut tables: Vec<_> = tables.filter(|table| table.kind == RelationKind::Table).collect();
     let rows = |table: &TableDef| {
@@ -115,17 +117,21 @@ fn largest_tables(activity: &Activity, catalog: &Catalog) -> Vec<Value> {
     let tables = tables.into_iter().take(TABLES_MAX).map(|table| {
         json!({
             "table": table_label(catalog, table.id),
-            "placement": placement(table),
+            "placement": placement(table, ring),
             "rows": rows(table),
         })
     });
     tables.collect()
 }
 
-fn placement(table: &TableDef) -> String {
+fn placement(table: &TableDef, ring: &RingState) -> String {
     match &table.distribution {
         Distribution::Global => "global".to_owned(),
-        Distribution::Sharded { tier, .. } if tier.is_home => "home".to_owned(),
+        Distribution::Sharded { tier, .. } if tier.is_home => {
+            let owners = ring.buckets.ranges_within(tier.buckets).map(|range| range.owner);
+            let names = owners.filter_map(|owner| Some(&*ring.replicasets.get(&owner)?.name));
+            format!("home on {}", Vec::from_iter(BTreeSet::from_iter(names)).join(", "))
+        }
         Distribution::Sharded { columns, tier } => {
             let names = columns.iter().map(|at| &*table.columns[usize::from(*at)].name);
             format!("sharded by ({}) in tier {}", Vec::from_iter(names).join(", "), tier.name)

@@ -5,7 +5,7 @@
 //! | condition | result |
 //! |---|---|
 //! | a replica set with room has fewer other homes than an owner | it replaces that owner |
-//! | an owner is at [`SPREAD_PERCENT`] of its limit, and another replica set has room | one more owner |
+//! | an owner is at [`SPREAD_PERCENT`] of its limit, and another replica set uses much less | they even out |
 //! | all owners together use at most [`GATHER_PERCENT`] of one's limit | one owner |
 //! | otherwise | the owners stay |
 
@@ -19,11 +19,16 @@ const SPREAD_PERCENT: u64 = 60;
 /// The share of one memory limit up to which a home is brought together. It is far below
 /// [`SPREAD_PERCENT`], so that the buckets do not move back and forth.
 const GATHER_PERCENT: u64 = 25;
-/// The share of its memory limit below which a replica set can become an owner of a home.
+/// The share of its memory limit below which a replica set can start to replace an owner.
 const ROOM_PERCENT: u64 = SPREAD_PERCENT / 2;
-/// The share up to which it goes on replacing another owner. It is below [`SPREAD_PERCENT`], so that
-/// it does not take back what it has just given away.
+/// The share of its memory limit at which a replica set stops a replacement that it has begun. It
+/// is below [`SPREAD_PERCENT`], so that an owner does not take back buckets that it has given away.
 const REPLACE_PERCENT: u64 = 50;
+
+/// The least difference in memory use, in percentage points, for which buckets of a home move.
+const GAP_PERCENT: u64 = 10;
+
+const _: () = assert!(GATHER_PERCENT < ROOM_PERCENT && REPLACE_PERCENT < SPREAD_PERCENT);
 
 /// A replica set that can take part in rebalancing, as one home sees it.
 #[derive(Clone, Copy, Debug)]
@@ -83,7 +88,10 @@ pub(super) fn next_transfer(candidates: &[Candidate], wanted: Option<u16>) -> Op
     targets.sort_by_key(|set| (Reverse(set.owned), set.owned_elsewhere, set.set));
     let count = match wanted {
         Some(count) => usize::from(count),
-        None => automatic_owner_count(candidates, &mut targets)?,
+        None => match automatic_owner_count(candidates, &targets) {
+            Some(count) => count,
+            None => return next_relief(&targets),
+        },
     };
     let buckets: u32 = candidates.iter().map(|set| set.owned).sum();
     targets.truncate(count.min(buckets as usize));
@@ -98,20 +106,28 @@ pub(super) fn next_transfer(candidates: &[Candidate], wanted: Option<u16>) -> Op
     Some(Transfer { from: from.set, to: to.set, buckets })
 }
 
-/// Returns how many of `targets` should own a home whose database has no setting, or `None` if its
-/// buckets should stay. To relieve an owner, removes the other targets that are short of memory too.
-fn automatic_owner_count(candidates: &[Candidate], targets: &mut Vec<&Candidate>) -> Option<usize> {
+/// Returns a transfer from an owner that is short of memory to one of `targets` that uses less.
+fn next_relief(targets: &[&Candidate]) -> Option<Transfer> {
+    let mut sources = targets.iter().filter(|set| set.memory_percent() >= SPREAD_PERCENT);
+    sources.find_map(|from| {
+        targets.iter().filter(|to| !to.is_full).find_map(|to| {
+            let gap = from.memory_percent().checked_sub(to.memory_percent())?;
+            // The two do not swap roles even if all of the source's memory belongs to this home.
+            let bytes = gap * from.memory.limit.min(to.memory.limit) / 200;
+            let buckets = (u64::from(from.owned) * bytes / from.memory.counted) as u32;
+            let transfer = Transfer { from: from.set, to: to.set, buckets };
+            (gap >= GAP_PERCENT && buckets > 0).then_some(transfer)
+        })
+    })
+}
+
+/// Returns how many of `targets` should own a home whose database has no setting, or `None` unless
+/// it is small or has an owner that is leaving.
+fn automatic_owner_count(candidates: &[Candidate], targets: &[&Candidate]) -> Option<usize> {
     let owners = || candidates.iter().filter(|set| set.owned > 0);
     let used: u64 = owners().map(|set| set.memory.counted).sum();
     if used * 100 <= targets.first()?.memory.limit * GATHER_PERCENT {
         return Some(1);
-    }
-    let has_room = |set: &Candidate| set.memory_percent() < ROOM_PERCENT;
-    if owners().any(|set| set.memory_percent() >= SPREAD_PERCENT)
-        && targets.iter().any(|set| has_room(set))
-    {
-        targets.retain(|set| set.owned > 0 || has_room(set));
-        return Some(owners().count() + 1);
     }
     // A leaving owner is replaced by one replica set, which may have received its first step.
     let staying = owners().filter(|set| !set.is_leaving).count();
@@ -164,7 +180,11 @@ mod tests {
         assert_eq!(settle(&[64, 0, 0], 70, None, 0), [48, 16, 0]);
         assert_eq!(settle(&[48, 16, 0], 26, None, 0), [48, 16, 0]);
         assert_eq!(settle(&[48, 16, 0], 25, None, 0), [64, 0, 0]);
-        assert_eq!(settle(&[32, 32, 0], 150, None, 0), [21, 24, 19]);
+        for (owned, percent) in [([32, 32, 0], 150), ([30, 21, 13], 170), ([64, 0, 0], 210)] {
+            let owned = settle(&owned, percent, None, 0);
+            let fullest = u64::from(*owned.iter().max().unwrap()) * percent / 64;
+            assert!(fullest < SPREAD_PERCENT.max(percent / 3 + GAP_PERCENT), "{owned:?}");
+        }
         assert_eq!(settle(&[32, 32], 150, None, 0), [32, 32]);
     }
 

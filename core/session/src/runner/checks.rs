@@ -147,7 +147,11 @@ fn needs_session(plan: &Plan) -> bool {
 /// Returns whether a routine can run the statement only on the instance that has its session.
 pub fn needs_session_instance(prepared: &Prepared) -> bool {
     match &prepared.plan {
-        Plan::Session(SessionStmt::Set { name, .. }) => is_transaction_mode(name),
+        Plan::Session(SessionStmt::Set { name, .. }) => {
+            // Only the session knows the user that has logged in.
+            is_transaction_mode(name)
+                || name.eq_ignore_ascii_case(crate::settings::SESSION_AUTHORIZATION)
+        }
         Plan::Session(SessionStmt::Maintenance(kind, _)) => {
             matches!(kind, Maintenance::Reindex | Maintenance::Cluster)
         }

@@ -28,6 +28,28 @@ impl Transactions {
         self.record_batch(shard, progress, 0, &[])
     }
 
+    /// Like [`Transactions::record_reads`], for a statement that runs concurrently with others of
+    /// its transaction. It has produced `writes`, or has failed for `None`.
+    ///
+    /// # Errors
+    /// At READ COMMITTED, [`SqlError::statement_outdated`] unless it has written every row that it
+    /// has read. It could otherwise miss a commit that one of the earlier statements has seen.
+    pub fn record_speculative(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+        reads: ReadSet,
+        writes: Option<&[RowWrite]>,
+    ) -> SqlResult<()> {
+        if !progress.is_read_committed {
+            return self.record_reads(shard, progress, reads);
+        }
+        let is_written = |table, key: &[u8]| {
+            writes.into_iter().flatten().any(|write| write.table == table && write.key == key)
+        };
+        reads.reads_only_keys(is_written).then_some(()).ok_or_else(SqlError::statement_outdated)
+    }
+
     /// Records a statement's reads and writes in the transaction that `progress` identifies.
     /// `writes` is `None` if the statement failed.
     ///

@@ -89,6 +89,15 @@ impl MultiStatementOp for TransactionDriver {
         }
     }
 
+    fn lookahead(&self) -> Vec<Statement> {
+        let DriverState::Step(current, _) = self.state else { return Vec::new() };
+        let steps = self.transaction.steps().skip(current).take_while(|(_, step)| match step {
+            Step::Append(key) => *key < super::SETUP_LISTS,
+            _ => matches!(step, Step::Read(_) | Step::Lock(_) | Step::ReadRange(..)),
+        });
+        steps.skip(1).map(|(at, step)| step_statement(step, self.transaction.element(at))).collect()
+    }
+
     fn aborts_on_disconnect(&self) -> bool {
         !is_autocommit(&self.transaction) && (!self.is_committing || self.failure.is_some())
     }

@@ -1,6 +1,6 @@
-//! Tests of pipelined executions of one `INSERT`.
+//! Tests of pipelined executions that run as a batch.
 
-use super::distributed::replica_sets;
+use super::distributed::{one_account_per_set, replica_sets};
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -49,6 +49,103 @@ fn a_batch_costs_a_few_messages_per_replica_set() {
         assert!(cost.messages <= 30.0, "{cost:?}");
     }
     world.expect(0, A, &[("select '<' || count(*) || '>' from t where id = a", "<1500>")]);
+}
+
+/// Returns three replica sets with the table `t` in `placement`. Node 1 does not have the home.
+fn cluster(placement: &str) -> World {
+    let mut world = replica_sets(3);
+    let set = format!("alter system set default_placement = {placement}");
+    let schema = "create table t (id serial primary key, n int check (n < 5))";
+    world.expect(0, A, &[("drop table account", "DROP"), (&set, "ALTER"), (schema, "CREATE")]);
+    world
+}
+
+/// Returns the values between angle brackets in the last response of node `at`.
+fn returned(world: &World, at: usize) -> Vec<u32> {
+    let (response, _) = world.response(at, A).unwrap();
+    response.split('<').filter_map(|rest| rest.split_once('>')?.0.parse().ok()).collect()
+}
+
+#[test]
+fn every_kind_of_statement_is_batched_and_answered_in_order() {
+    let id = "'<' || t.id || '>'";
+    let statements = [
+        format!("insert into t (n) values ($1 * 0) returning {id}"),
+        format!("update t set n = n + 1 where id = $1 returning {id}"),
+        format!("insert into t values ($1) on conflict (id) do update set n = 2 returning {id}"),
+        format!("select {id} from t where id = $1 and n = 2"),
+        format!("delete from t where id = $1 returning {id}"),
+    ];
+    for (placement, messages_max) in [("home", 12.0), ("sharded", 30.0)] {
+        for level in ["serializable", "read committed"] {
+            let mut world = cluster(placement);
+            let set = format!("set default_transaction_isolation = '{level}'");
+            world.expect(1, A, &[(&set, "SET")]);
+            for sql in &statements {
+                let cost = world.cost_of(1, vec![pipeline(sql, 1..=500, false)]);
+                println!("{placement}, {level}: {} messages for {sql}", cost.messages);
+                assert_eq!(returned(&world, 1), Vec::from_iter(1..=500), "{sql}");
+                // Unlocked rows must be read in order at READ COMMITTED.
+                let is_batched =
+                    (placement, level, &sql[..6]) != ("sharded", "read committed", "select");
+                assert_eq!(cost.messages <= messages_max, is_batched, "{sql}: {cost:?}");
+            }
+            world.expect(0, A, &[("select from t", "SELECT 0")]);
+        }
+    }
+}
+
+#[test]
+fn an_execution_sees_the_earlier_ones_and_reports_its_own_error() {
+    for placement in ["home", "sharded"] {
+        let mut world = cluster(placement);
+        let fill = "insert into t (n) select 0 from generate_series(1, 9)";
+        world.expect(1, A, &[(fill, "INSERT 0 9"), ("begin; savepoint s", "SAVEPOINT")]);
+        let add = "update t set n = n + 1 where id = $1 returning '<' || n || '>'";
+        world.exchange(1, A, pipeline(add, (0..60).map(|n| 1 + n % 9), false));
+        assert_eq!(returned(&world, 1), Vec::from_iter((0..36).map(|n| 1 + n / 9)));
+        assert!(world.received(1, A, "23514"));
+        world.expect(1, A, &[("rollback to s", "ROLLBACK")]);
+        world.exchange(1, A, pipeline(add, (0..18).map(|n| 1 + n % 9), false));
+        world.expect(1, A, &[("commit", "COMMIT"), ("select from t where n = 2", "SELECT 9")]);
+    }
+}
+
+/// Checks that a batch keeps neither the locks nor the reads of the rows after one that it must wait
+/// for. The first would cause a deadlock, and the second a serialization failure.
+#[test]
+fn a_batch_waits_for_locks_in_the_order_of_its_executions() {
+    const B: ConnId = ConnId(2);
+    for at in 0..3 {
+        let mut world = replica_sets(3);
+        world.connect(0, B);
+        let ids = one_account_per_set(&world, 3);
+        let add = "update account set balance = balance + 1 where id =";
+        world.expect(0, B, &[(&format!("begin; {add} {}", ids[0]), "UPDATE 1")]);
+        world.send(at, A, pipeline(&format!("{add} $1"), &ids, false));
+        world.run(Duration::from_millis(50));
+        world.expect(0, B, &[(&format!("{add} {}; {add} {}; commit", ids[1], ids[2]), "COMMIT")]);
+        world.run(Duration::from_millis(200));
+        assert!(!world.received(at, A, "SERROR"), "{:?}", world.response(at, A));
+        world.expect(0, B, &[("select from account where balance = 102", "SELECT 3")]);
+    }
+}
+
+#[test]
+fn a_batch_whose_response_is_lost_is_applied_once() {
+    use crate::rpc::message::{Response, ResponseKind};
+    for placement in ["home", "sharded"] {
+        let mut world = cluster(placement);
+        world.expect(1, A, &[("insert into t (n) select 0 from generate_series(1, 8)", "0 8")]);
+        world.nodes[0].drops_outgoing =
+            |body| matches!(body, Body::Response(Response { kind: ResponseKind::Payload(_), .. }));
+        world.send(1, A, pipeline("update t set n = n + 1 where id = $1", 1..=8, false));
+        world.run(Duration::from_millis(100));
+        assert!(!world.is_ready(1, A));
+        world.nodes[0].drops_outgoing = |_| false;
+        world.run(Duration::from_secs(5));
+        world.expect(0, A, &[("select from t where n = 1", "SELECT 8")]);
+    }
 }
 
 #[test]

@@ -1,0 +1,387 @@
+//! The forwarding of a [batch](basalt_session::batch), with one request per replica set.
+//!
+//! Each execution remains a statement of its own, under the number that it would have had anyway.
+//!
+//! | replica sets | the leaders | if an execution fails or must wait |
+//! |---|---|---|
+//! | one | run the executions in order | it ends the batch, or waits as usual |
+//! | several | run their shares concurrently | the whole batch is undone, and runs one by one |
+//!
+//! The second kind is *speculative*. Its executions commute, because each uses the rows of only one
+//! replica set. They never wait, because they take their locks in another order than the client
+//! chose. Their reads are validated together, and are discarded if the batch is undone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::Poll;
+
+use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, format, wire_struct};
+use basalt_exec::{BoundedRows, CommandTag, NullSink, RowSink};
+use basalt_session::batch::{BATCH_EXECUTIONS_MAX, BATCH_RESULT_BYTES_MAX};
+use basalt_session::follower_reads::ReadPreference;
+use basalt_session::{
+    BatchResult, BoundStatement, Call, CommandCompletion, Interrupt, Outcome, SessionContext,
+    SessionSequences, Transaction,
+};
+use basalt_shard::transactions::transaction_lost;
+use basalt_types::Datum;
+
+use super::attempt::StatementResult;
+use super::forwarded_session::{ResolvedStatement, decode_parameters, resolve};
+use super::planning::reads_ring_only;
+use super::route::Route;
+use super::side_effects::SideEffects;
+use super::steps::{as_notices, statement_of};
+use super::{forward, local};
+use crate::rpc::client::call_leader_once;
+use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::rpc::message::{BatchExecution, ForwardedBatch, RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::txn::{commit, coordinator, definitions};
+use crate::wait::{self, respond_when_committed, unless_interrupted};
+
+/// The maximum size of the texts of the different statements in a batch, in bytes.
+const TEXT_BYTES_MAX: usize = 64 << 10;
+/// The cost of routing or starting an execution, as a number of rows in a time slice.
+const EXECUTION_ROWS: usize = 16;
+
+/// A leader's response to its share of a batch.
+#[derive(Default)]
+struct BatchResponse {
+    /// The results of the first executions.
+    results: Vec<ExecutionResult>,
+    /// The final error of the next execution, or `None` if there is none or it must run on its own.
+    error: Option<SqlError>,
+    sequences: SessionSequences,
+}
+
+struct ExecutionResult {
+    /// The [command tag](CommandTag::to_wire).
+    tag: (u8, u64),
+    rows: Vec<Vec<Datum>>,
+    warnings: Vec<SqlError>,
+}
+
+wire_struct!(BatchResponse { results, error, sequences });
+wire_struct!(ExecutionResult { tag, rows, warnings });
+
+/// A batch on the instance of its session.
+struct Batch<'a> {
+    instance: &'a InstanceHandle,
+    context: &'a SessionContext,
+    transaction: &'a Transaction,
+    interrupt: &'a Interrupt,
+    /// The executions in order, each with its replica set.
+    calls: Vec<(GroupId, Call<'a>)>,
+    is_speculative: bool,
+}
+
+/// Implements [`Engine::execute_batch`](basalt_session::Engine::execute_batch).
+pub async fn execute(
+    instance: &InstanceHandle,
+    context: &SessionContext,
+    statements: &[BoundStatement],
+    interrupt: &Interrupt,
+) -> SqlResult<Vec<SqlResult<BatchResult>>> {
+    let Some(transaction) = context.transaction.as_deref() else { return Ok(Vec::new()) };
+    let (calls, is_speculative) = (Vec::new(), false);
+    let mut batch = Batch { instance, context, transaction, interrupt, calls, is_speculative };
+    let shares = batch.divide(statements).await;
+    if batch.calls.len() < 2 || shares.keys().all(|group| instance.borrow().serves_group(*group)) {
+        return Ok(Vec::new());
+    }
+    commit::wait_for_rollback(instance, transaction.id()).await;
+    let completed = transaction.completed_statements();
+    transaction.begin_statement();
+    transaction.next_attempt();
+    transaction.begin_reads();
+    match batch.run(shares).await {
+        Ok(Some(results)) => Ok(results),
+        ended => {
+            basalt_runtime::sometimes!("batch: undone");
+            transaction.roll_back_to(completed);
+            transaction.restart_statement();
+            commit::rollback_to_savepoint(instance, transaction);
+            transaction.forget_unused_participants();
+            interrupt.check().and(ended).map(|_| Vec::new())
+        }
+    }
+}
+
+impl<'a> Batch<'a> {
+    /// Adds `statements` up to the first that cannot join the batch, and returns the requests.
+    async fn divide(
+        &mut self,
+        statements: &'a [BoundStatement],
+    ) -> BTreeMap<GroupId, ForwardedBatch> {
+        let (mut shares, mut plans) = (BTreeMap::<_, ForwardedBatch>::new(), BTreeMap::new());
+        let (mut is_repeatable, mut text_bytes) = (true, 0);
+        for (position, BoundStatement { prepared, params }) in (0..).zip(statements) {
+            charge(self.instance).await;
+            let call = Call { prepared, params, context: self.context, interrupt: self.interrupt };
+            let Some(group) = self.instance.borrow().batch_route(&call) else { break };
+            let Ok(parameters) = forward::encode_parameters(&call) else { break };
+            let spreads = self.calls.first().is_some_and(|(first, _)| *first != group);
+            is_repeatable &= !is_volatile(&call);
+            if (spreads || self.is_speculative) && !is_repeatable {
+                break;
+            }
+            let plans: &mut Vec<_> = plans.entry(group).or_default();
+            let known = plans.iter().position(|known| Arc::ptr_eq(known, prepared));
+            if known.is_none() {
+                text_bytes += prepared.text.len();
+                let (call, effects) = (Call { params: &[], ..call }, SideEffects::default());
+                match forward::describe(self.instance, group, &call, &effects) {
+                    Ok(statement) if text_bytes <= TEXT_BYTES_MAX => {
+                        shares.entry(group).or_default().statements.push(statement);
+                    }
+                    _ => break,
+                }
+                plans.push(prepared.clone());
+            }
+            let statement = known.unwrap_or(plans.len() - 1) as u32;
+            let execution = BatchExecution { position, statement, parameters };
+            shares.entry(group).or_default().executions.push(execution);
+            self.calls.push((group, call));
+            self.is_speculative |= spreads;
+        }
+        shares
+    }
+
+    /// Runs the `shares` and records them in the transaction. Returns `None` if they must be undone.
+    async fn run(
+        &self,
+        shares: BTreeMap<GroupId, ForwardedBatch>,
+    ) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
+        let Batch { instance, transaction, interrupt, .. } = *self;
+        instance.borrow_mut().publish_local_reads(transaction);
+        let count = shares.len();
+        let send = async |(group, share)| Some((group, self.send(group, share, count).await?));
+        let responses = wait::join(shares.into_iter().map(send)).await;
+        let responses: Option<BTreeMap<_, _>> = responses.into_iter().collect();
+        let Some(mut responses) = responses else { return Ok(None) };
+        let mut results = Vec::with_capacity(self.calls.len());
+        for (group, call) in &self.calls {
+            let response = responses.get_mut(group).expect("each replica set has responded");
+            let Some(result) = response.results.pop() else {
+                if response.error.as_ref().is_some_and(|error| error.state.is_data_error()) {
+                    // The error depends on rows, so it counts as a read.
+                    transaction.record_response(*group);
+                }
+                results.extend(response.error.take().map(Err));
+                break;
+            };
+            results.push(Ok(self.record(*group, call, result).await?));
+        }
+        // No result may reach the client before it is known to agree with all others.
+        match coordinator::validate_reads(instance, transaction, None, interrupt).await {
+            Err(error) if error.is_statement_outdated() => return Ok(None),
+            validated => validated?,
+        }
+        if let Some((_, response)) = responses.pop_first() {
+            self.context.sequences.replace(response.sequences);
+        }
+        if self.is_speculative {
+            basalt_runtime::sometimes!("batch: runs on several replica sets");
+        } else {
+            basalt_runtime::sometimes!("batch: runs on one replica set");
+        }
+        Ok(Some(results))
+    }
+
+    /// Sends `share`, one of `count`, to the leader of `group`. Returns the response with its last
+    /// result first, or `None` if there is none, or if a speculative share is incomplete.
+    async fn send(
+        &self,
+        group: GroupId,
+        mut share: ForwardedBatch,
+        count: usize,
+    ) -> Option<BatchResponse> {
+        let Batch { instance, transaction, interrupt, is_speculative, .. } = *self;
+        let mut progress = transaction.progress(group);
+        progress.has_other_participants |= is_speculative;
+        share.statements[0].transaction = Some(progress);
+        share.statements[0].sequences = Some(self.context.sequences.borrow().clone());
+        share.shares = count as u32;
+        let executions = share.executions.len();
+        transaction.record_request(group);
+        let outcome = if instance.borrow().serves_group(group) {
+            RpcOutcome::Response(Box::pin(serve(instance, &share, interrupt)).await)
+        } else {
+            let deadline = instance.borrow().now.mono + KEEPALIVE_TIMEOUT;
+            let request = RequestKind::Batch { group, batch: share };
+            unless_interrupted(interrupt, call_leader_once(instance, group, request, deadline))
+                .await?
+        };
+        let RpcOutcome::Response(ResponseKind::Payload(bytes)) = outcome else { return None };
+        let mut response: BatchResponse = format::decode(bytes, "batch response").ok()?;
+        response.results.reverse();
+        (!is_speculative || response.results.len() == executions).then_some(response)
+    }
+
+    /// Records that `call` has run on `group` with `result`.
+    async fn record(
+        &self,
+        group: GroupId,
+        call: &Call<'_>,
+        ExecutionResult { tag: (command, count), rows, warnings }: ExecutionResult,
+    ) -> SqlResult<BatchResult> {
+        let tag = CommandTag::from_wire(command, count)
+            .ok_or_else(|| SqlError::internal("unknown command tag in response"))?;
+        let writes = !call.prepared.access.relations.writes.is_empty();
+        self.transaction.advance(group, writes, None);
+        if writes {
+            self.transaction.count_written(count as usize, call.bytes());
+        }
+        let result = Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) });
+        let mut outcome = Outcome { result, barrier: None };
+        definitions::finish_statement(self.instance, call, &mut outcome, &mut NullSink).await;
+        let state = &mut *self.instance.borrow_mut();
+        state.monitor.collector.record_statement(state.now.mono, state.now.mono, None, false);
+        if state.serves_group(group) {
+            state.record_local_statement(call);
+        } else {
+            state.record_remote_statement(call, Route::One(group), &mut outcome);
+        }
+        outcome.result.map(|completion| BatchResult { rows, completion })
+    }
+}
+
+fn is_volatile(call: &Call<'_>) -> bool {
+    call.prepared.access.effects.is_volatile || call.prepared.access.effects.uses_sequences
+}
+
+/// Charges one execution to the turn, and yields if that ends its time slice.
+async fn charge(instance: &InstanceHandle) {
+    instance.borrow().query.scheduler.rows_this_turn.update(|rows| rows + EXECUTION_ROWS);
+    wait::yield_if_slice_spent(instance).await;
+}
+
+impl State {
+    /// Returns the replica set to which `call` can be sent in a batch, if there is one.
+    fn batch_route(&self, call: &Call<'_>) -> Option<GroupId> {
+        let (Call { prepared, context, .. }, effects) = (call, SideEffects::default());
+        let statement = statement_of(call, &effects);
+        // A dry run would not predict the values of a volatile statement.
+        let is_at_home =
+            || self.sole_owner(context.database).or(self.home_owner_for(&statement)).is_some();
+        let mut sequences = prepared.access.effects.advanced_sequences.iter();
+        let is_allowed = !reads_ring_only(prepared)
+            && !context.transaction.as_ref()?.has_global_snapshot()
+            && context.settings.borrow().read_preference() == ReadPreference::Leader
+            && !definitions::may_postdate_snapshot(prepared, context)
+            && !(prepared.access.locking.strongest_lock.is_some() && self.has_unsent_releases())
+            && self.check_cluster_writable(prepared, context).is_ok()
+            && sequences.all(|id| self.check_sequence_unchanged(context, *id).is_ok())
+            && (!is_volatile(call) || is_at_home());
+        match is_allowed.then(|| self.route(&statement))? {
+            Route::One(group) => Some(group),
+            Route::Several => None,
+        }
+    }
+}
+
+/// Runs this leader's `share` of a batch, and responds once all that it has read is committed.
+pub async fn serve(
+    instance: &InstanceHandle,
+    share: &ForwardedBatch,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let term = instance.borrow().leading_term().ok();
+    match run_share(instance, share, interrupt).await {
+        // In another term, the log index could name another entry.
+        Ok(_) if instance.borrow().leading_term().ok() != term => {
+            ResponseKind::Failed(transaction_lost())
+        }
+        Ok((response, index)) => {
+            let response = ResponseKind::Payload(format::encode(&response));
+            respond_when_committed(instance, index, response).await
+        }
+        Err(error) => ResponseKind::Failed(error),
+    }
+}
+
+/// Returns the response to `share`, and the log index that must commit before it is sent.
+async fn run_share(
+    instance: &InstanceHandle,
+    share: &ForwardedBatch,
+    interrupt: &Interrupt,
+) -> SqlResult<(BatchResponse, Option<LogIndex>)> {
+    let malformed = || SqlError::internal("malformed batch");
+    let progress = share.statements.first().and_then(|first| first.transaction);
+    let progress = progress.ok_or_else(malformed)?;
+    commit::roll_back_in_slices(instance, progress).await;
+    let mut statements: Vec<ResolvedStatement> = Vec::new();
+    for statement in &share.statements {
+        charge(instance).await;
+        statements.push(resolve(instance, statement, interrupt).await?);
+    }
+    // No statement of a batch changes its session, so the first one describes it for all.
+    let context = &statements[0].context;
+    let transaction = context.transaction.as_ref().ok_or_else(malformed)?;
+    let (mut response, mut observed) = (BatchResponse::default(), None);
+    let mut bytes_left = BATCH_RESULT_BYTES_MAX / share.shares.max(1) as usize;
+    for BatchExecution { position, statement, parameters } in &share.executions {
+        charge(instance).await;
+        let prepared = &statements.get(*statement as usize).ok_or_else(malformed)?.prepared;
+        if *position as usize >= BATCH_EXECUTIONS_MAX || !prepared.may_run_ahead() {
+            break;
+        }
+        // The statements in between run on other replica sets.
+        let number = progress.completed_statements + u64::from(*position);
+        while transaction.completed_statements() < number {
+            transaction.next_statement();
+        }
+        let params = &decode_parameters(&prepared.params, parameters)?;
+        let better = instance.borrow_mut().specialize(context, prepared, params);
+        let prepared = better.as_ref().unwrap_or(prepared);
+        let (call, effects) =
+            (Call { prepared, params, context, interrupt }, SideEffects::default());
+        effects.is_speculative.set(share.shares > 1);
+        let mut rows = BoundedRows::new(bytes_left, SqlError::bucket_not_owned);
+        let (result, index) = run_statement(instance, &call, &effects, &mut rows).await?;
+        observed = observed.max(index);
+        match result {
+            Ok(tag) => {
+                bytes_left -= rows.bytes();
+                let (rows, warnings) = (rows.into_rows(), effects.take_warnings());
+                response.results.push(ExecutionResult { tag: tag.to_wire(), rows, warnings });
+            }
+            Err(error) => {
+                // On its own, a statement can be distributed, planned again or written in parts.
+                let is_final = error.retry_reason.is_none() && error.state != SqlState::OutOfMemory;
+                if !is_final {
+                    effects.roll_back(instance, context).await?;
+                }
+                response.error = is_final.then_some(error);
+                break;
+            }
+        }
+    }
+    interrupt.check()?;
+    response.sequences = context.sequences.take();
+    Ok((response, observed))
+}
+
+/// Runs one execution. Fails if leadership is lost, or if a speculative one would have to wait.
+async fn run_statement(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    effects: &SideEffects,
+    rows: &mut BoundedRows,
+) -> SqlResult<StatementResult> {
+    let statement = statement_of(call, effects);
+    if instance.borrow().may_start_now(statement)
+        && !instance.borrow().must_wait_for_catalog(call.prepared)
+        && !instance.borrow().must_take_global_snapshot(&statement)
+        && let Poll::Ready(result) = local::try_run(&mut instance.borrow_mut(), statement, rows)
+    {
+        return Ok(result);
+    }
+    if effects.is_speculative.get() {
+        return Err(transaction_lost());
+    }
+    rows.restart();
+    local::run(instance, statement, call.interrupt, rows).await.ok_or_else(transaction_lost)
+}
