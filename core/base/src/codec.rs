@@ -134,11 +134,15 @@ impl Writer {
     }
 
     /// Writes an LEB128 varint: 7 bits per byte, least significant first, 1 to 10 bytes in total.
-    #[inline]
-    pub fn varint(&mut self, mut v: u64) {
+    #[inline(always)]
+    pub fn varint(&mut self, v: u64) {
         if v < 0x80 {
             return self.buffer.push(v as u8);
         }
+        self.long_varint(v);
+    }
+
+    fn long_varint(&mut self, mut v: u64) {
         let (mut bytes, mut len) = ([0; 10], 0);
         while v >= 0x80 {
             bytes[len] = (v as u8) | 0x80;

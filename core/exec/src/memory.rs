@@ -189,12 +189,17 @@ impl Memory {
         let used = self.used.get().saturating_add(bytes);
         let total = used.saturating_add(self.detached.get());
         if total > self.limit {
-            let detail = format!("The statement needs more than {} bytes of memory.", self.limit);
-            return Err(out_of_memory().with_detail(detail));
+            return Err(self.limit_error());
         }
         self.budget.reserve(bytes, total)?;
         self.used.set(used);
         Ok(())
+    }
+
+    #[cold]
+    fn limit_error(&self) -> SqlError {
+        let detail = format!("The statement needs more than {} bytes of memory.", self.limit);
+        out_of_memory().with_detail(detail)
     }
 
     /// Reserves `bytes` regardless of all limits, for memory that is bounded by other means.

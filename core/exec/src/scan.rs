@@ -658,6 +658,7 @@ pub fn scalar_key(
 }
 
 /// Returns the bucket and the encoding of the primary key whose columns have `values`.
+#[inline(always)]
 fn locate_key(table: &TableDef, values: &[Datum]) -> SqlResult<(BucketId, Vec<u8>)> {
     let of = |column: ColumnIndex| {
         let at = table.primary_key.iter().position(|key| *key == column);

@@ -136,6 +136,14 @@ pub trait Reader {
         Ok(())
     }
 
+    /// Announces the insertion of a random `key`, which no stored row has.
+    ///
+    /// # Errors
+    /// As [`Reader::get`].
+    fn expect_new_key(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<()> {
+        self.get(table, bucket, key).map(drop)
+    }
+
     /// Returns whether `bucket` is a cheap place for a new row that could be stored in any bucket.
     fn prefers_bucket(&self, _bucket: BucketId) -> bool {
         true

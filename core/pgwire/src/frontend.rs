@@ -239,6 +239,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    #[inline(always)]
     pub(super) fn i32(&mut self) -> SqlResult<i32> {
         let b = self.raw(4)?;
         Ok(i32::from_be_bytes([b[0], b[1], b[2], b[3]]))
@@ -262,6 +263,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a length-prefixed value. A length of -1 is NULL, returned as `None`.
+    #[inline(always)]
     pub(super) fn value(&mut self) -> SqlResult<Option<&'a [u8]>> {
         match self.i32()? {
             -1 => Ok(None),

@@ -14,6 +14,7 @@ use crate::{Insert, OnConflict, Physical, Plan, Prepared, Update};
 impl Update {
     /// Returns whether the statement cannot change any primary or unique key column, so that rows
     /// neither move nor conflict.
+    #[inline(always)]
     pub fn preserves_keys(&self) -> bool {
         preserves_keys(&self.table, self.assignments.iter().map(|(column, _)| *column))
     }

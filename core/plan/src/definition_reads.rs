@@ -153,7 +153,7 @@ impl DefinitionReads {
     }
 
     /// Adds the `later` lookups. Validate this set first, because they can replace its results.
-    #[inline]
+    #[inline(always)]
     pub fn absorb(&mut self, later: &DefinitionReads) {
         if self.parts.capacity() == 0 {
             self.parts = Vec::with_capacity(PARTS_RESERVED);

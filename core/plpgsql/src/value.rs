@@ -66,6 +66,7 @@ impl Value {
     }
 
     /// Returns the value as a [`Value::Row`], if it is a row that is not NULL.
+    #[inline(always)]
     pub fn expanded(self) -> SqlResult<Value> {
         let Value::Plain(declared, Datum::Record(record)) = &self else { return Ok(self) };
         record.check_depth()?;

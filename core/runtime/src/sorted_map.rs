@@ -33,6 +33,10 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     fn search(&self, key: &K) -> Result<usize, usize> {
+        // New keys are often the greatest, as transaction IDs are.
+        if self.entries.last().is_none_or(|(last, _)| last < key) {
+            return Err(self.entries.len());
+        }
         let found = self.entries.binary_search_by(|(known, _)| known.cmp(key));
         found.inspect(|at| self.last_found.set(*at))
     }
@@ -52,6 +56,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     /// Returns the value of `key`, which `create` provides if there is none.
+    #[inline(always)]
     pub fn get_or_insert_with(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
         let at = self.find(&key).unwrap_or_else(|at| {
             if self.entries.capacity() == 0 {

@@ -274,6 +274,7 @@ impl Transaction {
     /// Returns the summary of the transaction's statements and attempts that accompanies each
     /// request to replica set `group`, whose leader uses it to detect stale requests, rollbacks and
     /// lost state.
+    #[inline(always)]
     pub fn progress(&self, group: GroupId) -> TransactionProgress {
         let parts = self.participants.borrow();
         let part = parts.get(&group);
@@ -481,6 +482,7 @@ impl Transaction {
 
     /// Records that the current statement executed on replica set `group`, and possibly modified
     /// rows there if `wrote` is set. The statement may also execute on other replica sets.
+    #[inline(always)]
     pub fn record_execution(&self, group: GroupId, wrote: bool) {
         let number = self.completed_statements.get() + 1;
         let mut parts = self.participants.borrow_mut();
@@ -506,6 +508,7 @@ impl Transaction {
 
     /// Records that `group` has read rows for a statement. They must be validated, unless its
     /// `report` shows that they are within the [horizon](crate::horizon).
+    #[inline(always)]
     pub fn record_read(&self, group: GroupId, report: Option<ReadReport>) {
         if self.reads.get() == ReadConsistency::Consistent
             && !report.is_some_and(|report| self.horizon.borrow().covers(group, &report))
@@ -759,6 +762,7 @@ impl Transaction {
     }
 
     /// Returns whether `prepared` may leave foreign key checks to the end of a running `COPY`.
+    #[inline(always)]
     pub fn defers_keys_to_copy(&self, prepared: &Prepared) -> bool {
         prepared.foreign_keys.as_ref().filter(|_| self.is_copying.get()).is_some_and(|plan| {
             let modes = self.constraint_modes();

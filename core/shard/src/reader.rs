@@ -127,6 +127,7 @@ impl<'a> TxnOverlay<'a> {
 
     /// Returns the buffered write to a row that the statement sees, which is `Some(None)` for a
     /// delete.
+    #[inline(always)]
     fn row(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<Option<&'a [u8]>> {
         Some(self.writes.get(table, bucket, key, self.writes_ts).filter(is_written)?.row)
     }
@@ -151,7 +152,7 @@ pub struct LockContext<'a> {
 type ScanEntry<'s> = (BucketId, KeyRef<'s>, VisibleVersion<'s>);
 
 impl<'a> StoreReader<'a> {
-    #[inline]
+    #[inline(always)]
     pub fn new(
         shard: Option<&'a ShardReplica>,
         ring: &'a RingState,
@@ -303,6 +304,7 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Returns the row that the statement sees at `key`, in a replica that owns `bucket`.
+    #[inline(always)]
     fn look_up(
         &self,
         shard: &'a ShardReplica,
@@ -314,6 +316,7 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Like [`StoreReader::look_up`], but returns the result of `copy` for a row that is in memory.
+    #[inline(always)]
     fn look_up_with(
         &self,
         ShardReplica { store, load, .. }: &'a ShardReplica,
@@ -352,6 +355,7 @@ impl<'a> StoreReader<'a> {
 
     /// Returns the local replica for reading `bucket` of `table`. Fails if the replica has a
     /// different version of the table, or if it does not serve the bucket.
+    #[inline(always)]
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardReplica> {
         let shard = self.shard(table)?;
         let is_local = shard.ledger.has_owned_since(bucket, self.bucket_changes);
@@ -372,6 +376,7 @@ impl<'a> StoreReader<'a> {
 
     /// Returns the local replica, or a retryable error if its version of `table` differs, because
     /// the plan may be older or newer than the applied schema.
+    #[inline(always)]
     fn shard(&self, table: &TableDef) -> SqlResult<&'a ShardReplica> {
         let shard = self
             .shard
@@ -590,6 +595,10 @@ impl Reader for StoreReader<'_> {
 
     fn counts_exactly(&self, table: &TableDef) -> bool {
         !table.is_cold()
+    }
+
+    fn expect_new_key(&self, table: &TableDef, bucket: BucketId, _: &[u8]) -> SqlResult<()> {
+        self.owner_of(table, bucket).map(|shard| shard.load.record_lookup(table, bucket))
     }
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {

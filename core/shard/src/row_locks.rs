@@ -263,6 +263,7 @@ impl LockTable {
 
     /// Calls `change` on the lock of `key`, which must exist, and removes the lock if it is then
     /// free.
+    #[inline(always)]
     fn change(&mut self, key: &LockKey, change: impl FnOnce(&mut Lock)) {
         let is_freed = |lock: &mut Lock| {
             change(lock);
@@ -308,6 +309,7 @@ pub struct RowLocks {
 
 /// Returns the locks that `write` requires: one on its row and one on each unique index value it
 /// adds.
+#[inline(always)]
 pub fn write_locks(
     store: &Store,
     write: &RowWrite,
@@ -680,8 +682,12 @@ impl RowLocks {
 
     /// Releases the locks that `transaction` acquired after its first `done` statements, and
     /// cancels a wait of such a statement.
+    #[inline(always)]
     pub fn release_above(&mut self, transaction: TransactionId, done: u64) {
-        self.release_slice_above(transaction, done, usize::MAX);
+        let latest = self.held.get(&transaction).and_then(|held| held.last());
+        if !self.wanted_locks.is_empty() || latest.is_some_and(|(statement, _)| *statement > done) {
+            self.release_slice_above(transaction, done, usize::MAX);
+        }
     }
 
     /// Like [`RowLocks::release_above`], for at most `budget` locks. Returns `false` if more may
@@ -719,6 +725,7 @@ impl RowLocks {
 
     /// Releases one lock of `transaction` and grants it to every waiter that it can now serve, or
     /// removes it if unused.
+    #[inline(always)]
     fn release_row(
         &mut self,
         LockRequest { key, mode, .. }: &LockRequest,

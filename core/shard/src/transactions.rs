@@ -347,7 +347,7 @@ impl OpenTransaction {
 
     /// Returns whether the reads are valid because nothing has happened since the snapshot. That
     /// is usual, because each statement refreshes it.
-    #[inline]
+    #[inline(always)]
     fn is_up_to_date(&self, shard: &ShardReplica) -> bool {
         !self.is_invalidated
             && !self.is_pinned
@@ -405,6 +405,7 @@ impl OpenTransaction {
     ///
     /// # Errors
     /// Those of [`OpenTransaction::continue_read_committed`].
+    #[inline(always)]
     fn continue_at(
         &mut self,
         shard: &mut ShardReplica,
@@ -449,6 +450,7 @@ impl OpenTransaction {
     ///
     /// # Errors
     /// SQLSTATE `40001` if one was.
+    #[inline(always)]
     fn check_table_versions(&self, store: &Store) -> SqlResult<()> {
         let is_changed = |(table, version): (&TableId, &Option<u64>)| {
             store.incompatible_since(*table) != *version
@@ -473,6 +475,7 @@ impl OpenTransaction {
     ///
     /// # Errors
     /// SQLSTATE `40001` if there are too many rows to index in one turn.
+    #[inline(always)]
     fn refresh_table_definitions(&mut self, store: &Store) -> SqlResult<()> {
         if self.has_current_tables(store) {
             return Ok(());

@@ -238,6 +238,7 @@ impl WriteBuffer {
     }
 
     /// Prepares for writes to `table`, unless the buffer already has a definition of it.
+    #[inline(always)]
     pub fn add_table(&mut self, table: &TableRef) {
         if self.table(table.id).is_some() {
             return;
@@ -251,6 +252,7 @@ impl WriteBuffer {
 
     /// Adds `writes` at `position`, unless that has already been applied. Writes to tables that
     /// have not been [added](WriteBuffer::add_table) are skipped.
+    #[inline(always)]
     pub fn apply(&mut self, position: LogIndex, writes: &[RowWrite]) {
         if self.built_store().is_some()
             || self.list.writes.len() + writes.len() > LISTED_WRITES_MAX

@@ -33,7 +33,7 @@ impl<'a> RingView<'a> {
     }
 
     /// Returns the state of [`RingView::of`] in a form that can be kept across turns.
-    #[inline]
+    #[inline(always)]
     pub fn shared(
         ring: Option<&RingReplica>,
         database: DatabaseId,

@@ -150,7 +150,7 @@ impl State {
     ///
     /// # Errors
     /// `53100`.
-    #[inline]
+    #[inline(always)]
     pub fn check_disk_space(&self, writes: &[RowWrite]) -> SqlResult<()> {
         let Some(shard) = self.shard.as_ref().filter(|_| self.is_disk_low()) else { return Ok(()) };
         let is_full = self.is_disk_full();

@@ -86,7 +86,7 @@ pub fn exclusive_target(context: &SessionContext) -> Option<Target> {
 impl State {
     /// Returns the rules by which the statement `prepared` of the session `context` may use
     /// followers, or `None` if it must run on leaders.
-    #[inline]
+    #[inline(always)]
     pub fn follower_policy(
         &self,
         context: &SessionContext,

@@ -17,7 +17,7 @@ use crate::state::State;
 
 impl State {
     /// Fails with `25006` if the cluster is read-only and `prepared` is a client's write.
-    #[inline]
+    #[inline(always)]
     pub fn check_cluster_writable(
         &self,
         prepared: &Prepared,

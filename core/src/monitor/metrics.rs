@@ -73,6 +73,7 @@ impl MetricsCollector {
     /// Records the latency of a statement that started at `began`. The measurement ends at `now`,
     /// or, if `position` is given, when that log index commits. `writes` is whether the statement
     /// modified data.
+    #[inline(always)]
     pub fn record_statement(
         &mut self,
         now: Mono,

@@ -146,39 +146,32 @@ impl<'a> StatementAttempt<'a> {
         statement: Statement<'a>,
         lock_owner: Option<TransactionId>,
     ) -> SqlResult<StatementAttempt<'a>> {
-        let mut attempt = StatementAttempt::without_execution(state, statement, lock_owner)?;
+        let mut attempt = StatementAttempt::new(state, statement);
+        attempt.lock_owner = lock_owner;
+        attempt.take_snapshot(state)?;
         attempt.create_execution(state).map(|()| attempt)
     }
 
-    /// Like [`StatementAttempt::begin`], for a statement that [`State::run_point_write`] executes.
-    #[inline]
-    pub fn without_execution(
-        state: &mut State,
-        statement: Statement<'a>,
-        lock_owner: Option<TransactionId>,
-    ) -> SqlResult<StatementAttempt<'a>> {
-        let Statement { prepared, context, .. } = statement;
+    /// Begins a new attempt on the leader, as part of the statement's transaction if it has one.
+    ///
+    /// # Errors
+    /// The errors of [`State::begin_statement`].
+    pub fn take_snapshot(&mut self, state: &mut State) -> SqlResult<()> {
+        let Statement { prepared, context, .. } = self.statement;
         if prepared.access.relations.reads_sequence {
             state.show_sequences(&prepared.access.relations.reads)?;
         }
         let reads_user_tables = !planning::reads_ring_only(prepared);
-        let transaction_progress = context.transaction.as_ref().filter(|_| reads_user_tables);
-        let transaction_progress =
-            transaction_progress.map(|transaction| transaction.progress(state.own_group()));
-        let snapshot = match transaction_progress {
-            Some(progress) => Some(state.begin_local_statement(progress, statement)?),
-            None => None,
-        };
-        state.check_local_global_writes(&prepared.access, transaction_progress)?;
-        let shard = state.shard.as_ref().filter(|_| reads_user_tables);
-        let newest = || shard.map_or(Timestamp::MAX, |shard| shard.clock.last());
-        Ok(StatementAttempt {
-            term: shard.and_then(|shard| shard.leader_term()),
-            departures: shard.map_or(0, |shard| shard.ledger.departures()),
-            transaction: transaction_progress,
-            lock_owner: transaction_progress.map(|progress| progress.id).or(lock_owner),
-            ..StatementAttempt::new(state, statement, snapshot.unwrap_or_else(newest))
-        })
+        if let Some(shard) = state.shard.as_ref().filter(|_| reads_user_tables) {
+            (self.term, self.departures) = (shard.leader_term(), shard.ledger.departures());
+            self.read_ts = shard.clock.last();
+        }
+        if let Some(transaction) = context.transaction.as_ref().filter(|_| reads_user_tables) {
+            let progress = self.transaction.insert(transaction.progress(state.own_group()));
+            self.lock_owner = Some(progress.id);
+            self.read_ts = state.begin_local_statement(*progress, self.statement)?;
+        }
+        state.check_local_global_writes(&prepared.access, self.transaction)
     }
 
     /// Starts an attempt of a query on this follower. It reads at `pinned`, the timestamp of its
@@ -192,16 +185,15 @@ impl<'a> StatementAttempt<'a> {
         pinned: Option<Timestamp>,
     ) -> SqlResult<StatementAttempt<'a>> {
         let shard = state.shard.as_ref().ok_or_else(starting)?;
-        let read_ts = pinned.unwrap_or_else(|| shard.newest_timestamp());
-        let read = FollowerRead { is_pinned: pinned.is_some() };
-        let mut attempt = StatementAttempt::new(state, statement, read_ts);
-        attempt.follower = Some(read);
+        let mut attempt = StatementAttempt::new(state, statement);
+        attempt.read_ts = pinned.unwrap_or_else(|| shard.newest_timestamp());
+        attempt.follower = Some(FollowerRead { is_pinned: pinned.is_some() });
         attempt.create_execution(state).map(|()| attempt)
     }
 
-    /// Returns an attempt that reads at `read_ts`, outside any transaction and term.
-    #[inline]
-    fn new(state: &State, statement: Statement<'a>, read_ts: Timestamp) -> StatementAttempt<'a> {
+    /// Returns an attempt that has no snapshot and no execution yet.
+    #[inline(always)]
+    pub fn new(state: &State, statement: Statement<'a>) -> StatementAttempt<'a> {
         let access = &statement.prepared.access;
         let store = state.shard.as_ref().map(|shard| &shard.store);
         let store =
@@ -213,7 +205,7 @@ impl<'a> StatementAttempt<'a> {
             statement,
             execution: None,
             time: state.now.wall.since_2000(),
-            read_ts,
+            read_ts: Timestamp::MAX,
             term: None,
             follower: None,
             departures: 0,

@@ -495,6 +495,7 @@ impl State {
         (!self.membership.caught_up).then(|| Notice::warning(warning))
     }
 
+    #[inline(always)]
     fn outcome(
         &mut self,
         (result, wait): StatementResult,
@@ -546,6 +547,7 @@ fn may_overtake_releases(state: &State, prepared: &Prepared) -> bool {
 }
 
 /// Executes a statement within the current turn, if it needs no other instance and no wait.
+#[inline(always)]
 fn try_execute_on_leader(
     state: &mut State,
     call: &Call<'_>,

@@ -96,6 +96,7 @@ impl State {
     /// Grants `requests` to the statement's transaction, provided that it can also lock the rows of
     /// `writes`. Otherwise returns the request to wait for. An autocommit statement ends in this
     /// turn, so it only checks for conflicts.
+    #[inline(always)]
     fn lock_rows(
         &mut self,
         attempt: &StatementAttempt<'_>,
@@ -149,6 +150,7 @@ impl State {
     /// Checks that the rows that a transaction's statement has locked did not change since its
     /// snapshot, which is possible if it ran for several turns. Returns `None` if they are current,
     /// and otherwise the outcome that ends the attempt.
+    #[inline(always)]
     fn recheck_locked_rows(
         &mut self,
         attempt: &StatementAttempt<'_>,
@@ -179,6 +181,7 @@ impl State {
     /// Records the reads of `attempt` and the writes in `result` in the statement's explicit
     /// transaction, if it has one. Returns the statement's result, or an error if they could not be
     /// recorded.
+    #[inline(always)]
     pub fn record_in_transaction(
         &mut self,
         attempt: &mut StatementAttempt<'_>,
@@ -269,9 +272,7 @@ impl State {
         if let Some(transaction) = prepared {
             return AttemptOutcome::InDoubt(transaction);
         }
-        if !self.owns_all_of(&outcome.writes) {
-            return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), wait));
-        }
+        debug_assert!(self.owns_all_of(&outcome.writes), "a statement writes to a remote bucket");
         // The commit checks again, but only this error can be caught by a handler around the statement.
         if let Err(error) = self.check_disk_space(&outcome.writes) {
             return AttemptOutcome::Finished((Err(error), wait));

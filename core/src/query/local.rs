@@ -75,14 +75,13 @@ pub fn try_run(
             Err(error) => Poll::Ready((Err(error), None)),
         };
     };
-    match &mut StatementAttempt::without_execution(state, statement, None) {
-        Ok(attempt) => {
-            attempt.is_admitted = true;
-            let advanced = state.run_point_write(attempt, &point, sink);
-            end_in_turn(state, attempt, advanced)
-        }
-        Err(error) => Poll::Ready((Err(error.clone()), None)),
+    let attempt = &mut StatementAttempt::new(state, statement);
+    attempt.is_admitted = true;
+    if let Err(error) = attempt.take_snapshot(state) {
+        return Poll::Ready((Err(error), None));
     }
+    let advanced = state.run_point_write(attempt, &point, sink);
+    end_in_turn(state, attempt, advanced)
 }
 
 /// Returns whether `statement` is expected to wait or to outlast a time slice, so that the work of
@@ -103,6 +102,7 @@ pub fn try_attempt(
 }
 
 /// Ends an `attempt` whose only time slice has `advanced` so far, or undoes it if it needs more.
+#[inline(always)]
 fn end_in_turn(
     state: &mut State,
     attempt: &mut StatementAttempt<'_>,
@@ -427,7 +427,7 @@ async fn finish_large(
 
 impl State {
     /// Returns whether `statement` can run on this instance, and no lock or limit delays it.
-    #[inline]
+    #[inline(always)]
     pub fn may_start_now(&self, statement: Statement<'_>) -> bool {
         let Statement { prepared, context, side_effects, .. } = statement;
         let transaction = context.transaction.as_ref().map(|own| own.id());
@@ -474,6 +474,7 @@ impl State {
     /// Ends a time slice of `attempt`, or the part of it before a wait. `advanced` is the result of
     /// its execution. Returns the outcome if the attempt has completed or cannot continue.
     /// Otherwise pins its snapshot and returns `Pending`.
+    #[inline(always)]
     pub fn end_slice(
         &mut self,
         attempt: &mut StatementAttempt<'_>,

@@ -209,6 +209,7 @@ impl State {
 
     /// Returns whether this instance can execute the statement against its local state: it reads
     /// only system tables, or this instance is its replica set's leader.
+    #[inline(always)]
     pub fn can_run_locally(&self, prepared: &Prepared) -> bool {
         match &prepared.plan {
             Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,

@@ -58,6 +58,7 @@ impl State {
     /// A dry run costs about as much as an attempt that fails at its first remote bucket, so it is
     /// skipped unless the attempt would add this replica set to a transaction. A volatile statement
     /// is routed only once, because a second draw would favor the local values of a random key.
+    #[inline(always)]
     pub fn first_route(&self, statement: &Statement<'_>) -> Route {
         let own = self.own_group();
         self.known_route(statement).unwrap_or_else(|| match &statement.context.transaction {
@@ -121,6 +122,7 @@ impl State {
     /// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE
     /// READ` transaction. A later statement may read any replica set, and by then it would be too
     /// late to take a snapshot that agrees with this statement's result.
+    #[inline(always)]
     pub fn must_take_global_snapshot(&self, statement: &Statement<'_>) -> bool {
         // The replica set's own log can report a second replica set before the ring does.
         let has_unlisted_copy = || {

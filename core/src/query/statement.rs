@@ -69,6 +69,7 @@ impl Statement<'_> {
     }
 
     /// Returns whether the statement reads a view of the sessions on all instances.
+    #[inline(always)]
     pub fn reads_activity(&self) -> bool {
         self.prepared
             .access

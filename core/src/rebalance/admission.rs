@@ -44,6 +44,7 @@ impl State {
     }
 
     /// Returns whether the transaction `id` must wait before it pins the buckets.
+    #[inline(always)]
     pub fn holds_back_pin(&self, id: TransactionId) -> bool {
         self.draining_migration().is_some_and(|outbound| !outbound.drain.admits(id))
     }

@@ -562,6 +562,7 @@ impl SqlHost<'_> {
     }
 
     /// Runs a statement in `transaction`, and rolls it back if it fails.
+    #[inline(always)]
     pub(super) fn run_atomically(
         &mut self,
         transaction: &Transaction,

@@ -175,6 +175,7 @@ impl SqlHost<'_> {
 
     /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement
     /// or an open cursor uses.
+    #[inline(always)]
     pub(super) fn check_tables_not_in_use(&self, prepared: &Prepared) -> SqlResult<()> {
         if !matches!(prepared.plan, Plan::Ddl(..)) {
             return Ok(());

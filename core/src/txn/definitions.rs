@@ -103,6 +103,7 @@ impl State {
 
     /// Records the definitions of a statement that has ended with `outcome`. Replaces that and its
     /// `rows` with an error if they contradict the transaction's earlier results.
+    #[inline(always)]
     pub fn finish_definition_reads(
         &self,
         call: &Call<'_>,
@@ -122,6 +123,7 @@ impl State {
     ///
     /// # Errors
     /// `40001` if they or the earlier ones conflict with a committed schema change.
+    #[inline(always)]
     pub fn read_definitions(
         &self,
         context: &SessionContext,

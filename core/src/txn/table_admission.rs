@@ -58,7 +58,7 @@ impl State {
     /// Returns the first of `uses` for which `transaction` must wait, and the transactions that it
     /// waits for. `None` stands for a statement outside a transaction. There are no blockers if it
     /// waits for a bucket handover.
-    #[inline]
+    #[inline(always)]
     pub fn blocked_table(
         &self,
         transaction: Option<TransactionId>,

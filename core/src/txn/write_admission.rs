@@ -75,6 +75,7 @@ impl WriteDelay {
 impl State {
     /// Returns the reason that a statement's writes or row locks must wait, or `None` if they may
     /// proceed.
+    #[inline(always)]
     pub fn write_delay(&self, access: &TableAccess, reached: &ReachedTables) -> Option<WriteDelay> {
         // A large commit checks for row locks only once, so it would overwrite rows locked later.
         if access.locks_any_rows()
@@ -90,6 +91,7 @@ impl State {
 
     /// Returns the reason that writes to the tables `writes` must wait, or `None` if they may
     /// proceed.
+    #[inline(always)]
     pub fn write_delay_for_tables(&self, writes: &[TableId]) -> Option<WriteDelay> {
         if writes.is_empty() {
             return None;
@@ -131,18 +133,21 @@ impl State {
 
     /// Returns whether `table` is locked by a committing large transaction, or still has unresolved
     /// write intents of one.
+    #[inline(always)]
     pub fn is_table_locked(&self, table: TableId) -> bool {
         self.current_leader_state().is_some_and(|leader| leader.large_commit_lock.contains(table))
             || self.shard.as_ref().is_some_and(|shard| shard.store.has_intents_in(table))
     }
 
     /// Returns whether a transaction that has read `table` is committing a schema change.
+    #[inline(always)]
     pub fn is_table_held(&self, table: TableId) -> bool {
         let is_held = |draft: &ShardDraft| draft.held.contains(&table);
         self.shard.as_ref().is_some_and(|shard| shard.drafts().values().any(is_held))
     }
 
     /// Returns whether a global snapshot currently blocks commits to `table`.
+    #[inline(always)]
     pub fn is_frozen(&self, table: TableId) -> bool {
         let Some(leader) = self.current_leader_state() else { return false };
         leader.freezes.active(self.now.mono).any(|coverage| coverage.has_table(table))

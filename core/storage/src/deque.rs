@@ -48,6 +48,7 @@ impl<T> SegmentedQueue<T> {
         self.segments.iter().flatten()
     }
 
+    #[inline(always)]
     pub fn push_back(&mut self, item: T) {
         match self.segments.back_mut() {
             Some(last) if last.len() < SEGMENT_ITEMS => last.push_back(item),
@@ -56,6 +57,7 @@ impl<T> SegmentedQueue<T> {
         self.len += 1;
     }
 
+    #[inline(always)]
     pub fn pop_front(&mut self) -> Option<T> {
         let first = self.segments.front_mut()?;
         let item = first.pop_front()?;

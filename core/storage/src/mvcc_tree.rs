@@ -150,6 +150,7 @@ impl MvccTree {
         self.older.bytes
     }
 
+    #[inline(always)]
     pub fn get(&self, key: &[u8]) -> Option<VersionChain<'_>> {
         let record = self.newest.get(key)?;
         let older = if record.has_older { self.older.get(key) } else { &[] };
@@ -290,6 +291,7 @@ impl MvccTree {
     /// Removes and returns the versions that no snapshot at or after `horizon` can see: all
     /// versions older than the one visible at `horizon`, and that one too if it is the newest and a
     /// tombstone.
+    #[inline(always)]
     pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
         let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
         let hides_older = |Record { version, has_older }: Record<'_>| {
@@ -438,6 +440,7 @@ impl OlderVersions {
 
     /// Inserts a version in order. Returns the replaced version if one had the same timestamp and
     /// log index.
+    #[inline(always)]
     fn add(&mut self, key: &[u8], version: VersionRef<'_>) -> Option<Version> {
         let added = Version::from(version);
         self.bytes += added.heap_bytes();
@@ -467,6 +470,7 @@ impl OlderVersions {
     }
 
     /// Removes and returns all versions of `key`, which must have some.
+    #[inline(always)]
     fn remove(&mut self, key: &[u8]) -> Vec<Version> {
         let (key, versions) =
             self.versions.remove_entry(&Key::new(key)).expect("a flagged key has older versions");

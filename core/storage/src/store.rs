@@ -889,6 +889,7 @@ impl Store {
     }
 
     /// Queues the key of `write`, which was stored at `written`, wherever it is still needed.
+    #[inline(always)]
     fn queue_written(&mut self, written: AsOf, write: &RowWrite, needs_gc: bool) {
         let (AsOf { ts, log_index }, id, bucket) = (written, write.table, write.bucket);
         self.changes.record(id, bucket, &write.key, || write.row.as_ref().map_or(0, Bytes::len));

@@ -274,6 +274,7 @@ impl Table {
     }
 
     /// Returns the bytes of the rows and indexes.
+    #[inline(always)]
     pub fn bytes(&self) -> u64 {
         let directory = self.directory.as_ref().map_or(0, |directory| directory.entries.bytes());
         self.row_bytes + directory + self.all_indexes().map(SecondaryIndex::bytes).sum::<u64>()
@@ -853,6 +854,7 @@ impl Table {
         swept
     }
 
+    #[inline(always)]
     fn index_version(&mut self, bucket: BucketId, key: &[u8], version: VersionRef<'_>) {
         let Some(row) = version.row else { return };
         let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
@@ -864,6 +866,7 @@ impl Table {
     }
 
     /// Removes the index references of a version that was removed from its tree.
+    #[inline(always)]
     fn unindex_version(&mut self, bucket: BucketId, key: KeyRef<'_>, version: VersionRef<'_>) {
         let Some(row) = version.row else { return };
         if self.indexes.is_empty() && self.backfill.is_none() {
@@ -968,7 +971,7 @@ fn digest_of_rows(
 
 /// Returns the version in `chain` that is visible at `at`. An intent (provisional row) counts as
 /// written at `commit`, and is invisible if `commit` is `None`.
-#[inline]
+#[inline(always)]
 pub fn visible_version(
     chain: VersionChain<'_>,
     at: AsOf,

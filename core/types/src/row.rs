@@ -242,6 +242,7 @@ impl RowLayout {
 
     /// Encodes `value` as the type of `column` into the `width` bytes reserved at `out[slot..]`.
     /// The end of `out` serves as scratch space.
+    #[inline(always)]
     fn encode_fixed(
         &self,
         column: usize,
@@ -433,6 +434,7 @@ impl<'a> RowRef<'a> {
     }
 
     /// Returns the column's bytes in PostgreSQL's binary format, or `None` for NULL.
+    #[inline(always)]
     pub fn raw(&self, column: usize) -> SqlResult<Option<&'a [u8]>> {
         let Some(slot) = self.layout.slots.get(column) else {
             return Err(SqlError::internal(format!("column {column} of {}", self.len())));

@@ -281,6 +281,7 @@ impl Group {
 
     /// Returns whether this member may serve requests at `now`: it is the leader, has committed an
     /// entry in its term, holds the lease, and is not about to transfer leadership.
+    #[inline(always)]
     pub fn may_serve(&self, now: Mono) -> bool {
         self.is_leader()
             && self.lead_transferee.is_none()

@@ -76,6 +76,7 @@ impl<'p> Lookup<'p> {
     }
 
     /// Returns the stored row if it exists and passes the filter.
+    #[inline(always)]
     fn find(&self, context: &ExecContext<'_>) -> SqlResult<Option<(RowLocation, Bytes)>> {
         let TableScan { table, layout, filter, .. } = self.scan;
         let Some((bucket, key)) = scan::scalar_key(table, self.key, context)? else {
@@ -106,7 +107,7 @@ impl std::fmt::Debug for PointScratch {
 
 impl<'p> PointWrite<'p> {
     /// Returns `prepared` as a point write, or `None` if it needs any other stage of the pipeline.
-    #[inline]
+    #[inline(always)]
     pub fn of(prepared: &'p Prepared) -> Option<PointWrite<'p>> {
         let (rules, command, returning) = match &prepared.plan {
             Plan::Insert(plan) => {
@@ -295,7 +296,12 @@ impl<'p> PointWrite<'p> {
     fn add_row(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<Vec<RowWrite>> {
         let location = self.rules.locate(row)?;
         let write = self.encode(&location, context, |out| self.rules.layout.encode(row, out))?;
-        UniqueKey::new(self.rules, Arbiter::PrimaryKey).require_absent(location, row, context)?;
+        if self.rules.hidden_key().is_some() {
+            context.reader.expect_new_key(self.rules.table, location.0, &location.1)?;
+        } else {
+            let key = UniqueKey::new(self.rules, Arbiter::PrimaryKey);
+            key.require_absent(location, row, context)?;
+        }
         let mut writes = vec![write];
         for (position, index) in self.rules.table.indexes.iter().enumerate() {
             if index.unique {

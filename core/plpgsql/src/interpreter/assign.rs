@@ -181,7 +181,7 @@ impl Interpreter<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn charge_memory(&self, datum: &Datum) -> SqlResult<()> {
         let bytes = datum.memory_bytes();
         if bytes < LARGE_BYTES {

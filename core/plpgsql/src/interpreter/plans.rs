@@ -72,6 +72,7 @@ impl Interpreter<'_> {
 
     /// Plans `sql` unless its plan is current, and collects its parameters. With `rows_needed`, the
     /// statement may stop after that many rows.
+    #[inline(always)]
     pub(super) fn bind(&mut self, sql: &Sql, rows_needed: Option<u64>) -> SqlResult<Bound> {
         let cached = sql.plan.borrow().clone();
         let (mut params, mut is_same) = (Vec::with_capacity(sql.references.len()), true);
@@ -112,7 +113,7 @@ impl Interpreter<'_> {
     }
 
     /// Returns the transition tables that `text` may mention, and appends their parameters.
-    #[inline]
+    #[inline(always)]
     fn add_transition_tables(
         &self,
         text: &str,
@@ -330,6 +331,7 @@ impl Interpreter<'_> {
     }
 
     /// Runs a statement, and returns the number of rows that it returned or changed.
+    #[inline(always)]
     pub(super) fn execute(&mut self, bound: &Bound, rows: &mut dyn RowSink) -> SqlResult<u64> {
         let Bound { plan, params } = bound;
         if plan.is_expression {
@@ -340,6 +342,7 @@ impl Interpreter<'_> {
     }
 
     /// Fails with SQLSTATE 0A000 if only a volatile routine may run `prepared`, and this is not one.
+    #[inline(always)]
     pub(super) fn check_volatility(&self, prepared: &Prepared) -> SqlResult<()> {
         if self.program.options.is_read_only
             && let Some(command) = volatile_command(prepared)

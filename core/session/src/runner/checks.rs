@@ -31,10 +31,17 @@ pub enum Caller {
 /// # Errors
 /// The errors of [`check_caller`], 55000 for an unpopulated materialized view, 42501 if
 /// `row_security` is off and a policy applies, and 25006 for a write in a read-only transaction.
-#[inline]
+#[inline(always)]
 pub fn check(caller: Caller, context: &mut SessionContext, prepared: &Prepared) -> SqlResult<()> {
     if caller != Caller::Client {
-        check_caller(caller, context, prepared)?;
+        let is_dml = matches!(
+            prepared.plan,
+            Plan::Query(_) | Plan::Point(_) | Plan::Insert(_) | Plan::Update(_) | Plan::Delete(_)
+        );
+        // Any caller may run these on the instance of its session.
+        if !is_dml || context.is_remote || context.values.backend_pid == 0 {
+            check_caller(caller, context, prepared)?;
+        }
         context.routines.side_effects.update(|count| count + u64::from(has_side_effects(prepared)));
     }
     check_populated(prepared)?;
@@ -218,6 +225,7 @@ fn check_writable(context: &SessionContext, prepared: &Prepared) -> SqlResult<()
 }
 
 /// Fails with SQLSTATE 42809 if a statement modifies a materialized view.
+#[inline(always)]
 pub fn check_changes_view(prepared: &Prepared) -> SqlResult<()> {
     let Some(view) = &prepared.access.relations.changes_view else { return Ok(()) };
     let message = format!("cannot change materialized view \"{view}\"");
@@ -226,6 +234,7 @@ pub fn check_changes_view(prepared: &Prepared) -> SqlResult<()> {
 
 /// Fails with SQLSTATE 55000 if the statement reads a materialized view that has not been
 /// populated.
+#[inline(always)]
 pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
     let Some(view) = &prepared.access.relations.unpopulated_view else { return Ok(()) };
     if matches!(prepared.plan, Plan::Ddl(..) | Plan::Explain(_)) {
@@ -259,6 +268,7 @@ fn writing_command(prepared: &Prepared) -> Option<&'static str> {
 }
 
 /// Returns the command name if the statement modifies rows, the schema or privileges.
+#[inline(always)]
 pub fn write_command(plan: &Plan) -> Option<&'static str> {
     Some(match plan {
         Plan::Insert(_) => "INSERT",

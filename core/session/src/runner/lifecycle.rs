@@ -23,7 +23,7 @@ pub fn catalog_doubt(planned: &SqlResult<Arc<Prepared>>) -> Option<SqlError> {
 
 /// Returns whether a plan is still valid. Besides the catalog version, name resolution depends on
 /// the search path, and literal values depend on the format settings.
-#[inline]
+#[inline(always)]
 pub fn is_current(prepared: &Prepared, version: CatalogVersion, context: &SessionContext) -> bool {
     match &prepared.plan {
         // These return the rows of a statement or cursor that may have been recreated.
@@ -51,7 +51,7 @@ pub fn is_current(prepared: &Prepared, version: CatalogVersion, context: &Sessio
 
 /// Records the row locks of `prepared` in its transaction if it has succeeded. Otherwise removes
 /// the values that the current user may not read from the error in `result`.
-#[inline]
+#[inline(always)]
 pub fn record_result<T>(
     engine: &impl Engine,
     context: &SessionContext,

@@ -127,6 +127,7 @@ impl Transactions {
     /// Records that the statement of `progress` holds `ROW EXCLUSIVE` on `tables`, although it
     /// stores no rows in them. They are sequences that it advances, or route its rows to
     /// partitions.
+    #[inline(always)]
     pub fn hold_row_exclusive(&self, progress: TransactionProgress, tables: &[TableId]) {
         for table in tables {
             if let Some(open) = self.open.get(&progress.id) {

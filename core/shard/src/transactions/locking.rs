@@ -49,6 +49,7 @@ impl Transactions {
 
     /// Grants `requests`, none of which may be [blocked](Transactions::first_blocked). A removed
     /// parent key is not locked, but kept for [`Transactions::locked_rows_changed`].
+    #[inline(always)]
     pub fn lock(
         &mut self,
         progress: TransactionProgress,
@@ -132,13 +133,15 @@ impl OpenTransaction {
         };
         let locker = Locker::for_statement(progress);
         for write in writes {
-            for request in write_locks(store, write) {
-                if capacity == 0 {
-                    self.has_unlocked_writes = true;
-                    return;
+            write_locks(store, write).for_each(|request| match capacity {
+                0 => self.has_unlocked_writes = true,
+                _ => {
+                    capacity -= 1;
+                    locks.acquire_written(request, locker);
                 }
-                capacity -= 1;
-                locks.acquire_written(request, locker);
+            });
+            if capacity == 0 && self.has_unlocked_writes {
+                return;
             }
         }
     }

@@ -11,6 +11,7 @@ use crate::txn::ReadSet;
 impl Transactions {
     /// Returns the view of the buffered writes that the statement of `progress` has, or `None` if
     /// the transaction is not open. The statement's reads are added to `reads`.
+    #[inline(always)]
     pub fn overlay<'a>(
         &'a self,
         progress: &TransactionProgress,

@@ -55,6 +55,7 @@ impl Transactions {
     ///
     /// # Errors
     /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
+    #[inline(always)]
     pub fn record(
         &mut self,
         shard: &ShardReplica,

@@ -22,6 +22,7 @@ impl OpenTransaction {
 
     /// Rolls back everything after the first `done` statements. Returns `false` if there was
     /// nothing to roll back.
+    #[inline(always)]
     pub(super) fn roll_back_to(&mut self, done: u64) -> bool {
         if done >= self.last && !self.has_partial_statement {
             return false;
@@ -107,6 +108,7 @@ impl Transactions {
 
     /// Runs one time slice of the transaction's unfinished rollback, if it has one. Returns whether
     /// work remains.
+    #[inline(always)]
     pub fn continue_rollback(&mut self, id: TransactionId) -> bool {
         let target = self.open.get_mut(&id).and_then(|open| open.rollback_target.take());
         target.is_some_and(|progress| self.begin_rollback(progress))
@@ -114,6 +116,7 @@ impl Transactions {
 
     /// Completes the transaction's unfinished rollback, if it has one, in this turn. A statement must
     /// not begin before that, because it reuses the number under which the remaining locks are held.
+    #[inline(always)]
     pub(super) fn complete_rollback(&mut self, id: TransactionId) {
         while self.continue_rollback(id) {}
     }

@@ -33,6 +33,7 @@ impl Transactions {
     ///
     /// # Errors
     /// SQLSTATE `40001` if this leader does not have the snapshot, or the request is stale.
+    #[inline(always)]
     pub(super) fn snapshot_to_copy(
         &mut self,
         shard: &ShardReplica,

@@ -16,6 +16,7 @@ use crate::replica::{ShardReplica, TURN_ROWS};
 impl OpenTransaction {
     /// Records that the statement of `progress` uses `tables`. Returns the generation of the
     /// newest, or a lower number if no table is newer than the snapshot.
+    #[inline(always)]
     fn add_tables(
         &mut self,
         shard: &ShardReplica,
@@ -52,6 +53,7 @@ impl OpenTransaction {
 
     /// Returns whether rows of the tables that the transaction uses may have arrived or left since
     /// its snapshot.
+    #[inline(always)]
     fn has_moved_tables(&self, shard: &ShardReplica) -> bool {
         shard.ledger.changed_since(self.bucket_changes, |bucket| {
             let mut tables = self.table_versions.keys().map(|table| shard.store.table(*table));

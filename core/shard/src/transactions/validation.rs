@@ -15,6 +15,7 @@ impl Transactions {
     }
 
     /// Returns whether the transaction may still write, that is, whether its read set is valid.
+    #[inline(always)]
     pub fn may_write(&mut self, shard: &ShardReplica, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| open.is_up_to_date(shard))
             || self.validity(shard, id) == ReadValidity::Valid

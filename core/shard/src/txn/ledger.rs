@@ -414,6 +414,7 @@ impl Ledger {
 
     /// Returns whether this replica set has served `bucket` ever since [`Ledger::changes`] returned
     /// `changes`.
+    #[inline(always)]
     pub fn has_owned_since(&self, bucket: BucketId, changes: u64) -> bool {
         let is_unchanged = || self.last_change.get(&bucket).is_none_or(|last| *last <= changes);
         self.owns(bucket) && (self.changes <= changes || is_unchanged())

@@ -106,6 +106,7 @@ impl ReadSet {
     }
 
     /// Adds `read` to the list, which must not be full.
+    #[inline(always)]
     fn list(&mut self, read: PointRead) {
         if self.points.capacity() == 0 {
             self.points = Vec::with_capacity(READS_RESERVED);
@@ -167,6 +168,7 @@ impl ReadSet {
     }
 
     /// Merges another read set into this one.
+    #[inline(always)]
     pub fn absorb(&mut self, ReadSet { points, key_bytes, index }: ReadSet) {
         match (&mut self.index, index) {
             (_, None) => {}

@@ -112,7 +112,7 @@ impl EntryHeader {
     }
 
     /// Writes the header to the start of `out`. `rest` is the key suffix.
-    #[inline]
+    #[inline(always)]
     pub fn write(&self, rest: &[u8], out: &mut [u8]) {
         let (fields, out) = (self.fields.as_slice(), &mut out[..self.len()]);
         if self.key_bytes == 0 {

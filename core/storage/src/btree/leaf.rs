@@ -180,6 +180,7 @@ impl Leaf {
 
     /// Returns whether the entry at position `at`, whose key is `key`, can be replaced with
     /// `record` without a split.
+    #[inline(always)]
     pub fn has_room_to_replace(&self, at: usize, key: &[u8], record: Record<'_>) -> bool {
         let others = self.size() - (self.end(at) - self.start(at)) - SLOT;
         let row = record.version.row.map_or(0, <[u8]>::len);
@@ -325,6 +326,7 @@ impl Leaf {
         self.rewrite(at, commit, has_older);
     }
 
+    #[inline(always)]
     pub fn set_has_older(&mut self, at: usize, has_older: bool) {
         let before = self.flags(at);
         let after = if has_older { before | HAS_OLDER } else { before & !HAS_OLDER };
@@ -555,6 +557,7 @@ impl Leaf {
     }
 
     /// Ensures that `bytes` more bytes fit.
+    #[inline(always)]
     fn reserve(&mut self, bytes: usize) {
         let size = self.size() + bytes;
         if size > self.bytes.len() {
@@ -563,6 +566,7 @@ impl Leaf {
     }
 
     /// Shrinks the allocation if a substantial part of it is unused.
+    #[inline(always)]
     fn shrink(&mut self) {
         let size = self.size();
         if size + size / 4 <= self.bytes.len() && size_class(size + size / 8) < self.bytes.len() {
@@ -577,6 +581,7 @@ impl Leaf {
 
     /// Grows or shrinks the byte range `old` of the leaf to a length of `bytes`, moving the data
     /// after it. `next` is the position of the first entry whose offset must be adjusted.
+    #[inline(always)]
     fn resize(&mut self, next: usize, old: Range<usize>, bytes: usize) {
         if old.len() == bytes {
             return;
@@ -592,6 +597,7 @@ impl Leaf {
         }
     }
 
+    #[inline(always)]
     fn entry_header(&self, rest: KeyRef<'_>, record: Record<'_>) -> EntryHeader {
         let row = record.version.row.unwrap_or_default();
         let has_key = row.get(self.key_position()).is_some_and(|key| rest == key.into());
@@ -600,6 +606,7 @@ impl Leaf {
 
     /// Returns the 1-based position of a version's commit timestamp and log index in the leaf's
     /// stamp table, or 0 if they are absent.
+    #[inline(always)]
     fn find_stamp(&self, version: VersionRef<'_>) -> u8 {
         let is_match = |number: &u8| {
             let AsOf { ts, log_index } = self.stamp(*number);
@@ -654,7 +661,7 @@ impl Leaf {
     }
 
     /// Returns the key suffix of the entry at `at`, without decoding its stamp.
-    #[inline]
+    #[inline(always)]
     fn rest(&self, at: usize) -> &[u8] {
         let bytes = &self.bytes[self.start(at)..];
         if self.bare_stamp_number(at) != 0 {
@@ -671,6 +678,7 @@ impl Leaf {
         &bytes[offset..][self.key_position()]
     }
 
+    #[inline(always)]
     fn entry(&self, at: usize) -> Entry<'_> {
         let bytes = &self.bytes[self.start(at)..self.end(at)];
         let (plain, mut at) = (self.bare_stamp_number(at), 0);

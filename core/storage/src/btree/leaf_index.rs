@@ -75,7 +75,7 @@ impl<L> LeafIndex<L> {
 
     /// Returns the position after the last leaf whose separator, compared with `key`, satisfies
     /// `precedes`. That leaf is in the same page, if there is one.
-    #[inline]
+    #[inline(always)]
     fn partition_point(&self, key: &[u8], precedes: impl Fn(Ordering) -> bool) -> LeafPosition {
         let pages = self.pages();
         if let [page] = pages

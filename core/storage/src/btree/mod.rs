@@ -85,6 +85,7 @@ impl PackedTree {
         assert_eq!(len, self.len, "the key count is wrong");
     }
 
+    #[inline(always)]
     pub fn get(&self, key: &[u8]) -> Option<Record<'_>> {
         self.record_at(self.locate(key)?)
     }

@@ -19,6 +19,7 @@ fn rank_at(chain: VersionChain<'_>, at: AsOf) -> Option<(Timestamp, LogIndex)> {
 impl Table {
     /// Copies the row that a write to `key` is about to replace from the block cache to the buffer,
     /// if it is cached and the buffer has no version of it.
+    #[inline(always)]
     pub(crate) fn buffer_replaced_row(&mut self, bucket: BucketId, key: &[u8]) {
         let Some(cold) = &self.cold else { return };
         if self.chain(bucket, key).is_none()
@@ -32,6 +33,7 @@ impl Table {
 
     /// Frees the versions of `key` that no reader at or after `horizon` can see, and that a cold
     /// table does not need for a flush.
+    #[inline(always)]
     pub(crate) fn prune(&mut self, bucket: BucketId, key: &[u8], horizon: AsOf) {
         let Some(cold) = self.cold.as_deref() else {
             return self.take_versions(bucket, key, |tree, key| tree.prune(key, horizon));

@@ -153,6 +153,7 @@ impl Store {
     }
 
     /// Frees the versions of the keys in a sorted `run` that no reader at or after `horizon` can see.
+    #[inline(always)]
     fn collect(&mut self, run: &[WrittenKey], horizon: AsOf) {
         let Some(&WrittenKey { table, bucket, .. }) = run.first() else { return };
         self.queued_bytes -= run.iter().map(WrittenKey::bytes).sum::<u64>();
