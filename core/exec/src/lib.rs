@@ -73,6 +73,7 @@ mod host;
 pub mod hosted;
 mod join;
 pub mod key_encoding;
+mod key_filter;
 mod key_ranges;
 mod lock_rows;
 mod mark_join;
@@ -113,8 +114,8 @@ pub use prefetch::announce_inserted_nextval;
 pub use sink::{BoundedRows, Flow, NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
 pub use storage_reader::{
-    FirstRows, IndexUse, KeyProbe, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink,
-    ScanSource,
+    FirstRows, IndexUse, KeyProbe, KeyRange, PageRows, Prefetch, Reader, ScanPosition, ScanRequest,
+    ScanSink, ScanSource,
 };
 pub use time_slice::Slice;
 pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};

@@ -28,6 +28,7 @@ use super::window::WindowExec;
 use crate::count_star::CountExec;
 use crate::cte::CteScanExec;
 use crate::exchange::{GatherExec, ReceiveExec};
+use crate::key_filter::KeyFilter;
 use crate::mark_join::MarkJoinExec;
 use crate::ordered::{Merge, Runs};
 use crate::prefetch::{Lookahead, announce_nextval};
@@ -80,16 +81,24 @@ impl BatchSize {
         }
     }
 
+    /// Returns the sizes for each of `count` remote inputs that are merged. Hashing spreads the rows
+    /// evenly, so a share with a margin of two standard deviations rarely needs a second round trip.
+    #[must_use]
+    pub fn shared(self, count: usize) -> BatchSize {
+        let share = self.rows.div_ceil(count);
+        BatchSize { rows: self.rows.min(share + 2 * share.isqrt()), ..self }
+    }
+
     /// Returns the size of the next batch.
     pub fn rows(self) -> usize {
         self.rows
     }
 
     /// Moves on to the next batch. After the first, usually only a few rows are missing, so the
-    /// doubling starts from a smaller size, unless each batch costs a round trip.
+    /// doubling starts from a smaller size, though less so if each batch costs a round trip.
     pub fn advance(&mut self, context: &ExecContext<'_>) {
         let rows = match std::mem::take(&mut self.is_first) {
-            _ if context.reader.is_remote() => (self.rows * 2).max(COSTLY_BATCH_ROWS_MIN),
+            true if context.reader.is_remote() => self.rows.max(COSTLY_BATCH_ROWS_MIN / 2),
             true => self.rows.div_ceil(4),
             false => self.rows * 2,
         };
@@ -137,6 +146,19 @@ pub trait Operator {
     fn skip_first(&mut self, _count: usize, _context: &ExecContext<'_>) -> SqlResult<bool> {
         Ok(false)
     }
+
+    /// Tells the operator that its consumer ignores the rows whose `column` fails `filter`, so that
+    /// those may be missing or have wrong values in other columns.
+    fn keep_keys(&mut self, _column: usize, _filter: KeyFilter) {}
+
+    /// Returns the operator to the state in which it was opened, but keeps its buffers. Returns
+    /// false if it must be opened again instead.
+    fn rewind(&mut self) -> bool {
+        false
+    }
+
+    /// [Announces](crate::prefetch) the remote read that the next batch will need.
+    fn announce_next(&mut self, _context: &ExecContext<'_>) {}
 
     /// Returns the number of bytes that the operator has written to temporary files.
     fn disk_bytes(&self) -> u64 {
@@ -220,6 +242,19 @@ impl<'p> ExecNode<'p> {
         self.plan
     }
 
+    /// See [`Operator::keep_keys`].
+    pub fn keep_keys(&mut self, column: usize, filter: KeyFilter) {
+        self.operator.keep_keys(column, filter);
+    }
+
+    /// Prepares another execution of a plan that was [opened](open) without a limit.
+    pub fn rewind(&mut self) {
+        self.started = false;
+        if !self.operator.rewind() {
+            *self = open(self.plan);
+        }
+    }
+
     /// See [`Operator::keep_first`].
     pub fn keep_first(&mut self, wanted: usize) {
         self.operator.keep_first(wanted);
@@ -290,7 +325,9 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Motion(motion) => Box::new(GatherExec::new(FragmentRef::Motion(motion))),
         Physical::Receive(receive) => Box::new(ReceiveExec::new(receive)),
         Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
-        Physical::Distinct { input, columns } => Box::new(DistinctExec::new(open(input), columns)),
+        Physical::Distinct { input, columns, .. } => {
+            Box::new(DistinctExec::new(open(input), columns))
+        }
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys.into(), top.as_ref()))
         }
