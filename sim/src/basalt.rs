@@ -174,7 +174,9 @@ impl Basalt {
 fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     use ShardRequest::*;
     let request = match kind {
-        RequestKind::Statement { .. } => return Some(ProtocolStep::Statement),
+        RequestKind::Statement { .. } | RequestKind::Batch { .. } => {
+            return Some(ProtocolStep::Statement);
+        }
         RequestKind::Write { request, .. } if matches!(**request, RequestKind::Call { .. }) => {
             return Some(ProtocolStep::Statement);
         }

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::MEMORY_LIMIT_SETTING;
+use basalt_cluster::homes::REPLICASETS_SETTING;
 use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_parser::{ForwardMode, SetScope};
 use basalt_pgwire::Encoding;
@@ -247,6 +248,9 @@ impl Settings {
         if is_custom(name) {
             if self.has_started && name.eq_ignore_ascii_case(MEMORY_LIMIT_SETTING) {
                 return Err(memory_limit_scope_error());
+            }
+            if self.has_started && name.eq_ignore_ascii_case(REPLICASETS_SETTING) {
+                return Err(replicasets_scope_error());
             }
             let value = values.join(", ");
             check_custom_size(self.overrides.current.custom_bytes() + name.len() + value.len())?;
@@ -854,7 +858,17 @@ fn is_custom(name: &str) -> bool {
 
 fn unknown(name: &str) -> SqlError {
     let message = format!("unrecognized configuration parameter \"{name}\"");
-    SqlError::new(SqlState::UndefinedObject, message)
+    let error = SqlError::new(SqlState::UndefinedObject, message);
+    match basalt_cluster::parameters::find(name) {
+        Ok(_) => error.with_hint("This is a cluster parameter. Use ALTER SYSTEM to change it."),
+        Err(_) => error,
+    }
+}
+
+/// Returns the error (SQLSTATE 55P02) for an attempt to spread a home for a session or a role.
+pub fn replicasets_scope_error() -> SqlError {
+    let message = format!("parameter \"{REPLICASETS_SETTING}\" can only be set for a database");
+    SqlError::new(SqlState::CantChangeRuntimeParam, message)
 }
 
 impl Setting {

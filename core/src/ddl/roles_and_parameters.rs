@@ -22,6 +22,7 @@ use basalt_runtime::Rng;
 use basalt_session::SessionContext;
 use basalt_session::settings::{
     LoginInfo, NO_ROLE, Settings, memory_limit_scope_error, parse_memory_limit,
+    replicasets_scope_error,
 };
 use basalt_types::privilege::AclKind;
 use basalt_types::{Datum, SqlType, TextContext, text_format};
@@ -176,9 +177,7 @@ impl Translator<'_> {
         if let (Some(REPLICASETS_SETTING), Some(value)) = (name.as_deref(), &value) {
             parse_replica_sets(value)?;
             if role.is_some() || database.is_none() {
-                let message =
-                    format!("parameter \"{REPLICASETS_SETTING}\" can only be set for a database");
-                return Err(SqlError::new(SqlState::CantChangeRuntimeParam, message));
+                return Err(replicasets_scope_error());
             }
         }
         if let (Some(MEMORY_LIMIT_SETTING), Some(value)) = (name.as_deref(), &value) {

@@ -329,6 +329,29 @@ fn late_pin_request_leaves_a_global_snapshot_intact() {
     }
 }
 
+#[test]
+fn thaw_resumes_writers_without_a_timer() {
+    let mut world = replica_sets(2);
+    let account = one_account_per_set(&world, 2)[0];
+    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let (frozen, instance) = (shared.clone(), world.state(0, State::instance_id));
+    let reader = shared.borrow_mut().transactions.next_id(instance);
+    shared.borrow().spawner.spawn(async move {
+        freeze::begin(&frozen, reader, Default::default()).await;
+    });
+    world.connect(0, B);
+    world.query(0, A, &format!("update account set balance = 1 where id = {account}"));
+    world.run(Duration::from_micros(2_500));
+    assert!(!world.received(0, A, "UPDATE 1"));
+    shared.borrow_mut().thaw(reader).unwrap();
+    let last_commit = |state: &State| state.shard.as_ref().unwrap().clock.last();
+    let before = world.state(0, last_commit);
+    // Any event starts the next turn.
+    world.query(0, B, "select 1");
+    world.run(Duration::from_micros(50));
+    assert!(world.state(0, last_commit) > before);
+}
+
 /// Checks that a freeze does not delay a large prepare on a participant other than the primary,
 /// because the same snapshot may be waiting for that primary's decision.
 #[test]

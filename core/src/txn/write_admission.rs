@@ -17,7 +17,7 @@ use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
 
 /// The interval at which a delayed writer checks whether it may proceed.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The reason that a write must wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
