@@ -144,6 +144,11 @@ pub trait Reader {
         self.get(table, bucket, key).map(drop)
     }
 
+    /// Returns whether [`Reader::prefers_bucket`] is known to hold for every bucket.
+    fn prefers_all_buckets(&self) -> bool {
+        false
+    }
+
     /// Returns whether `bucket` is a cheap place for a new row that could be stored in any bucket.
     fn prefers_bucket(&self, _bucket: BucketId) -> bool {
         true

@@ -526,6 +526,7 @@ impl Transaction {
 
     /// Records that `group` responded to a request that reads nothing, and now has state of the
     /// transaction.
+    #[inline(always)]
     pub fn record_participant(&self, group: GroupId) {
         let attempt = self.attempt.get();
         let parts = &mut *self.participants.borrow_mut();

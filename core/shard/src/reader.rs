@@ -606,6 +606,10 @@ impl Reader for StoreReader<'_> {
         self.owner_of(table, bucket).map(|shard| shard.load.record_lookup(table, bucket))
     }
 
+    fn prefers_all_buckets(&self) -> bool {
+        self.shard.is_none_or(|shard| shard.ledger.owns_all())
+    }
+
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
         self.shard.is_none_or(|shard| shard.ledger.owns(bucket))
     }

@@ -343,8 +343,7 @@ impl RowLocks {
         requests: impl IntoIterator<Item = LockRequest>,
         transaction: Option<TransactionId>,
     ) -> Option<LockRequest> {
-        let is_only_holder = self.held.keys().all(|holder| Some(*holder) == transaction);
-        if self.rows.len == 0 || is_only_holder && self.releasing.is_empty() {
+        if !self.has_other_holders(transaction) {
             return None;
         }
         requests.into_iter().find_map(|request| {
@@ -445,6 +444,7 @@ impl RowLocks {
     }
 
     /// Like [`RowLocks::acquire`], for the lock of a row that `locker` has written.
+    #[inline(always)]
     pub fn acquire_written(&mut self, request: LockRequest, locker: Locker) {
         self.finish_release(locker.id);
         let conflict = self.grant(request, locker, true);
@@ -521,8 +521,16 @@ impl RowLocks {
     }
 
     /// Returns the number of locks that `transaction` holds.
+    #[inline(always)]
     pub fn held_by(&self, transaction: TransactionId) -> usize {
         self.held.get(&transaction).map_or(0, Vec::len)
+    }
+
+    /// Returns whether any row may be locked by a transaction other than `transaction`.
+    #[inline]
+    pub fn has_other_holders(&self, transaction: Option<TransactionId>) -> bool {
+        self.rows.len > 0
+            && (self.is_releasing() || self.held.keys().any(|holder| Some(*holder) != transaction))
     }
 
     /// Queues `request`. The completion resolves when the lock is granted, or immediately and
@@ -671,9 +679,11 @@ impl RowLocks {
 
     /// Releases up to `limit` of the locks `held` by an ended transaction, and queues the others.
     fn release_some(&mut self, transaction: TransactionId, mut held: Vec<HeldLock>, limit: usize) {
-        for (_, request) in held.drain(held.len().saturating_sub(limit)..) {
-            self.release_row(&request, transaction);
+        let kept = held.len().saturating_sub(limit);
+        for (_, request) in &held[kept..] {
+            self.release_row(request, transaction);
         }
+        held.truncate(kept);
         if !held.is_empty() {
             basalt_runtime::sometimes!("transaction: locks released over several turns");
             self.releasing.insert(transaction, held);

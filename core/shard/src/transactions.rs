@@ -410,12 +410,12 @@ impl OpenTransaction {
         &mut self,
         shard: &mut ShardReplica,
         locks: &RowLocks,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
     ) -> SqlResult<()> {
         if self.is_read_committed {
-            return self.continue_read_committed(shard, locks, progress);
+            return self.continue_read_committed(shard, locks, *progress);
         }
-        self.merge_latest_reads(progress);
+        self.merge_latest_reads(*progress);
         if progress.snapshot_holder.is_none() && self.snapshot_holder.is_some() {
             self.leave_shared_snapshot(shard, progress.has_global_snapshot);
         }
@@ -733,7 +733,7 @@ impl Transactions {
             return Err(transaction_lost());
         }
         open.roll_back_to(progress.last_statement);
-        open.continue_at(shard, &self.locks, progress)?;
+        open.continue_at(shard, &self.locks, &progress)?;
         Ok(open)
     }
 }

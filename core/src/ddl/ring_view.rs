@@ -24,6 +24,7 @@ impl<'a> RingView<'a> {
     ///
     /// # Errors
     /// `57P03` if the instance has no replica yet, or `3D000` if the database does not exist.
+    #[inline(always)]
     pub fn of(
         ring: Option<&'a RingReplica>,
         database: DatabaseId,

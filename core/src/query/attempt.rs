@@ -156,6 +156,7 @@ impl<'a> StatementAttempt<'a> {
     ///
     /// # Errors
     /// The errors of [`State::begin_statement`].
+    #[inline(always)]
     pub fn take_snapshot(&mut self, state: &mut State) -> SqlResult<()> {
         let Statement { prepared, context, .. } = self.statement;
         if prepared.access.relations.reads_sequence {
@@ -169,9 +170,9 @@ impl<'a> StatementAttempt<'a> {
         if let Some(transaction) = context.transaction.as_ref().filter(|_| reads_user_tables) {
             let progress = self.transaction.insert(transaction.progress(state.own_group()));
             self.lock_owner = Some(progress.id);
-            self.read_ts = state.begin_local_statement(*progress, self.statement)?;
+            self.read_ts = state.begin_local_statement(progress, self.statement)?;
         }
-        state.check_local_global_writes(&prepared.access, self.transaction)
+        state.check_local_global_writes(&prepared.access, self.transaction.as_ref())
     }
 
     /// Starts an attempt of a query on this follower. It reads at `pinned`, the timestamp of its
@@ -394,7 +395,7 @@ impl State {
     /// its snapshot.
     fn begin_local_statement(
         &mut self,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
         Statement { prepared, context, .. }: Statement<'_>,
     ) -> SqlResult<Timestamp> {
         let (access, parent) = (&prepared.access, prepared.insert_only_partitioned_table());
@@ -402,8 +403,8 @@ impl State {
         let writes = writes.filter(|table| Some(**table) != parent);
         let tables = access.relations.unconditional_reads().iter().chain(writes).copied();
         let snapshot = self.begin_statement_in(Some(&context.memory), progress, tables)?;
-        self.transactions.hold_row_exclusive(progress, &access.effects.advanced_sequences);
-        self.transactions.hold_row_exclusive(progress, parent.as_slice());
+        self.transactions.hold_row_exclusive(*progress, &access.effects.advanced_sequences);
+        self.transactions.hold_row_exclusive(*progress, parent.as_slice());
         Ok(snapshot)
     }
 

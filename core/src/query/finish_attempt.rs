@@ -104,7 +104,11 @@ impl State {
         writes: &[RowWrite],
     ) -> Option<LockRequest> {
         let (store, transactions) = (&self.shard.as_ref()?.store, &mut self.transactions);
-        if requests.is_empty() && attempt.transaction.is_none() && transactions.locks.count() == 0 {
+        // Written rows are locked when the writes are recorded. Only READ COMMITTED rechecks them before.
+        if requests.is_empty()
+            && attempt.transaction.as_ref().is_none_or(|own| !own.is_read_committed)
+            && !transactions.locks.has_other_holders(attempt.lock_owner)
+        {
             return None;
         }
         let written = writes.iter().flat_map(|write| write_locks(store, write));
@@ -156,7 +160,7 @@ impl State {
         attempt: &StatementAttempt<'_>,
         wait: Option<LogIndex>,
     ) -> Option<AttemptOutcome> {
-        let progress = attempt.transaction.filter(|_| attempt.snapshot_pin.is_some())?;
+        let progress = attempt.transaction.as_ref().filter(|_| attempt.snapshot_pin.is_some())?;
         let (shard, prepared) = (self.shard.as_ref()?, attempt.statement.prepared);
         let has_changed = match progress.is_read_committed {
             true => self.transactions.locked_rows_changed(shard, progress.id),
@@ -187,35 +191,31 @@ impl State {
         attempt: &mut StatementAttempt<'_>,
         result: SqlResult<ExecOutcome>,
     ) -> SqlResult<ExecOutcome> {
-        let Some(progress) = attempt.transaction else { return result };
+        let (Some(progress), Some(transaction)) =
+            (&attempt.transaction, &attempt.statement.context.transaction)
+        else {
+            return result;
+        };
         let writes = result.as_ref().ok().map(|outcome| &outcome.writes[..]);
         // The reads of a transaction's only participant are never validated.
         let report = writes.filter(|_| progress.has_other_participants).and_then(|writes| {
             let revealed = revealed_by(attempt, writes);
-            self.read_report(progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
+            self.read_report(*progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
         });
-        let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            let mut reads = attempt.reads.take();
-            if attempt.statement.side_effects.is_speculative.get() {
-                transactions.record_speculative(
-                    shard,
-                    progress,
-                    std::mem::take(&mut reads),
-                    writes,
-                )?;
+        let (group, reads) = (self.own_group(), std::mem::take(attempt.reads.get_mut()));
+        let recorded = match self.transactions_and_shard() {
+            Ok((transactions, shard)) if attempt.statement.side_effects.is_speculative.get() => {
+                transactions
+                    .record_speculative(shard, *progress, reads, writes)
+                    .and_then(|()| transactions.record(shard, progress, Default::default(), writes))
             }
-            transactions.record(shard, progress, reads, writes)
-        });
-        let transaction = attempt.statement.context.transaction.as_ref();
-        let group = self.own_group();
-        if result.is_err() {
-            // A failed statement still counts as a read, because its error may depend on rows.
-            transaction.inspect(|transaction| transaction.record_response(group));
-        }
-        let outcome = result?;
+            Ok((transactions, shard)) => transactions.record(shard, progress, reads, writes),
+            Err(error) => Err(error),
+        };
+        // A failed statement still counts as a read, because its error may depend on rows.
+        let outcome = result.inspect_err(|_| transaction.record_response(group))?;
         recorded?;
-        transaction
-            .inspect(|transaction| transaction.advance(group, !outcome.writes.is_empty(), report));
+        transaction.advance(group, !outcome.writes.is_empty(), report);
         Ok(outcome)
     }
 
@@ -385,7 +385,7 @@ async fn buffer_batch(
                 None => {
                     break interrupt.check().and_then(|()| {
                         let (transactions, shard) = state.transactions_and_shard()?;
-                        transactions.record_batch(shard, progress, batch.number, &batch.writes)
+                        transactions.record_batch(shard, &progress, batch.number, &batch.writes)
                     });
                 }
             }
@@ -422,7 +422,7 @@ impl State {
             return end;
         }
         let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            transactions.record(shard, progress, attempt.reads.take(), Some(&[]))
+            transactions.record(shard, &progress, attempt.reads.take(), Some(&[]))
         });
         if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
             transaction.advance(self.own_group(), has_writes, None);

@@ -100,7 +100,12 @@ pub fn describe(
             .uses_sequences
             .then(|| call.context.sequences.borrow().clone()),
         random_seed: effects.random.seed(),
-        sequence_values: effects.sequence_values.borrow().clone(),
+        sequence_values: effects
+            .sequence_values
+            .borrow()
+            .iter()
+            .map(|(id, values)| (*id, values.clone()))
+            .collect(),
         follower: None,
         inbox: None,
     })
@@ -119,7 +124,9 @@ pub async fn run_forwarded(
     }
     let side_effects = &SideEffects::default();
     side_effects.random.start(forwarded.random_seed);
-    side_effects.sequence_values.borrow_mut().clone_from(&forwarded.sequence_values);
+    for (id, values) in &forwarded.sequence_values {
+        side_effects.sequence_values.borrow_mut().insert(*id, values.clone());
+    }
     let PendingResponse { mut response, wait, commits, spool } =
         match run_request(instance, forwarded, id, side_effects, interrupt).await {
             Ok(Some(pending)) => pending,

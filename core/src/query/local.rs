@@ -478,7 +478,7 @@ impl State {
     pub fn end_slice(
         &mut self,
         attempt: &mut StatementAttempt<'_>,
-        advanced: Poll<SqlResult<ExecOutcome>>,
+        mut advanced: Poll<SqlResult<ExecOutcome>>,
     ) -> Poll<AttemptOutcome> {
         if let Some(outcome) = self.admit_reached_tables(attempt) {
             return Poll::Ready(outcome);
@@ -491,24 +491,26 @@ impl State {
             Ok(logged) => attempt.observed = attempt.observed.max(logged.unwrap_or_default()),
             Err(LeadershipLost) => return Poll::Ready(AttemptOutcome::LeadershipLost),
         }
-        let advanced = advanced.map(|result| match result {
+        match &advanced {
             // Only the coordinator knows the constraint modes, and keeps checks until the commit.
-            Err(error)
+            Poll::Ready(Err(error))
                 if error.state == SqlState::ForeignKeyViolation
                     && attempt.statement.may_defer_keys() =>
             {
                 basalt_runtime::sometimes!("statement: a deferrable key needs the coordinator");
                 attempt.error_locks.clear();
                 attempt.statement.side_effects.give_back_values(self);
-                Err(SqlError::bucket_not_owned())
+                advanced = Poll::Ready(Err(SqlError::bucket_not_owned()));
             }
             // A statement removes the entries of global indexes without reading them, so no read
             // has found out whether their buckets are local.
-            Ok(outcome) if !outcome.writes.is_empty() && !self.owns_all_of(&outcome.writes) => {
-                Err(SqlError::bucket_not_owned())
+            Poll::Ready(Ok(outcome))
+                if !outcome.writes.is_empty() && !self.owns_all_of(&outcome.writes) =>
+            {
+                advanced = Poll::Ready(Err(SqlError::bucket_not_owned()));
             }
-            result => result,
-        });
+            _ => {}
+        }
         match advanced {
             Poll::Pending if self.yields_to_handover(attempt) => {
                 Poll::Ready(AttemptOutcome::HeldBack)

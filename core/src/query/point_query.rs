@@ -103,7 +103,7 @@ impl State {
         let group = self.own_group();
         let progress = transaction.progress(group);
         let tables = call.prepared.access.tables();
-        let at = match self.begin_statement_in(Some(&call.context.memory), progress, tables) {
+        let at = match self.begin_statement_in(Some(&call.context.memory), &progress, tables) {
             Ok(at) => at,
             Err(error) => return Some((Err(error), None)),
         };
@@ -126,7 +126,7 @@ impl State {
         let observed = reader.observed();
         let is_done = sent.is_ok() || reader.take_wait().is_none();
         let written = sent.is_ok().then_some(&[][..]);
-        let recorded = self.transactions.record(shard, progress, reads.take(), written);
+        let recorded = self.transactions.record(shard, &progress, reads.take(), written);
         match (&sent, &recorded) {
             (Ok(_), Ok(())) => transaction.advance(group, false, None),
             (Ok(_), Err(_)) => {}

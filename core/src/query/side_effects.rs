@@ -21,6 +21,7 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_cluster::activity::Activity;
+use basalt_runtime::sorted_map::SortedMap;
 use basalt_session::settings::{SettingOverrides, Settings};
 use basalt_session::{Interrupt, SessionChanges, SessionContext, SessionSequences};
 use basalt_shard::sequences::AllocatedRange;
@@ -49,7 +50,7 @@ pub struct SideEffects {
     pub is_speculative: Cell<bool>,
     /// The values that were taken from each sequence before the statement was routed. Every attempt
     /// returns them from its first calls of `nextval`.
-    pub sequence_values: RefCell<BTreeMap<TableId, Vec<i64>>>,
+    pub sequence_values: RefCell<SortedMap<TableId, Vec<i64>>>,
     /// The ID that `txid_current()` returned in an autocommit statement.
     pub transaction_number: Cell<Option<i64>>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.

@@ -159,7 +159,7 @@ impl State {
             return Ok(());
         }
         let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.record(shard, progress, attempt.reads.take(), None)
+        transactions.record(shard, &progress, attempt.reads.take(), None)
     }
 
     /// Returns whether `attempt` can go on waiting for its reader without harm to other work.

@@ -109,7 +109,7 @@ impl State {
     pub fn check_local_global_writes(
         &mut self,
         access: &TableAccess,
-        transaction: Option<TransactionProgress>,
+        transaction: Option<&TransactionProgress>,
     ) -> SqlResult<()> {
         let Some(shard) = &self.shard else { return Ok(()) };
         if shard.ledger.owns_all() || !self.needs_all_copies(access) {

@@ -591,6 +591,7 @@ impl SqlHost<'_> {
     }
 
     /// Runs a statement in `transaction`, followed by the statements that implement the rest of it.
+    #[inline(always)]
     fn run_in_transaction(
         &mut self,
         transaction: &Transaction,

@@ -221,7 +221,7 @@ impl State {
         self.charge_rows(WRITE_COST_ROWS * writes.len());
         tables.iter().for_each(|table| self.query.sequences.get_mut().forget(*table));
         let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.record_batch(shard, progress, batch_number, writes)?;
+        transactions.record_batch(shard, &progress, batch_number, writes)?;
         if is_last {
             transactions.end_statement(progress);
         }
@@ -245,7 +245,7 @@ impl State {
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.lock(progress, rows.iter().cloned());
         // An empty batch accounts for the memory of the locks.
-        transactions.record_batch(shard, progress, 0, &[]).map(|()| None)
+        transactions.record_batch(shard, &progress, 0, &[]).map(|()| None)
     }
 
     /// Locks each of `rows` that is available, adds it to the read set, and returns which were

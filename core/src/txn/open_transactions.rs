@@ -44,7 +44,7 @@ impl State {
         progress: TransactionProgress,
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<Timestamp> {
-        self.begin_statement_in(None, progress, tables)
+        self.begin_statement_in(None, &progress, tables)
     }
 
     /// Like [`State::begin_statement`]. If the statement opens its transaction on this instance,
@@ -52,7 +52,7 @@ impl State {
     pub fn begin_statement_in(
         &mut self,
         session: Option<&std::rc::Rc<basalt_exec::Budget>>,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<Timestamp> {
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
@@ -100,6 +100,7 @@ impl State {
 
     /// Returns whether a transaction may still write, which requires that none of its reads has
     /// been overwritten.
+    #[inline(always)]
     pub fn may_write(&mut self, id: TransactionId) -> bool {
         let parts = self.transactions_and_shard();
         parts.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))

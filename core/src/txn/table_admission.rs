@@ -38,14 +38,14 @@ pub fn uses_of<'a>(
 
 impl State {
     /// Returns whether a statement with `access` must wait for one of its tables before it starts.
-    #[inline]
+    #[inline(always)]
     pub fn waits_for_table(
         &self,
         transaction: Option<TransactionId>,
         access: &TableAccess,
         reached: &ReachedTables,
     ) -> bool {
-        (transaction.is_some() || self.has_table_locks())
+        (self.has_table_locks() || transaction.is_some_and(|id| self.holds_back(id)))
             && self.blocked_table(transaction, uses_of(access, reached)).is_some()
     }
 

@@ -294,10 +294,7 @@ impl MvccTree {
     #[inline(always)]
     pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
         let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
-        let hides_older = |Record { version, has_older }: Record<'_>| {
-            has_older && is_visible(version) && version.row.is_some()
-        };
-        if self.newest.forget_older_if(key, hides_older) {
+        if self.newest.forget_hidden_older(key, horizon) {
             return self.older.remove(key);
         }
         let Some(Record { version: newest, has_older }) = self.newest.get(key) else {
@@ -472,8 +469,12 @@ impl OlderVersions {
     /// Removes and returns all versions of `key`, which must have some.
     #[inline(always)]
     fn remove(&mut self, key: &[u8]) -> Vec<Version> {
-        let (key, versions) =
-            self.versions.remove_entry(&Key::new(key)).expect("a flagged key has older versions");
+        let removed = match self.versions.len() {
+            1 => self.versions.pop_first(),
+            _ => self.versions.remove_entry(&Key::new(key)),
+        };
+        debug_assert!(removed.as_ref().is_some_and(|(removed, _)| removed.as_slice() == key));
+        let (key, versions) = removed.expect("a flagged key has older versions");
         let rows: u64 = versions.iter().map(Version::heap_bytes).sum();
         self.bytes -= entry_bytes(&key) + list_bytes(&versions) + rows;
         versions

@@ -454,6 +454,7 @@ impl Store {
     /// Returns a value that changes whenever the table is truncated or gets a definition that is
     /// incompatible with the previous one (`TableDef::is_compatible_with`). Returns `None` if the
     /// table does not exist.
+    #[inline(always)]
     pub fn incompatible_since(&self, table: TableId) -> Option<u64> {
         self.incompatible_since.get(&table).copied()
     }
@@ -483,6 +484,7 @@ impl Store {
 
     /// Calls `change` on the table `id`, updates the store's memory accounting, and returns the
     /// closure's result. Returns `None` if the table does not exist.
+    #[inline(always)]
     pub(super) fn change<T>(
         &mut self,
         id: TableId,

@@ -556,6 +556,7 @@ impl Table {
         self.buckets.get(bucket)
     }
 
+    #[inline(always)]
     pub fn chain(&self, bucket: BucketId, key: &[u8]) -> Option<VersionChain<'_>> {
         self.bucket(bucket)?.get(key)
     }
@@ -765,6 +766,7 @@ impl Table {
 
     /// Calls `take` with the tree of `bucket` and with `key` to remove some of the row's versions,
     /// then updates the byte count and unindexes the versions that `take` returns.
+    #[inline(always)]
     pub fn take_versions(
         &mut self,
         bucket: BucketId,

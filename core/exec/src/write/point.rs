@@ -533,6 +533,7 @@ impl<'p> PointWrite<'p> {
     }
 
     /// Returns the write whose key and row follow each other in `bytes`.
+    #[inline(always)]
     fn write_of(
         &self,
         (bucket, key): &RowLocation,

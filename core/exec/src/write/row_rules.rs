@@ -81,6 +81,9 @@ impl<'p> RowRules<'p> {
         let (true, &Datum::Uuid(key)) = (self.table.columns[column].hidden, &row[column]) else {
             return Ok(());
         };
+        if context.reader.prefers_all_buckets() {
+            return Ok(());
+        }
         for offset in 0..u128::from(self.table.buckets().count()) {
             let key = Datum::Uuid(u128::from_be_bytes(key).wrapping_add(offset).to_be_bytes());
             if context.reader.prefers_bucket(bucket(self.table, |_| &key)?) {

@@ -93,16 +93,17 @@ impl Interpreter<'_> {
         // A generated query has no source, and may use `$1` for its own purposes.
         let text = if sql.source.is_empty() { "" } else { &sql.text };
         let tables = self.add_transition_tables(text, &mut params);
-        let is_current = |plan: &Rc<CachedPlan>| {
-            is_same
-                && plan.uses.replace(plan.uses.get() + 1) < USES_MAX
-                && plan.tables == tables
-                && plan.user == self.host.user()
-                && self.host.is_current(&plan.prepared)
-        };
-        let plan = match cached.filter(is_current) {
-            Some(plan) => plan,
-            None => {
+        let plan = match cached {
+            Some(plan)
+                if is_same
+                    && plan.uses.replace(plan.uses.get() + 1) < USES_MAX
+                    && plan.tables == tables
+                    && plan.user == self.host.user()
+                    && self.host.is_current(&plan.prepared) =>
+            {
+                plan
+            }
+            _ => {
                 let plan = Rc::new(self.plan(sql, tables, rows_needed)?);
                 sql.plan.replace(Some(plan.clone()));
                 plan

@@ -152,6 +152,7 @@ fn needs_session(plan: &Plan) -> bool {
 }
 
 /// Returns whether a routine can run the statement only on the instance that has its session.
+#[inline(always)]
 pub fn needs_session_instance(prepared: &Prepared) -> bool {
     match &prepared.plan {
         Plan::Session(SessionStmt::Set { name, .. }) => {
@@ -204,6 +205,7 @@ fn check_restricted(prepared: &Prepared) -> SqlResult<()> {
 
 /// Fails with SQLSTATE 25006 if `prepared` writes or locks rows, and the transaction of `context`
 /// is read-only or has read from a follower.
+#[inline(always)]
 fn check_writable(context: &SessionContext, prepared: &Prepared) -> SqlResult<()> {
     let Some(command) = writing_command(prepared) else { return Ok(()) };
     let transaction = context.transaction.as_deref();
@@ -246,6 +248,7 @@ pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
 }
 
 /// Fails with SQLSTATE 42501 if policies apply to the statement although `row_security` is off.
+#[inline(always)]
 fn check_row_security(prepared: &Prepared, settings: &RefCell<Settings>) -> SqlResult<()> {
     let Some(table) = &prepared.access.relations.secured_table else { return Ok(()) };
     if settings.borrow().allows_row_security() {

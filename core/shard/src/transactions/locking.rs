@@ -124,14 +124,14 @@ impl OpenTransaction {
         &mut self,
         locks: &mut RowLocks,
         store: &Store,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
         writes: &[RowWrite],
     ) {
         let mut capacity = match self.is_read_committed {
             true => usize::MAX,
             false => WRITE_LOCKS_MAX.saturating_sub(locks.held_by(progress.id)),
         };
-        let locker = Locker::for_statement(progress);
+        let locker = Locker::for_statement(*progress);
         for write in writes {
             write_locks(store, write).for_each(|request| match capacity {
                 0 => self.has_unlocked_writes = true,

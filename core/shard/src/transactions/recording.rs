@@ -25,7 +25,7 @@ impl Transactions {
         if !(open.is_read_committed && open.is_pinned) {
             open.latest.reads.absorb(reads);
         }
-        self.record_batch(shard, progress, 0, &[])
+        self.record_batch(shard, &progress, 0, &[])
     }
 
     /// Like [`Transactions::record_reads`], for a statement that runs concurrently with others of
@@ -59,7 +59,7 @@ impl Transactions {
     pub fn record(
         &mut self,
         shard: &ShardReplica,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
         reads: ReadSet,
         writes: Option<&[RowWrite]>,
     ) -> SqlResult<()> {
@@ -69,7 +69,7 @@ impl Transactions {
         }
         self.record_batch(shard, progress, 0, writes.unwrap_or_default())?;
         if writes.is_some() {
-            self.end_statement(progress);
+            self.end_statement(*progress);
         }
         if progress.is_read_committed
             && let Some(open) = self.open.get_mut(&progress.id)
@@ -88,7 +88,7 @@ impl Transactions {
     pub fn record_batch(
         &mut self,
         shard: &ShardReplica,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
         part: u64,
         writes: &[RowWrite],
     ) -> SqlResult<()> {

@@ -37,7 +37,7 @@ impl Transactions {
     pub(super) fn snapshot_to_copy(
         &mut self,
         shard: &ShardReplica,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
     ) -> SqlResult<Option<HeldSnapshot>> {
         let Some(holder) = progress.snapshot_holder else { return Ok(None) };
         let own = self.open.get(&progress.id);

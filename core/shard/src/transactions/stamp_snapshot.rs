@@ -46,7 +46,7 @@ impl Transactions {
     ) -> SqlResult<()> {
         // A repeated request must not move the snapshot past the stamp.
         if self.open.get(&progress.id).is_none_or(|open| !open.is_served_by(shard)) {
-            self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
+            self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
             self.opening.insert(progress.id, RecentCommits::default());
         }
         Ok(())

@@ -20,7 +20,7 @@ impl OpenTransaction {
     fn add_tables(
         &mut self,
         shard: &ShardReplica,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<u64> {
         let (store, mut newest_table) = (&shard.store, 0);
@@ -32,7 +32,7 @@ impl OpenTransaction {
             self.table_versions.get_or_insert_with(table, || store.incompatible_since(table));
             // `table_versions` lasts only for one statement at this level.
             if self.is_read_committed {
-                self.table_uses.add(table, TableLockMode::Read, progress);
+                self.table_uses.add(table, TableLockMode::Read, *progress);
             }
         }
         Ok(newest_table)
@@ -75,7 +75,7 @@ impl Transactions {
     pub fn begin_statement(
         &mut self,
         shard: &mut ShardReplica,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
         tables: impl Iterator<Item = TableId>,
         now: Mono,
         memory: impl FnOnce() -> Memory,
@@ -94,11 +94,11 @@ impl Transactions {
             Some(open) => open,
             None if progress.first_answered.is_some() => return Err(transaction_lost()),
             None => {
-                let open = || Box::new(OpenTransaction::new(shard, progress, now, memory()));
+                let open = || Box::new(OpenTransaction::new(shard, *progress, now, memory()));
                 self.open.get_or_insert_with(id, open)
             }
         };
-        if progress.attempt < open.attempt || !open.is_complete(progress) {
+        if progress.attempt < open.attempt || !open.is_complete(*progress) {
             return Err(transaction_lost());
         }
         if let Some(shared) = shared {
@@ -118,10 +118,10 @@ impl Transactions {
                 deleted_rows = Some(open.deleted_locked_rows(&shard.store, &self.locks, id));
             }
             open.attempt_table_changes = shard.store.table_changes();
-            open.table_uses.roll_back(progress);
+            open.table_uses.roll_back(*progress);
         }
         open.attempt = progress.attempt;
-        self.table_locks.release_rolled_back(progress);
+        self.table_locks.release_rolled_back(*progress);
         (open.last_contact, open.unanswered) = (now, 0);
         open.is_read_committed = progress.is_read_committed;
         open.continue_at(shard, &self.locks, progress)?;
@@ -185,7 +185,7 @@ impl Transactions {
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<()> {
         let open = self.open.get_mut(&progress.id).ok_or_else(transaction_lost)?;
-        let newest_table = open.add_tables(shard, progress, tables)?;
+        let newest_table = open.add_tables(shard, &progress, tables)?;
         open.check_tables(shard, newest_table)
     }
 
@@ -216,7 +216,7 @@ impl Transactions {
             open.is_pinned = false;
         }
         let newest = shard.clock.last();
-        let at = self.begin_statement(shard, progress, std::iter::empty(), now, memory)?;
+        let at = self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
         if at < newest {
             return Err(read_conflict());
         }
@@ -246,6 +246,7 @@ impl Transactions {
     }
 
     /// Marks the current statement as complete, so that its buffered writes are kept.
+    #[inline(always)]
     pub fn end_statement(&mut self, progress: TransactionProgress) {
         if let Some(open) = self.open.get_mut(&progress.id) {
             open.last = progress.completed_statements + 1;

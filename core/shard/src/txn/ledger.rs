@@ -673,6 +673,7 @@ impl Ledger {
 
     /// Returns whether the ownership of a bucket that `is_used` accepts may have changed
     /// since [`Ledger::changes`] returned `changes`.
+    #[inline(always)]
     pub fn changed_since(&self, changes: u64, is_used: impl Fn(BucketId) -> bool) -> bool {
         let count = (self.changes - changes) as usize;
         count > self.changed.len()

@@ -64,7 +64,7 @@ impl EntryHeader {
     /// `has_key`. `number` is the 1-based position of the record's stamp (commit timestamp and log
     /// index) in the leaf's stamp table, or 0 if it is absent, in which case it is encoded as a
     /// delta from `first`, the leaf's first stamp.
-    #[inline]
+    #[inline(always)]
     pub fn new(
         rest: KeyRef<'_>,
         has_key: bool,
@@ -145,7 +145,7 @@ fn encode_deltas(version: VersionRef<'_>, first: AsOf, out: &mut Varints) {
 /// Decodes an entry's commit timestamp and log index, which are stored at offset `at` as deltas
 /// from the leaf's base pair `first`, and advances `at`. If `is_intent` is set, no timestamp is
 /// stored and the result has `Timestamp::MAX`.
-#[inline]
+#[inline(always)]
 pub fn decode_deltas(bytes: &[u8], at: &mut usize, is_intent: bool, first: AsOf) -> AsOf {
     let mut ts = Timestamp::MAX;
     if !is_intent {

@@ -227,6 +227,7 @@ impl Leaf {
         KeyRef::new(self.prefix(), self.rest(at))
     }
 
+    #[inline(always)]
     pub fn record(&self, at: usize) -> Record<'_> {
         self.entry(at).record()
     }
@@ -329,6 +330,13 @@ impl Leaf {
         let AsOf { ts, log_index } = commit;
         self.track_stamp(VersionRef { ts, log_index, row: None });
         self.rewrite(at, commit, has_older);
+    }
+
+    /// Returns whether entry `at` has older versions, and is a row that is visible at `horizon`.
+    #[inline]
+    pub fn hides_older(&self, at: usize, horizon: AsOf) -> bool {
+        self.flags(at) & (HAS_ROW | HAS_OLDER | IS_INTENT) == HAS_ROW | HAS_OLDER
+            && (horizon.includes(self.stamp_at(NEWEST)) || horizon.includes(self.entry(at).written))
     }
 
     #[inline(always)]

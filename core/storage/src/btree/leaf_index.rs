@@ -92,6 +92,7 @@ impl<L> LeafIndex<L> {
 
     /// Returns the position of the leaf whose range contains `key`, or `None` if all separator keys
     /// are greater.
+    #[inline(always)]
     pub fn position_of(&self, key: &[u8]) -> Option<LeafPosition> {
         let LeafPosition { page, leaf } = self.partition_point(key, Ordering::is_le);
         Some(LeafPosition { page, leaf: leaf.checked_sub(1)? })

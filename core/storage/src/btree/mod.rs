@@ -229,16 +229,12 @@ impl PackedTree {
         self.change(self.locate(key), |leaf, at| leaf.set_has_older(at, has_older));
     }
 
-    /// Records that `key` has no older versions any more, if `is_obsolete` accepts its record.
-    /// Returns whether it did.
-    pub fn forget_older_if(
-        &mut self,
-        key: &[u8],
-        is_obsolete: impl FnOnce(Record<'_>) -> bool,
-    ) -> bool {
+    /// Clears `has_older` for `key` if its newest version is a row that is visible at `horizon`.
+    /// Returns whether it did so.
+    pub fn forget_hidden_older(&mut self, key: &[u8], horizon: AsOf) -> bool {
         let mut is_forgotten = false;
         self.change(self.locate(key), |leaf, at| {
-            is_forgotten = is_obsolete(leaf.record(at));
+            is_forgotten = leaf.hides_older(at, horizon);
             if is_forgotten {
                 leaf.set_has_older(at, false);
             }

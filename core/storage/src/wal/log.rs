@@ -13,6 +13,9 @@ use super::record::{Record, SnapshotMark, WalOwner, write_segment};
 use super::{HardState, Lsn, WAL_DIR, WalConfig, WalPosition, segment_path};
 use crate::DiskHandle;
 
+/// The space that is reserved for the records of one append, in bytes.
+const APPEND_BYTES: usize = 4 << 10;
+
 /// The number of batches after which preallocating the next segment is retried when the disk is
 /// full.
 const ALLOCATION_RETRY_BATCHES: u64 = 100;
@@ -239,7 +242,7 @@ impl Wal {
     /// Buffers records that become durable atomically, and returns the LSN of the last one.
     pub fn append(&mut self, records: &[Record]) -> Lsn {
         let Some((first, rest)) = records.split_first() else { return self.last_lsn };
-        let mut encoded = Writer::new();
+        let mut encoded = Writer::with_capacity(APPEND_BYTES);
         first.write(&mut encoded);
         rest.iter().for_each(|record| record.write(&mut encoded));
         let first_lsn = Lsn(self.last_lsn.0 + 1);
