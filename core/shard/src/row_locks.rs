@@ -263,6 +263,7 @@ impl LockTable {
 
     /// Calls `change` on the lock of `key`, which must exist, and removes the lock if it is then
     /// free.
+    #[inline(always)]
     fn change(&mut self, key: &LockKey, change: impl FnOnce(&mut Lock)) {
         let is_freed = |lock: &mut Lock| {
             change(lock);
@@ -308,6 +309,7 @@ pub struct RowLocks {
 
 /// Returns the locks that `write` requires: one on its row and one on each unique index value it
 /// adds.
+#[inline(always)]
 pub fn write_locks(
     store: &Store,
     write: &RowWrite,
@@ -341,8 +343,7 @@ impl RowLocks {
         requests: impl IntoIterator<Item = LockRequest>,
         transaction: Option<TransactionId>,
     ) -> Option<LockRequest> {
-        let is_only_holder = self.held.keys().all(|holder| Some(*holder) == transaction);
-        if self.rows.len == 0 || is_only_holder && self.releasing.is_empty() {
+        if !self.has_other_holders(transaction) {
             return None;
         }
         requests.into_iter().find_map(|request| {
@@ -443,6 +444,7 @@ impl RowLocks {
     }
 
     /// Like [`RowLocks::acquire`], for the lock of a row that `locker` has written.
+    #[inline(always)]
     pub fn acquire_written(&mut self, request: LockRequest, locker: Locker) {
         self.finish_release(locker.id);
         let conflict = self.grant(request, locker, true);
@@ -519,8 +521,16 @@ impl RowLocks {
     }
 
     /// Returns the number of locks that `transaction` holds.
+    #[inline(always)]
     pub fn held_by(&self, transaction: TransactionId) -> usize {
         self.held.get(&transaction).map_or(0, Vec::len)
+    }
+
+    /// Returns whether any row may be locked by a transaction other than `transaction`.
+    #[inline]
+    pub fn has_other_holders(&self, transaction: Option<TransactionId>) -> bool {
+        self.rows.len > 0
+            && (self.is_releasing() || self.held.keys().any(|holder| Some(*holder) != transaction))
     }
 
     /// Queues `request`. The completion resolves when the lock is granted, or immediately and
@@ -669,9 +679,11 @@ impl RowLocks {
 
     /// Releases up to `limit` of the locks `held` by an ended transaction, and queues the others.
     fn release_some(&mut self, transaction: TransactionId, mut held: Vec<HeldLock>, limit: usize) {
-        for (_, request) in held.drain(held.len().saturating_sub(limit)..) {
-            self.release_row(&request, transaction);
+        let kept = held.len().saturating_sub(limit);
+        for (_, request) in &held[kept..] {
+            self.release_row(request, transaction);
         }
+        held.truncate(kept);
         if !held.is_empty() {
             basalt_runtime::sometimes!("transaction: locks released over several turns");
             self.releasing.insert(transaction, held);
@@ -680,8 +692,12 @@ impl RowLocks {
 
     /// Releases the locks that `transaction` acquired after its first `done` statements, and
     /// cancels a wait of such a statement.
+    #[inline(always)]
     pub fn release_above(&mut self, transaction: TransactionId, done: u64) {
-        self.release_slice_above(transaction, done, usize::MAX);
+        let latest = self.held.get(&transaction).and_then(|held| held.last());
+        if !self.wanted_locks.is_empty() || latest.is_some_and(|(statement, _)| *statement > done) {
+            self.release_slice_above(transaction, done, usize::MAX);
+        }
     }
 
     /// Like [`RowLocks::release_above`], for at most `budget` locks. Returns `false` if more may
@@ -719,6 +735,7 @@ impl RowLocks {
 
     /// Releases one lock of `transaction` and grants it to every waiter that it can now serve, or
     /// removes it if unused.
+    #[inline(always)]
     fn release_row(
         &mut self,
         LockRequest { key, mode, .. }: &LockRequest,

@@ -347,7 +347,7 @@ impl OpenTransaction {
 
     /// Returns whether the reads are valid because nothing has happened since the snapshot. That
     /// is usual, because each statement refreshes it.
-    #[inline]
+    #[inline(always)]
     fn is_up_to_date(&self, shard: &ShardReplica) -> bool {
         !self.is_invalidated
             && !self.is_pinned
@@ -405,16 +405,17 @@ impl OpenTransaction {
     ///
     /// # Errors
     /// Those of [`OpenTransaction::continue_read_committed`].
+    #[inline(always)]
     fn continue_at(
         &mut self,
         shard: &mut ShardReplica,
         locks: &RowLocks,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
     ) -> SqlResult<()> {
         if self.is_read_committed {
-            return self.continue_read_committed(shard, locks, progress);
+            return self.continue_read_committed(shard, locks, *progress);
         }
-        self.merge_latest_reads(progress);
+        self.merge_latest_reads(*progress);
         if progress.snapshot_holder.is_none() && self.snapshot_holder.is_some() {
             self.leave_shared_snapshot(shard, progress.has_global_snapshot);
         }
@@ -449,6 +450,7 @@ impl OpenTransaction {
     ///
     /// # Errors
     /// SQLSTATE `40001` if one was.
+    #[inline(always)]
     fn check_table_versions(&self, store: &Store) -> SqlResult<()> {
         let is_changed = |(table, version): (&TableId, &Option<u64>)| {
             store.incompatible_since(*table) != *version
@@ -473,6 +475,7 @@ impl OpenTransaction {
     ///
     /// # Errors
     /// SQLSTATE `40001` if there are too many rows to index in one turn.
+    #[inline(always)]
     fn refresh_table_definitions(&mut self, store: &Store) -> SqlResult<()> {
         if self.has_current_tables(store) {
             return Ok(());
@@ -730,7 +733,7 @@ impl Transactions {
             return Err(transaction_lost());
         }
         open.roll_back_to(progress.last_statement);
-        open.continue_at(shard, &self.locks, progress)?;
+        open.continue_at(shard, &self.locks, &progress)?;
         Ok(open)
     }
 }

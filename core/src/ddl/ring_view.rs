@@ -24,6 +24,7 @@ impl<'a> RingView<'a> {
     ///
     /// # Errors
     /// `57P03` if the instance has no replica yet, or `3D000` if the database does not exist.
+    #[inline(always)]
     pub fn of(
         ring: Option<&'a RingReplica>,
         database: DatabaseId,
@@ -33,7 +34,7 @@ impl<'a> RingView<'a> {
     }
 
     /// Returns the state of [`RingView::of`] in a form that can be kept across turns.
-    #[inline]
+    #[inline(always)]
     pub fn shared(
         ring: Option<&RingReplica>,
         database: DatabaseId,

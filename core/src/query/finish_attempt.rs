@@ -96,6 +96,7 @@ impl State {
     /// Grants `requests` to the statement's transaction, provided that it can also lock the rows of
     /// `writes`. Otherwise returns the request to wait for. An autocommit statement ends in this
     /// turn, so it only checks for conflicts.
+    #[inline(always)]
     fn lock_rows(
         &mut self,
         attempt: &StatementAttempt<'_>,
@@ -103,7 +104,11 @@ impl State {
         writes: &[RowWrite],
     ) -> Option<LockRequest> {
         let (store, transactions) = (&self.shard.as_ref()?.store, &mut self.transactions);
-        if requests.is_empty() && attempt.transaction.is_none() && transactions.locks.count() == 0 {
+        // Written rows are locked when the writes are recorded. Only READ COMMITTED rechecks them before.
+        if requests.is_empty()
+            && attempt.transaction.as_ref().is_none_or(|own| !own.is_read_committed)
+            && !transactions.locks.has_other_holders(attempt.lock_owner)
+        {
             return None;
         }
         let written = writes.iter().flat_map(|write| write_locks(store, write));
@@ -149,12 +154,13 @@ impl State {
     /// Checks that the rows that a transaction's statement has locked did not change since its
     /// snapshot, which is possible if it ran for several turns. Returns `None` if they are current,
     /// and otherwise the outcome that ends the attempt.
+    #[inline(always)]
     fn recheck_locked_rows(
         &mut self,
         attempt: &StatementAttempt<'_>,
         wait: Option<LogIndex>,
     ) -> Option<AttemptOutcome> {
-        let progress = attempt.transaction.filter(|_| attempt.snapshot_pin.is_some())?;
+        let progress = attempt.transaction.as_ref().filter(|_| attempt.snapshot_pin.is_some())?;
         let (shard, prepared) = (self.shard.as_ref()?, attempt.statement.prepared);
         let has_changed = match progress.is_read_committed {
             true => self.transactions.locked_rows_changed(shard, progress.id),
@@ -179,31 +185,37 @@ impl State {
     /// Records the reads of `attempt` and the writes in `result` in the statement's explicit
     /// transaction, if it has one. Returns the statement's result, or an error if they could not be
     /// recorded.
+    #[inline(always)]
     pub fn record_in_transaction(
         &mut self,
         attempt: &mut StatementAttempt<'_>,
         result: SqlResult<ExecOutcome>,
     ) -> SqlResult<ExecOutcome> {
-        let Some(progress) = attempt.transaction else { return result };
+        let (Some(progress), Some(transaction)) =
+            (&attempt.transaction, &attempt.statement.context.transaction)
+        else {
+            return result;
+        };
         let writes = result.as_ref().ok().map(|outcome| &outcome.writes[..]);
         // The reads of a transaction's only participant are never validated.
         let report = writes.filter(|_| progress.has_other_participants).and_then(|writes| {
             let revealed = revealed_by(attempt, writes);
-            self.read_report(progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
+            self.read_report(*progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
         });
-        let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            transactions.record(shard, progress, attempt.reads.take(), writes)
-        });
-        let transaction = attempt.statement.context.transaction.as_ref();
-        let group = self.own_group();
-        if result.is_err() {
-            // A failed statement still counts as a read, because its error may depend on rows.
-            transaction.inspect(|transaction| transaction.record_response(group));
-        }
-        let outcome = result?;
+        let (group, reads) = (self.own_group(), std::mem::take(attempt.reads.get_mut()));
+        let recorded = match self.transactions_and_shard() {
+            Ok((transactions, shard)) if attempt.statement.side_effects.is_speculative.get() => {
+                transactions
+                    .record_speculative(shard, *progress, reads, writes)
+                    .and_then(|()| transactions.record(shard, progress, Default::default(), writes))
+            }
+            Ok((transactions, shard)) => transactions.record(shard, progress, reads, writes),
+            Err(error) => Err(error),
+        };
+        // A failed statement still counts as a read, because its error may depend on rows.
+        let outcome = result.inspect_err(|_| transaction.record_response(group))?;
         recorded?;
-        transaction
-            .inspect(|transaction| transaction.advance(group, !outcome.writes.is_empty(), report));
+        transaction.advance(group, !outcome.writes.is_empty(), report);
         Ok(outcome)
     }
 
@@ -260,9 +272,7 @@ impl State {
         if let Some(transaction) = prepared {
             return AttemptOutcome::InDoubt(transaction);
         }
-        if !self.owns_all_of(&outcome.writes) {
-            return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), wait));
-        }
+        debug_assert!(self.owns_all_of(&outcome.writes), "a statement writes to a remote bucket");
         // The commit checks again, but only this error can be caught by a handler around the statement.
         if let Err(error) = self.check_disk_space(&outcome.writes) {
             return AttemptOutcome::Finished((Err(error), wait));
@@ -375,7 +385,7 @@ async fn buffer_batch(
                 None => {
                     break interrupt.check().and_then(|()| {
                         let (transactions, shard) = state.transactions_and_shard()?;
-                        transactions.record_batch(shard, progress, batch.number, &batch.writes)
+                        transactions.record_batch(shard, &progress, batch.number, &batch.writes)
                     });
                 }
             }
@@ -412,7 +422,7 @@ impl State {
             return end;
         }
         let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            transactions.record(shard, progress, attempt.reads.take(), Some(&[]))
+            transactions.record(shard, &progress, attempt.reads.take(), Some(&[]))
         });
         if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
             transaction.advance(self.own_group(), has_writes, None);

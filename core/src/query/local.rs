@@ -75,14 +75,13 @@ pub fn try_run(
             Err(error) => Poll::Ready((Err(error), None)),
         };
     };
-    match &mut StatementAttempt::without_execution(state, statement, None) {
-        Ok(attempt) => {
-            attempt.is_admitted = true;
-            let advanced = state.run_point_write(attempt, &point, sink);
-            end_in_turn(state, attempt, advanced)
-        }
-        Err(error) => Poll::Ready((Err(error.clone()), None)),
+    let attempt = &mut StatementAttempt::new(state, statement);
+    attempt.is_admitted = true;
+    if let Err(error) = attempt.take_snapshot(state) {
+        return Poll::Ready((Err(error), None));
     }
+    let advanced = state.run_point_write(attempt, &point, sink);
+    end_in_turn(state, attempt, advanced)
 }
 
 /// Returns whether `statement` is expected to wait or to outlast a time slice, so that the work of
@@ -103,6 +102,7 @@ pub fn try_attempt(
 }
 
 /// Ends an `attempt` whose only time slice has `advanced` so far, or undoes it if it needs more.
+#[inline(always)]
 fn end_in_turn(
     state: &mut State,
     attempt: &mut StatementAttempt<'_>,
@@ -426,6 +426,17 @@ async fn finish_large(
 }
 
 impl State {
+    /// Returns whether `statement` can run on this instance, and no lock or limit delays it.
+    #[inline(always)]
+    pub fn may_start_now(&self, statement: Statement<'_>) -> bool {
+        let Statement { prepared, context, side_effects, .. } = statement;
+        let transaction = context.transaction.as_ref().map(|own| own.id());
+        let reached = side_effects.reached_tables.borrow();
+        self.can_run_locally(prepared)
+            && self.write_delay(&prepared.access, &reached).is_none()
+            && !self.waits_for_table(transaction, &prepared.access, &reached)
+    }
+
     /// Checks that `attempt` may continue after other tasks have run. Returns its outcome if it may
     /// not, for example after a loss of leadership.
     pub fn check_attempt(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
@@ -463,10 +474,11 @@ impl State {
     /// Ends a time slice of `attempt`, or the part of it before a wait. `advanced` is the result of
     /// its execution. Returns the outcome if the attempt has completed or cannot continue.
     /// Otherwise pins its snapshot and returns `Pending`.
+    #[inline(always)]
     pub fn end_slice(
         &mut self,
         attempt: &mut StatementAttempt<'_>,
-        advanced: Poll<SqlResult<ExecOutcome>>,
+        mut advanced: Poll<SqlResult<ExecOutcome>>,
     ) -> Poll<AttemptOutcome> {
         if let Some(outcome) = self.admit_reached_tables(attempt) {
             return Poll::Ready(outcome);
@@ -479,24 +491,26 @@ impl State {
             Ok(logged) => attempt.observed = attempt.observed.max(logged.unwrap_or_default()),
             Err(LeadershipLost) => return Poll::Ready(AttemptOutcome::LeadershipLost),
         }
-        let advanced = advanced.map(|result| match result {
+        match &advanced {
             // Only the coordinator knows the constraint modes, and keeps checks until the commit.
-            Err(error)
+            Poll::Ready(Err(error))
                 if error.state == SqlState::ForeignKeyViolation
                     && attempt.statement.may_defer_keys() =>
             {
                 basalt_runtime::sometimes!("statement: a deferrable key needs the coordinator");
                 attempt.error_locks.clear();
                 attempt.statement.side_effects.give_back_values(self);
-                Err(SqlError::bucket_not_owned())
+                advanced = Poll::Ready(Err(SqlError::bucket_not_owned()));
             }
             // A statement removes the entries of global indexes without reading them, so no read
             // has found out whether their buckets are local.
-            Ok(outcome) if !outcome.writes.is_empty() && !self.owns_all_of(&outcome.writes) => {
-                Err(SqlError::bucket_not_owned())
+            Poll::Ready(Ok(outcome))
+                if !outcome.writes.is_empty() && !self.owns_all_of(&outcome.writes) =>
+            {
+                advanced = Poll::Ready(Err(SqlError::bucket_not_owned()));
             }
-            result => result,
-        });
+            _ => {}
+        }
         match advanced {
             Poll::Pending if self.yields_to_handover(attempt) => {
                 Poll::Ready(AttemptOutcome::HeldBack)

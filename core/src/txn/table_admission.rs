@@ -38,14 +38,14 @@ pub fn uses_of<'a>(
 
 impl State {
     /// Returns whether a statement with `access` must wait for one of its tables before it starts.
-    #[inline]
+    #[inline(always)]
     pub fn waits_for_table(
         &self,
         transaction: Option<TransactionId>,
         access: &TableAccess,
         reached: &ReachedTables,
     ) -> bool {
-        (transaction.is_some() || self.has_table_locks())
+        (self.has_table_locks() || transaction.is_some_and(|id| self.holds_back(id)))
             && self.blocked_table(transaction, uses_of(access, reached)).is_some()
     }
 
@@ -58,7 +58,7 @@ impl State {
     /// Returns the first of `uses` for which `transaction` must wait, and the transactions that it
     /// waits for. `None` stands for a statement outside a transaction. There are no blockers if it
     /// waits for a bucket handover.
-    #[inline]
+    #[inline(always)]
     pub fn blocked_table(
         &self,
         transaction: Option<TransactionId>,

@@ -150,6 +150,7 @@ impl MvccTree {
         self.older.bytes
     }
 
+    #[inline(always)]
     pub fn get(&self, key: &[u8]) -> Option<VersionChain<'_>> {
         let record = self.newest.get(key)?;
         let older = if record.has_older { self.older.get(key) } else { &[] };
@@ -290,12 +291,10 @@ impl MvccTree {
     /// Removes and returns the versions that no snapshot at or after `horizon` can see: all
     /// versions older than the one visible at `horizon`, and that one too if it is the newest and a
     /// tombstone.
+    #[inline(always)]
     pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
         let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
-        let hides_older = |Record { version, has_older }: Record<'_>| {
-            has_older && is_visible(version) && version.row.is_some()
-        };
-        if self.newest.forget_older_if(key, hides_older) {
+        if self.newest.forget_hidden_older(key, horizon) {
             return self.older.remove(key);
         }
         let Some(Record { version: newest, has_older }) = self.newest.get(key) else {
@@ -438,6 +437,7 @@ impl OlderVersions {
 
     /// Inserts a version in order. Returns the replaced version if one had the same timestamp and
     /// log index.
+    #[inline(always)]
     fn add(&mut self, key: &[u8], version: VersionRef<'_>) -> Option<Version> {
         let added = Version::from(version);
         self.bytes += added.heap_bytes();
@@ -467,9 +467,14 @@ impl OlderVersions {
     }
 
     /// Removes and returns all versions of `key`, which must have some.
+    #[inline(always)]
     fn remove(&mut self, key: &[u8]) -> Vec<Version> {
-        let (key, versions) =
-            self.versions.remove_entry(&Key::new(key)).expect("a flagged key has older versions");
+        let removed = match self.versions.len() {
+            1 => self.versions.pop_first(),
+            _ => self.versions.remove_entry(&Key::new(key)),
+        };
+        debug_assert!(removed.as_ref().is_some_and(|(removed, _)| removed.as_slice() == key));
+        let (key, versions) = removed.expect("a flagged key has older versions");
         let rows: u64 = versions.iter().map(Version::heap_bytes).sum();
         self.bytes -= entry_bytes(&key) + list_bytes(&versions) + rows;
         versions

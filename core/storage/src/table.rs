@@ -282,6 +282,7 @@ impl Table {
     }
 
     /// Returns the bytes of the rows and indexes.
+    #[inline(always)]
     pub fn bytes(&self) -> u64 {
         let directory = self.directory.as_ref().map_or(0, |directory| directory.entries.bytes());
         self.row_bytes + directory + self.all_indexes().map(SecondaryIndex::bytes).sum::<u64>()
@@ -555,6 +556,7 @@ impl Table {
         self.buckets.get(bucket)
     }
 
+    #[inline(always)]
     pub fn chain(&self, bucket: BucketId, key: &[u8]) -> Option<VersionChain<'_>> {
         self.bucket(bucket)?.get(key)
     }
@@ -764,6 +766,7 @@ impl Table {
 
     /// Calls `take` with the tree of `bucket` and with `key` to remove some of the row's versions,
     /// then updates the byte count and unindexes the versions that `take` returns.
+    #[inline(always)]
     pub fn take_versions(
         &mut self,
         bucket: BucketId,
@@ -860,6 +863,7 @@ impl Table {
         swept
     }
 
+    #[inline(always)]
     fn index_version(&mut self, bucket: BucketId, key: &[u8], version: VersionRef<'_>) {
         let Some(row) = version.row else { return };
         let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
@@ -871,6 +875,7 @@ impl Table {
     }
 
     /// Removes the index references of a version that was removed from its tree.
+    #[inline(always)]
     fn unindex_version(&mut self, bucket: BucketId, key: KeyRef<'_>, version: VersionRef<'_>) {
         let Some(row) = version.row else { return };
         if self.indexes.is_empty() && self.backfill.is_none() {
@@ -975,7 +980,7 @@ fn digest_of_rows(
 
 /// Returns the version in `chain` that is visible at `at`. An intent (provisional row) counts as
 /// written at `commit`, and is invisible if `commit` is `None`.
-#[inline]
+#[inline(always)]
 pub fn visible_version(
     chain: VersionChain<'_>,
     at: AsOf,

@@ -33,10 +33,11 @@ impl Transactions {
     ///
     /// # Errors
     /// SQLSTATE `40001` if this leader does not have the snapshot, or the request is stale.
+    #[inline(always)]
     pub(super) fn snapshot_to_copy(
         &mut self,
         shard: &ShardReplica,
-        progress: TransactionProgress,
+        progress: &TransactionProgress,
     ) -> SqlResult<Option<HeldSnapshot>> {
         let Some(holder) = progress.snapshot_holder else { return Ok(None) };
         let own = self.open.get(&progress.id);

@@ -75,7 +75,7 @@ impl<L> LeafIndex<L> {
 
     /// Returns the position after the last leaf whose separator, compared with `key`, satisfies
     /// `precedes`. That leaf is in the same page, if there is one.
-    #[inline]
+    #[inline(always)]
     fn partition_point(&self, key: &[u8], precedes: impl Fn(Ordering) -> bool) -> LeafPosition {
         let pages = self.pages();
         if let [page] = pages
@@ -92,6 +92,7 @@ impl<L> LeafIndex<L> {
 
     /// Returns the position of the leaf whose range contains `key`, or `None` if all separator keys
     /// are greater.
+    #[inline(always)]
     pub fn position_of(&self, key: &[u8]) -> Option<LeafPosition> {
         let LeafPosition { page, leaf } = self.partition_point(key, Ordering::is_le);
         Some(LeafPosition { page, leaf: leaf.checked_sub(1)? })
