@@ -162,6 +162,7 @@ impl Expr {
         let Expr::And(operands) = self else {
             return Ok(matches!(self.eval(row, context)?, Datum::Bool(true)));
         };
+        context.budget.charge_list(operands.len())?;
         for operand in operands {
             if !operand.eval_condition(row, context)? {
                 return Ok(false);
