@@ -187,14 +187,15 @@ pub fn sweep(
                     let k = next.fetch_add(1, Ordering::Relaxed);
                     let Some(seed) = seeds.clone().nth(k) else { return };
                     let plan = make(seed);
-                    let (verdict, repeated) =
-                        on_new_thread(|| run_and_compare(&plan, child_command));
+                    let (verdict, repeated) = run_and_compare(&plan, child_command);
                     on_result(&plan, &verdict);
                     add(&mut lock(&summary), &plan, &verdict, repeated);
                     lock(&results).push((k, run_result(&plan, verdict)));
                 }
             };
-            spawn(scope, work);
+            let worker =
+                std::thread::Builder::new().stack_size(basalt_core::base::limits::STACK_BYTES);
+            worker.spawn_scoped(scope, work).expect("a worker thread can be spawned");
         }
     });
     let mut runs = results.into_inner().expect("no worker panics");
@@ -205,25 +206,12 @@ pub fn sweep(
     summary
 }
 
-fn spawn<'scope, T: Send + 'scope>(
-    scope: &'scope std::thread::Scope<'scope, '_>,
-    work: impl FnOnce() -> T + Send + 'scope,
-) -> std::thread::ScopedJoinHandle<'scope, T> {
-    let worker = std::thread::Builder::new().stack_size(basalt_core::base::limits::STACK_BYTES);
-    worker.spawn_scoped(scope, work).expect("a worker thread can be spawned")
-}
-
-/// Runs `work` with empty thread-local caches, whose contents affect how much work a run counts.
-fn on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    std::thread::scope(|scope| spawn(scope, work).join().expect("no worker panics"))
-}
-
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().expect("no worker panics")
 }
 
 /// Runs a plan, and returns its verdict and whether it was rerun for the determinism check. The
-/// rerun uses a fresh process, which exposes state leaked by earlier simulations in this process.
+/// rerun uses a fresh process, which exposes state leaked by earlier simulations on this thread.
 fn run_and_compare(plan: &Plan, child_command: Option<ChildCommand<'_>>) -> (Verdict, bool) {
     let mut verdict = run(plan);
     let wanted = verdict.failure.is_some() || plan.seed.is_multiple_of(10);

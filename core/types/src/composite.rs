@@ -143,9 +143,17 @@ pub(crate) fn decode_nested<T>(decode: impl FnOnce() -> T) -> Option<T> {
         return None;
     }
     DECODED_DEPTH.set(depth + 1);
-    let decoded = decode();
-    DECODED_DEPTH.set(depth);
-    Some(decoded)
+    let _level = DecodedLevel;
+    Some(decode())
+}
+
+/// A guard that leaves one nesting level, even if a canceled computation is unwound.
+struct DecodedLevel;
+
+impl Drop for DecodedLevel {
+    fn drop(&mut self) {
+        DECODED_DEPTH.set(DECODED_DEPTH.get() - 1);
+    }
 }
 
 impl CompositeType {
@@ -319,3 +327,15 @@ impl Wire for CompositeType {
 
 wire_struct!(CompositeDef { oid, array_oid, relation_oid, name, fields, field_ids, last_field_id });
 wire_struct!(CompositeField { name, ty, typmod });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unwinding_restores_the_nesting_depth() {
+        let cancel = || std::panic::resume_unwind(Box::new(()));
+        assert!(std::panic::catch_unwind(|| decode_nested::<()>(cancel)).is_err());
+        assert_eq!(DECODED_DEPTH.get(), 0);
+    }
+}

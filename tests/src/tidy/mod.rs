@@ -220,6 +220,25 @@ const BANNED_CALLS: [&[&str]; 6] = [
     &["RandomState"],
 ];
 
+/// The files of `core` that have thread-local state. That state outlives a simulated instance, so
+/// it must affect neither results nor the steps that a computation charges.
+const THREAD_LOCAL_STATE: [&str; 10] = [
+    // Probes, which the simulator or a test resets before use.
+    "core/base/src/codec.rs",
+    "core/base/src/format.rs",
+    "core/runtime/src/probe.rs",
+    // Interned definitions, whose construction charges no steps.
+    "core/expr/src/polymorphic_aggregates.rs",
+    "core/expr/src/user_function.rs",
+    "core/types/src/collation/mod.rs",
+    "core/types/src/composite.rs",
+    "core/types/src/enum_type.rs",
+    // Each metered computation starts from zero steps.
+    "core/fiber/src/preemption.rs",
+    // A hit charges the same steps as a miss.
+    "core/parser/src/cache.rs",
+];
+
 /// A violated rule.
 #[derive(Debug, PartialEq, Eq)]
 struct Violation {
@@ -351,6 +370,17 @@ mod tests {
         for sources in core_sources() {
             for (name, text) in read_sources(&sources) {
                 assert_eq!(ban_violations(&name, &text), [], "{sources}");
+            }
+        }
+    }
+
+    #[test]
+    fn core_has_no_new_thread_local_state() {
+        for sources in core_sources() {
+            for (name, text) in read_sources(&sources) {
+                let path = format!("{sources}/{name}");
+                let has_state = !is_test_code(&name) && text.contains("thread_local!");
+                assert_eq!(has_state, THREAD_LOCAL_STATE.contains(&&*path), "{path}");
             }
         }
     }
