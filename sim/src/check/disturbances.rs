@@ -12,6 +12,8 @@
 
 use std::collections::BTreeSet;
 
+use basalt_core::base::GroupId;
+
 use crate::faults::{FaultArea, FaultKind};
 use crate::plan::Fault;
 
@@ -63,8 +65,8 @@ pub struct Disturbances {
     touches: Vec<(Period, u16)>,
     /// The time, caller and callee of each request between instances, in order.
     calls: Vec<(u64, u16, u16)>,
-    /// The pairs of instances that have been in the same replica set.
-    replicas: BTreeSet<(u16, u16)>,
+    /// Each instance, with each replica set that it has been in.
+    members: BTreeSet<(u16, GroupId)>,
     /// The faults that may still have an effect, each with the leader that it targeted.
     recent_faults: Vec<(Fault, Option<u16>)>,
     /// The instances that have stopped, paused or lost a lease, and may still show the effects.
@@ -127,10 +129,13 @@ impl Disturbances {
         self.calls.push((now_ns, caller, callee));
     }
 
-    /// Records that `members` form a replica set.
-    pub fn record_replica_set(&mut self, members: &[u16]) {
-        self.replicas
-            .extend(members.iter().flat_map(|one| members.iter().map(|other| (*one, *other))));
+    pub fn record_member(&mut self, host: u16, group: GroupId) {
+        self.members.insert((host, group));
+    }
+
+    /// Returns the instances that have been in the replica set `group`.
+    pub fn members_of(&self, group: GroupId) -> impl Iterator<Item = u16> {
+        self.members.iter().filter(move |(_, own)| *own == group).map(|(host, _)| *host)
     }
 
     /// Returns the instances on which a request to one of `hosts` may have depended `during` its
@@ -142,8 +147,8 @@ impl Disturbances {
         {
             hosts.extend(hosts.contains(caller).then_some(*callee));
         }
-        let replicas = self.replicas.iter().filter(|(one, _)| hosts.contains(one));
-        replicas.map(|(_, other)| *other).chain(hosts.iter().copied()).collect()
+        let sets = self.members.iter().filter(|(host, _)| hosts.contains(host));
+        sets.flat_map(|(_, group)| self.members_of(*group)).chain(hosts.iter().copied()).collect()
     }
 
     /// Returns the time until which faults have touched `hosts` or the links between them, as far

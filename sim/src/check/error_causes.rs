@@ -20,7 +20,8 @@
 //!
 //! The participants of a request are the instance that received it, the instances that this one has
 //! called during the transaction, directly or indirectly, and their replicas. A request that has
-//! waited long may have been queued after another one, and inherits its participants.
+//! waited long may have been queued after another one, and inherits its participants. A replica set
+//! that is known to be down is not called, so it also participates if the error names it.
 //!
 //! No fault explains the claim of a conflict: a row that an error names needs a writer, and a
 //! failed `COMMIT` must name a row unless buckets have moved. Faults of wall clocks explain
@@ -30,7 +31,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_core::base::SqlError;
+use basalt_core::base::{GroupId, SqlError};
 
 use super::conflict_evidence::named_row;
 use super::disturbances::{Disturbances, GRACE_NS, Period};
@@ -53,6 +54,8 @@ const INTERRUPTIONS: &[&str] = &["57014", "57P01", "55P03", "25P03", "08007", "4
 const LEADER_WAIT_ERRORS: &[&str] = &["57P03", "55P03", "08007", "40003"];
 /// The start of the message for a block of a cold table that cannot be read.
 const COLD_READ_ERROR: &str = "could not read rows from disk";
+/// The message for an unavailable replica set, up to its number.
+const NO_LEADER: &str = "could not reach a leader of replica set ";
 /// The detail of a serialization failure that blames another transaction but names no row.
 const UNNAMED_CONFLICT: &str = "data that it read was changed by another transaction";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
@@ -212,6 +215,10 @@ impl ErrorCauses {
         for other in self.concurrent(request, 0, &[]).filter(|_| is_slow) {
             hosts.insert(other.node);
             during.from_ns = during.from_ns.min(other.from_ns);
+        }
+        let named = request.error.as_ref().and_then(|error| error.split_once(NO_LEADER));
+        if let Some(group) = named.and_then(|(_, number)| number.parse().ok()) {
+            hosts.extend(self.disturbances.members_of(GroupId(group)));
         }
         self.disturbances.participants(hosts, during)
     }
@@ -600,7 +607,12 @@ mod tests {
         let mut causes = ErrorCauses::default();
         causes.disturbances.instance_is_disturbed(0, Some(3));
         let is_explained = |causes: &ErrorCauses| accepts(causes, &[failed(5, WRITE, "57P03")]);
-        causes.disturbances.record_replica_set(&[2, 3]);
+        for host in 0..4 {
+            causes.disturbances.record_member(host, GroupId(1 + u64::from(host.min(2))));
+        }
+        let blames =
+            |set| accepts(&causes, &[(5, WRITE, Outcome::Fail(format!("57P03 {NO_LEADER}{set}")))]);
+        assert!(blames(3) && !blames(2));
         causes.disturbances.record_call(4 * SECOND_NS, 0, 3);
         causes.disturbances.record_call(5 * SECOND_NS, 0, 1);
         assert!(!is_explained(&causes));

@@ -79,7 +79,7 @@ impl World<'_> {
         }
         for host in 0..self.hosts.len() {
             let Some(group) = self.hosts[host].replica_set() else { continue };
-            self.disturbances.record_replica_set(&self.members_of(Some(group)));
+            self.disturbances.record_member(host as u16, group);
         }
         let unsteady = self.unsteady_hosts();
         self.disturbances.hosts_are_steady(self.now_ns, &unsteady);
