@@ -44,86 +44,47 @@ pub use error_causes::ErrorCauses;
 pub use success_rates::SuccessRates;
 pub use waivers::{Waiver, Waivers};
 
-/// The identity of a check. [`Check::ALL`] describes each one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Check {
-    Linearizability,
-    Serializability,
-    Staleness,
-    Invariants,
-    Raft,
-    Leases,
-    Ownership,
-    Replicas,
-    Sql,
-    Replay,
-    Acks,
-    Errors,
-    Feed,
-    Upgrade,
-    Liveness,
-    ResponseTime,
-    Resources,
-    Turns,
-    Crash,
-    Determinism,
+macro_rules! checks {
+    ($($variant:ident $name:literal $text:literal;)*) => {
+        /// The identity of a check.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum Check { $(#[doc = $text] $variant,)* }
+
+        impl Check {
+            /// All checks, each with its description.
+            pub const ALL: &[(Check, &str)] = &[$((Check::$variant, $text),)*];
+
+            pub fn name(self) -> &'static str {
+                match self { $(Check::$variant => $name,)* }
+            }
+        }
+    };
+}
+
+checks! {
+    Linearizability "linearizability" "register reads and writes are linearizable";
+    Serializability "serializability" "transactions are atomic and strictly serializable";
+    Staleness "staleness" "stale reads return committed values no older than max_staleness";
+    Invariants "invariants" "totals are constant; pair writes are atomic; indexes match their rows";
+    Raft "raft" "one leader per term; committed entries match and are never lost";
+    Leases "leases" "the leader leases of a group never overlap";
+    Ownership "ownership" "no bucket is owned by two replica sets at once";
+    Replicas "replicas" "replicas match at equal applied index, also after recovery";
+    Sql "sql" "every result is well formed and matches a simple model";
+    Replay "replay" "transactions on shared tables have a serial order with the same replies";
+    Acks "acks" "acknowledged writes persist, and failed ones never appear";
+    Errors "errors" "errors have causes, and enough transactions complete";
+    Feed "feed" "subscribers get exactly the committed transactions, whole and in order";
+    Upgrade "upgrade" "the old release can run until every member has had the new one";
+    Liveness "liveness" "all clients finish once the cluster or a quorum has healed";
+    ResponseTime "answers" "responses arrive in time after healing, and from spared replica sets";
+    Resources "resources" "queues and memory return to their bounds when idle";
+    Turns "turns" "turns are short; leaders do not change without faults";
+    Crash "crash" "no assertion fails";
+    Determinism "determinism" "the same plan yields the same trace in another process";
 }
 
 impl Check {
-    pub const ALL: &'static [(Check, &'static str)] = &[
-        (Check::Linearizability, "register reads and writes are linearizable"),
-        (Check::Serializability, "transactions are atomic and strictly serializable"),
-        (Check::Staleness, "stale reads return committed values no older than max_staleness"),
-        (
-            Check::Invariants,
-            "the bank total is constant; pair writes are atomic; indexes match their rows",
-        ),
-        (Check::Raft, "one leader per term; committed entries match and are never lost"),
-        (Check::Leases, "the leader leases of a group never overlap"),
-        (Check::Ownership, "no bucket is owned by two replica sets at once"),
-        (Check::Replicas, "replicas match at equal applied index, also after recovery"),
-        (Check::Sql, "every result is well formed and matches a simple model"),
-        (Check::Replay, "transactions on shared tables have a serial order with the same replies"),
-        (Check::Acks, "acknowledged writes persist, and failed ones never appear"),
-        (Check::Errors, "errors have causes, and enough transactions complete"),
-        (Check::Feed, "subscribers get exactly the committed transactions, whole and in order"),
-        (Check::Upgrade, "the old release can run until every member has had the new one"),
-        (Check::Liveness, "all clients finish once the cluster or a quorum has healed"),
-        (
-            Check::ResponseTime,
-            "responses arrive in time after healing, and from spared replica sets",
-        ),
-        (Check::Resources, "queues and memory return to their bounds when idle"),
-        (Check::Turns, "turns are short; leaders do not change without faults"),
-        (Check::Crash, "no assertion fails"),
-        (Check::Determinism, "the same plan yields the same trace in another process"),
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Check::Linearizability => "linearizability",
-            Check::Serializability => "serializability",
-            Check::Staleness => "staleness",
-            Check::Invariants => "invariants",
-            Check::Upgrade => "upgrade",
-            Check::Raft => "raft",
-            Check::Leases => "leases",
-            Check::Ownership => "ownership",
-            Check::Replicas => "replicas",
-            Check::Sql => "sql",
-            Check::Replay => "replay",
-            Check::Acks => "acks",
-            Check::Errors => "errors",
-            Check::Feed => "feed",
-            Check::Liveness => "liveness",
-            Check::ResponseTime => "answers",
-            Check::Resources => "resources",
-            Check::Turns => "turns",
-            Check::Crash => "crash",
-            Check::Determinism => "determinism",
-        }
-    }
-
     /// Returns the process exit status for a failure of this check: 2 for liveness and response
     /// time, 3 for a crash, and 1 otherwise.
     pub fn exit_status(self) -> u8 {

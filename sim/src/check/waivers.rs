@@ -21,81 +21,45 @@ use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::Plan;
 
-/// A reason for which the simulator accepts an error or checks less than usual.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Waiver {
-    Conflict,
-    SchemaChange,
-    Migration,
-    Fault,
-    Timeout,
-    Interruption,
-    ResourceLimit,
-    SnapshotTooOld,
-    TooManyUnknownOutcomes,
-    AccountsCheckedSeparately,
-    UndetectableFault,
-    Unavailable,
+macro_rules! waivers {
+    ($($variant:ident $percent:literal $text:literal;)*) => {
+        /// A reason for which the simulator accepts an error or checks less than usual.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Waiver { $(#[doc = $text] $variant,)* }
+
+        impl Waiver {
+            pub const ALL: [Waiver; 12] = [$(Waiver::$variant,)*];
+
+            /// Returns the name of the coverage mark that counts the uses of this waiver.
+            pub fn mark(self) -> &'static str {
+                match self { $(Waiver::$variant => concat!("waiver: ", $text),)* }
+            }
+
+            /// Returns the largest percentage of unconstrained runs that may use this waiver. The
+            /// bounds of the frequent waivers are about ten points above their measured rates.
+            pub fn runs_percent_max(self) -> u64 {
+                match self { $(Waiver::$variant => $percent,)* }
+            }
+        }
+    };
+}
+
+waivers! {
+    Conflict 90 "error during a concurrent write";
+    SchemaChange 30 "error during a schema change";
+    Migration 10 "error during an impatient bucket migration";
+    Fault 80 "error or unknown outcome during a fault";
+    Timeout 5 "error or unknown outcome after a timeout";
+    Interruption 10 "error or unknown outcome after a cancellation";
+    ResourceLimit 10 "error at a low resource limit";
+    SnapshotTooOld 10 "abort at a low snapshot age limit";
+    TooManyUnknownOutcomes 5 "result unchecked after many unknown outcomes";
+    AccountsCheckedSeparately 20 "balances checked one account at a time";
+    UndetectableFault 5 "checks skipped for an undetectable fault";
+    Unavailable 5 "run ended early beyond the fault budget";
 }
 
 impl Waiver {
-    pub const ALL: [Waiver; 12] = {
-        use Waiver::*;
-        [
-            Conflict,
-            SchemaChange,
-            Migration,
-            Fault,
-            Timeout,
-            Interruption,
-            ResourceLimit,
-            SnapshotTooOld,
-            TooManyUnknownOutcomes,
-            AccountsCheckedSeparately,
-            UndetectableFault,
-            Unavailable,
-        ]
-    };
-
-    /// Returns the name of the coverage mark that counts the uses of this waiver.
-    pub fn mark(self) -> &'static str {
-        match self {
-            Waiver::Conflict => "waiver: error during a concurrent write",
-            Waiver::SchemaChange => "waiver: error during a schema change",
-            Waiver::Migration => "waiver: error during an impatient bucket migration",
-            Waiver::Fault => "waiver: error or unknown outcome during a fault",
-            Waiver::Timeout => "waiver: error or unknown outcome after a timeout",
-            Waiver::Interruption => "waiver: error or unknown outcome after a cancellation",
-            Waiver::ResourceLimit => "waiver: error at a low resource limit",
-            Waiver::SnapshotTooOld => "waiver: abort at a low snapshot age limit",
-            Waiver::TooManyUnknownOutcomes => {
-                "waiver: result unchecked after many unknown outcomes"
-            }
-            Waiver::AccountsCheckedSeparately => "waiver: balances checked one account at a time",
-            Waiver::UndetectableFault => "waiver: checks skipped for an undetectable fault",
-            Waiver::Unavailable => "waiver: run ended early beyond the fault budget",
-        }
-    }
-
-    /// Returns the largest percentage of the runs in an unconstrained sweep that may use this
-    /// waiver. The bounds of the frequent waivers are about ten points above their measured rates.
-    pub fn runs_percent_max(self) -> u64 {
-        match self {
-            Waiver::Conflict => 90,
-            Waiver::Fault => 80,
-            Waiver::SchemaChange => 30,
-            Waiver::AccountsCheckedSeparately => 20,
-            Waiver::Timeout
-            | Waiver::TooManyUnknownOutcomes
-            | Waiver::UndetectableFault
-            | Waiver::Unavailable => 5,
-            Waiver::Migration
-            | Waiver::Interruption
-            | Waiver::ResourceLimit
-            | Waiver::SnapshotTooOld => 10,
-        }
-    }
-
     /// Counts one use of this waiver in the current run.
     pub fn record(self) {
         probe::reached(self.mark());
