@@ -17,7 +17,7 @@ use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::monitor::outcome_view::TwoPhaseStep;
 use basalt_core::plugin::message::PluginRequest;
 use basalt_core::rpc::message::{Body, FollowerRequest, Request, RequestKind, ShardRequest};
-use basalt_core::runtime::{Effects, Event, Now, TurnWork};
+use basalt_core::runtime::Now;
 use basalt_core::session::audit::{AuditLog, AuditRecord};
 
 use basalt_core::types::{Datum, SqlType, bucket};
@@ -35,7 +35,7 @@ use crate::workload::Op;
 
 /// A Basalt instance in the simulator.
 pub struct Basalt {
-    instance: Instance,
+    pub instance: Instance,
     replication_factor: usize,
     tier: NodeTier,
     has_arbiter: bool,
@@ -68,22 +68,6 @@ impl Basalt {
             has_arbiter: identity.has_arbiter,
             wal_segment,
         }
-    }
-
-    pub fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
-        self.instance.step(now, event, effects);
-    }
-
-    /// Finishes a turn after all of its events have been passed to `step`, appending any resulting
-    /// actions to `effects`.
-    pub fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
-        self.instance.end_turn(now, effects);
-    }
-
-    /// Returns the work done since the last call, which determines the simulated duration of the
-    /// turn.
-    pub fn take_work(&mut self) -> TurnWork {
-        self.instance.take_work()
     }
 
     /// Returns the command that expels this instance, or `None` if it cannot be expelled.

@@ -41,13 +41,17 @@ impl State {
 }
 
 impl Instance {
+    /// Returns the entry at `index` of the replica set `group`, or `None` if it is not in memory or
+    /// belongs to Raft itself.
+    pub fn shard_entry(&self, group: GroupId, index: LogIndex) -> Option<ShardEntry> {
+        let entry = self.state.borrow().group(group)?.node().entry(index);
+        ShardEntry::decode(entry.filter(|entry| entry.kind == EntryKind::Normal)?.data).ok()
+    }
+
     /// Returns the step that the entry at `index` of the replica set `group` logs, or `None` if
     /// that entry is absent or of another kind.
     pub fn two_phase_step(&self, group: GroupId, index: LogIndex) -> Option<TwoPhaseStep> {
-        let state = self.state.borrow();
-        let entry = state.group(group)?.node().entry(index);
-        let entry = entry.filter(|entry| entry.kind == EntryKind::Normal)?;
-        match ShardEntry::decode(entry.data).ok()? {
+        match self.shard_entry(group, index)? {
             ShardEntry::Prepare { transaction, primary, final_vote: Some(vote), .. } => {
                 Some(TwoPhaseStep::Prepare { transaction, primary, writers: vote.writers })
             }

@@ -1,7 +1,97 @@
-//! Checks the row and the transaction that a serialization failure names on the shared tables.
+//! Checks the row and the transaction that a serialization failure names, against the logs of the
+//! replica sets and against the clients' history of the shared tables.
+
+use std::collections::BTreeMap;
+
+use basalt_core::base::{GroupId, LogIndex, Term, TransactionId};
+use basalt_core::shard::txn::ShardEntry;
+use basalt_core::shard::txn::ledger::BucketChange;
+use basalt_core::types::memcomparable::{self, KeyOrder};
+use basalt_core::types::{Datum, RowWrite, SqlType, lsn};
 
 use super::disturbances::Period;
+use crate::basalt::Basalt;
+use crate::node::GroupView;
 use crate::workload::shared::{Effect, Execution};
+
+/// The writes that leaders have logged, whether or not their entries have committed.
+#[derive(Debug, Default)]
+pub struct LoggedWrites {
+    /// The index up to which the log of each term has been read.
+    read: BTreeMap<(GroupId, Term), LogIndex>,
+    /// The undecided writes of each prepared transaction, and under `None` those of a large one.
+    pending: BTreeMap<(GroupId, Option<TransactionId>), Vec<RowWrite>>,
+    /// The writes of the transactions, by the words with which an error would name them.
+    named: BTreeMap<String, Vec<RowWrite>>,
+    /// The rows that have migrated, and thereby got a stamp that is not their writer's.
+    migrated: Vec<RowWrite>,
+}
+
+impl LoggedWrites {
+    /// Reads the entries that `node`, whose Raft states are `views`, has appended as a leader.
+    pub fn observe(&mut self, views: &[GroupView], node: &Basalt) {
+        for view in views.iter().filter(|view| view.is_leader && view.group != GroupId::RING) {
+            let read = self.read.insert((view.group, view.term), view.last).unwrap_or(view.last);
+            for index in read.0 + 1..=view.last.0 {
+                if let Some(entry) = node.instance.shard_entry(view.group, LogIndex(index)) {
+                    self.record(view.group, entry);
+                }
+            }
+        }
+    }
+
+    fn record(&mut self, group: GroupId, entry: ShardEntry) {
+        use ShardEntry::*;
+        let mut take_intents = || self.pending.remove(&(group, None)).unwrap_or_default();
+        let (stamp, writes) = match entry {
+            Write { timestamp, writes, .. } | Fill { timestamp, writes, .. } => (timestamp, writes),
+            Forwarded { timestamp, writes, .. } => (timestamp, writes.unwrap_or_else(take_intents)),
+            Decision { commit: Some(stamp) } => (stamp, take_intents()),
+            End { commit: Some(stamp), transaction, .. } => {
+                (stamp, self.pending.entry((group, Some(transaction))).or_default().clone())
+            }
+            Prepare { transaction, writes, .. } => return self.prepare(group, transaction, writes),
+            PrepareIntents { transaction, .. } => {
+                let writes = take_intents();
+                return self.prepare(group, transaction, writes);
+            }
+            Intents { writes } | StagedIntents { writes } => {
+                return self.pending.entry((group, None)).or_default().extend(writes);
+            }
+            Buckets(BucketChange::Arrive(part)) => return self.migrated.extend(part.rows),
+            _ => return,
+        };
+        let name = format!("committed at {}", lsn::format(stamp.0));
+        self.named.entry(name).or_default().extend(writes);
+    }
+
+    fn prepare(&mut self, group: GroupId, id: TransactionId, writes: Vec<RowWrite>) {
+        let name = format!("instance {} is committing", id.instance);
+        self.named.entry(name).or_default().extend_from_slice(&writes);
+        self.pending.insert((group, Some(id)), writes);
+    }
+
+    /// Returns whether the transaction that `error` names, if any, has written the named key.
+    pub fn confirms(&self, error: &str) -> bool {
+        let Some((_, name)) = error.split_once(" by a transaction that ") else { return true };
+        let id = named_row(error).and_then(|(_, key)| key?.parse::<i32>().ok());
+        let encode = |(ty, value)| {
+            let mut bytes = Vec::new();
+            memcomparable::encode(ty, &value, KeyOrder::ASCENDING, &mut bytes).expect("an integer");
+            bytes
+        };
+        let values =
+            |id| [(SqlType::Int4, Datum::Int4(id)), (SqlType::Int8, Datum::Int8(id.into()))];
+        let keys = id.map(|id| values(id).map(encode));
+        let migrated = self.migrated.iter().filter(|_| name.starts_with("committed"));
+        let mut writes =
+            self.named.get(name.trim_end_matches('.')).into_iter().flatten().chain(migrated);
+        // The stored key can also have the columns by which the table is distributed.
+        let has =
+            |write: &RowWrite, key: &[u8]| write.key.windows(key.len()).any(|part| part == key);
+        writes.any(|write| keys.iter().all(|keys| keys.iter().any(|key| has(write, key))))
+    }
+}
 
 /// Checks that each row that an error names had another writer at the time, and that this writer
 /// has committed if the error says so. Also checks that no key escapes row-level security.
@@ -63,6 +153,24 @@ pub(super) fn named_row(error: &str) -> Option<(&str, Option<&str>)> {
 mod tests {
     use super::*;
     use crate::workload::shared::Statement;
+
+    #[test]
+    fn named_transaction_must_have_logged_the_key() {
+        use basalt_core::base::{BucketId, TableId, Timestamp};
+        let (mut log, mut key) = (LoggedWrites::default(), Vec::new());
+        memcomparable::encode(SqlType::Int4, &Datum::Int4(3), KeyOrder::ASCENDING, &mut key)
+            .unwrap();
+        let write = RowWrite { table: TableId(1), bucket: BucketId(1), key: key.into(), row: None };
+        log.record(GroupId(1), ShardEntry::Intents { writes: vec![write] });
+        log.record(GroupId(1), ShardEntry::Decision { commit: Some(Timestamp(7)) });
+        let confirms = |id, name| {
+            log.confirms(&format!(
+                "Key (id)=({id}) of relation \"t\" by a transaction that {name}."
+            ))
+        };
+        assert!(confirms(3, "committed at 0/7") && !confirms(4, "committed at 0/7"));
+        assert!(!confirms(3, "committed at 0/8") && !confirms(3, "instance 1 is committing"));
+    }
 
     #[test]
     fn named_row_needs_a_writer_with_the_named_outcome() {

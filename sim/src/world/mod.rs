@@ -43,6 +43,7 @@ use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
 use basalt_core::storage::lsm::Archive;
 use bytes::Bytes;
 
+use crate::check::conflict_evidence::LoggedWrites;
 use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
@@ -221,6 +222,7 @@ pub struct World<'a> {
     upgrade: Option<upgrades::Upgrade>,
     /// The simulated time at which the fault phase started.
     chaos_start_ns: u64,
+    logged_writes: LoggedWrites,
     monitor: Monitor,
     waivers: Waivers,
     failure: Option<Failure>,
@@ -321,6 +323,7 @@ impl<'a> World<'a> {
             recovery: Recovery::default(),
             upgrade: upgrades::Upgrade::of(plan, &root),
             chaos_start_ns: 0,
+            logged_writes: LoggedWrites::default(),
             monitor: Monitor::new(hosts.len(), waivers.clone()),
             waivers,
             failure: None,
@@ -448,10 +451,15 @@ impl<'a> World<'a> {
         self.event_log.push(format!("{s:>4}.{us:06} {line}"));
     }
 
-    fn finish(self) -> SimOutput {
+    fn finish(mut self) -> SimOutput {
+        let requests: Vec<_> =
+            self.clients().flat_map(|(id, client)| client.take_requests(id)).collect();
+        let mut errors = requests.iter().filter_map(|request| request.error.as_ref());
+        if let Some(error) = errors.find(|error| !self.logged_writes.confirms(error)) {
+            self.fail(Check::Errors, format!("no log has the write that an error names: {error}"));
+        }
         let programs = self.clients().filter(|(_, client)| client.workload == Feature::Programs);
         let programs = programs.map(|(_, client)| client.history()).collect();
-        let requests = self.clients().flat_map(|(id, client)| client.take_requests(id)).collect();
         let history = self.history.take();
         let mut coverage = self.coverage;
         coverage.add(&self.network.coverage);

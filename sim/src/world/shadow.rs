@@ -158,8 +158,8 @@ impl World<'_> {
         let mut wake = None;
         let mut turns_since_ready = 0;
         for _ in 0..TURNS_MAX {
-            inbox.drain(..).for_each(|event| node.step(now, event, &mut effects));
-            node.end_turn(now, &mut effects);
+            inbox.drain(..).for_each(|event| node.instance.step(now, event, &mut effects));
+            node.instance.end_turn(now, &mut effects);
             for effect in effects.drain(..) {
                 match effect {
                     Effect::Disk { op, operation } => {

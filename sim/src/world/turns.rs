@@ -90,10 +90,10 @@ impl World<'_> {
             process.contract.event(now, &event).expect("the simulator obeys the runtime contract");
             #[cfg(test)]
             write_recording(&self.recordings, host, |writer| writer.event(now, &event).unwrap());
-            process.node.step(now, event, &mut effects);
+            process.node.instance.step(now, event, &mut effects);
         }
-        process.node.end_turn(now, &mut effects);
-        let work = process.node.take_work();
+        process.node.instance.end_turn(now, &mut effects);
+        let work = process.node.instance.take_work();
         let healthy_ns = TURN_NS + events_ns + work.cost_ns();
         let cost_ns = healthy_ns * machine.cpu_factor * machine.base_cpu_factor;
         process.busy_until_ns = self.now_ns + cost_ns;
@@ -128,6 +128,7 @@ impl World<'_> {
             machine.appended_ns = self.now_ns;
         }
         if !machine.views.is_empty() {
+            self.logged_writes.observe(&machine.views, &process.node);
             self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
             self.take_failure();
             self.observe_leases(host);
