@@ -192,9 +192,12 @@ fn check_shared(
     counts: &mut oracle::Counts,
 ) -> Option<Failure> {
     let shared = plan.shared.as_ref()?;
+    probe::begin_reference();
     let search =
         || serial::check(shared, history, &mut Reference::start(&Namespace::numbered(0), false)?);
-    match catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search) {
+    let conclusion = catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search);
+    probe::begin_run(Vec::new(), None);
+    match conclusion {
         Ok(Ok(serial::Conclusion::Serializable)) => {}
         Ok(Ok(serial::Conclusion::Undecided)) => {
             *counts.entry(Waiver::TooManyUnknownOutcomes.mark()).or_default() += 1

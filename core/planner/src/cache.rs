@@ -81,7 +81,9 @@ impl PlanCache {
 
     /// Returns the cached plan for `key`, if any, and marks it as most recently used.
     pub fn get(&mut self, key: &CacheKey) -> Option<Arc<Prepared>> {
-        if basalt_runtime::buggify!("sql: a plan made again") {
+        if basalt_runtime::buggify!("sql: a plan made again")
+            || basalt_runtime::probe::is_reference()
+        {
             return None;
         }
         let entry = self.entries.get_mut(key)?;

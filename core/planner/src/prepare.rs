@@ -602,7 +602,9 @@ impl<'a> Planner<'a> {
     fn query(&self, plan: Logical, allows_point_plan: bool) -> Plan {
         let plan = self.plan(plan);
         match PointPlan::from_physical(&plan, self.statement_params) {
-            Some(point) if allows_point_plan => Plan::Point(point),
+            Some(point) if allows_point_plan && !basalt_runtime::probe::is_reference() => {
+                Plan::Point(point)
+            }
             _ => Plan::Query(plan),
         }
     }

@@ -119,6 +119,7 @@ mod active {
         root: Option<Rng>,
         /// The state of each `buggify!` site, indexed by site number.
         sites: Vec<SiteState>,
+        is_reference: bool,
     }
 
     /// The state of a `buggify!` site in the current run.
@@ -176,6 +177,17 @@ mod active {
         });
     }
 
+    /// Makes [`is_reference`] true until the next run begins.
+    pub fn begin_reference() {
+        PROBES.set(Probes { is_reference: true, ..Probes::default() });
+    }
+
+    /// Returns whether this thread runs the simulator's reference database, which skips caches,
+    /// shortcuts and optional rewrites so that it does not share their bugs with the cluster.
+    pub fn is_reference() -> bool {
+        PROBES.with_borrow(|probes| probes.is_reference)
+    }
+
     /// Returns how often each mark was reached, and each site fired, since the run began.
     pub fn marks_reached() -> BTreeMap<&'static str, u64> {
         PROBES.with_borrow(|probes| probes.marks.clone())
@@ -231,6 +243,11 @@ mod inactive {
     }
 
     #[inline(always)]
+    pub const fn is_reference() -> bool {
+        false
+    }
+
+    #[inline(always)]
     pub const fn reached(_: &'static str) {}
 
     #[inline(always)]
@@ -240,9 +257,11 @@ mod inactive {
 }
 
 #[cfg(feature = "canaries")]
-pub use active::{Site, begin_run, fires, marks_reached, planted, reached};
+pub use active::{
+    Site, begin_reference, begin_run, fires, is_reference, marks_reached, planted, reached,
+};
 #[cfg(not(feature = "canaries"))]
-pub use inactive::{Site, fires, planted, reached};
+pub use inactive::{Site, fires, is_reference, planted, reached};
 
 /// Returns whether the simulator has planted the named bug: `canary!(AckBeforeCommit)`. Always
 /// `false` in production.

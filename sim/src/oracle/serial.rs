@@ -159,7 +159,7 @@ impl Search<'_> {
             }
             let expected = self.reference.query(&statement.plain)?;
             status = expected.status;
-            mismatch = difference(expected, actual).map(|Difference { aspect, expected, actual }| {
+            mismatch = difference(&statement.plain, expected, actual).map(|Difference { aspect, expected, actual }| {
                 format!("difference in {aspect} at: {}\n  reference: {expected}\n  cluster:   {actual}", statement.text)
             });
         }
@@ -199,13 +199,15 @@ impl Search<'_> {
     }
 }
 
-/// Compares two replies. If `actual` was lost, its statement has committed and so must succeed.
-fn difference(expected: Reply, actual: &Result<Reply, String>) -> Option<Difference> {
+/// Compares two replies to `sql`. If `actual` was lost, the statement has committed and must succeed.
+fn difference(sql: &str, expected: Reply, actual: &Result<Reply, String>) -> Option<Difference> {
+    let is_ordered = sql.starts_with("fetch") || sql.contains("order by") && sql.ends_with(" id");
+    let comparison = if is_ordered { Comparison::Ordered } else { Comparison::Unordered };
     match actual {
         // The reference models a view as a table, so only the outcome of its replacement counts.
         Ok(actual) if actual.results.iter().all(|result| result.tag != "CREATE VIEW") => {
             // A query at READ COMMITTED is replayed outside its block.
-            Reply { status: actual.status, ..expected }.difference(actual, Comparison::Unordered)
+            Reply { status: actual.status, ..expected }.difference(actual, comparison)
         }
         _ => expected.error.is_some().then(|| Difference {
             aspect: "outcome",

@@ -183,6 +183,7 @@ impl<'p> PointWrite<'p> {
             && !prepared.access.has_packed_rows
             && !prepared.access.writes_at_owners;
         let is_chosen = is_simple
+            && !basalt_runtime::probe::is_reference()
             && !basalt_runtime::buggify!("statement: a point write takes the general path");
         is_chosen.then_some(PointWrite { rules, command, returning, foreign_keys })
     }

@@ -46,11 +46,16 @@ const INLINED_NODES_MAX: usize = 10_000;
 /// number, and is advanced for each parameter that the rules introduce.
 pub fn rewrite(plan: Logical, estimator: &Estimator<'_>, params: &Cell<usize>) -> Logical {
     let width = plan.width();
-    let plan = late_projection::postpone_subqueries(fold::fold(plan, estimator), estimator);
-    let mut plan = decorrelate::decorrelate(plan, estimator);
-    outer_joins::simplify_outer_joins(&mut plan);
-    let mut plan = constant_propagation::propagate_constants(predicate_pushdown::pushdown(plan));
-    contradictions::remove_empty_scans(&mut plan);
+    let mut plan = fold::fold(plan, estimator);
+    if basalt_runtime::probe::is_reference() {
+        plan = predicate_pushdown::pushdown(plan);
+    } else {
+        plan = late_projection::postpone_subqueries(plan, estimator);
+        plan = decorrelate::decorrelate(plan, estimator);
+        outer_joins::simplify_outer_joins(&mut plan);
+        plan = constant_propagation::propagate_constants(predicate_pushdown::pushdown(plan));
+        contradictions::remove_empty_scans(&mut plan);
+    }
     let mut plan = column_pruning::prune(plan);
     search::search(&mut plan, estimator, params);
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");
