@@ -79,7 +79,7 @@ features! {
         Bulk "bulk" 4 [] "transactions that need several log entries";
         Registers "registers" 4 [] "reads and writes of single rows";
         ForeignKeys "foreign-keys" 3 [] "a foreign key and a sequence";
-        Inserts "inserts" 4 [] "insert-only rows, implicit transactions and settings";
+        Inserts "inserts" 4 [] "insert-only rows, implicit transactions and statistics";
         Rewrites "rewrites" 5 [] "table rewrites beside writes at READ COMMITTED";
         Exports "exports" 3 [] "transactions that share an exported snapshot";
         Notifications "notifications" 3 [] "LISTEN and NOTIFY";
@@ -152,9 +152,9 @@ features! {
     Observers {
         FollowerReads "follower-reads" 45 [Replicated] "reads on followers";
         ChangeOrder "change-order" 50 [Feed] "the kinds and the order of a transaction's changes";
-        Backup "backup" 6 [] "backups to a failing store, restored in another topology";
+        Backup "backup" 9 [] "backups to a failing store, restored in another topology";
         LiveCopy "live-copy" 6 [] "a second cluster that follows the first, and also crashes";
-        Subscription "subscription" 33 [Feed] "a subscription of another database";
+        Subscription "subscription" 50 [Feed] "a subscription of another database";
         Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
         Verify "verify" 15 [] "an operator who runs `basalt verify` during the faults";
         Controls "controls" 15 [] "promotions, weights, checkpoints and a limit on copies";

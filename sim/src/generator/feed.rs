@@ -46,7 +46,9 @@ const WRITES: [&str; 12] = [
 ];
 
 /// The additional statements of the plans with schema changes.
-const SCHEMA_CHANGES: [&str; 9] = [
+const SCHEMA_CHANGES: [&str; 11] = [
+    "UPDATE batch SET version = version + 1, value = $0; ALTER TABLE batch REPLICA IDENTITY FULL",
+    "ALTER TABLE batch REPLICA IDENTITY DEFAULT; ALTER TABLE transfer REPLICA IDENTITY FULL",
     "TRUNCATE sheet; INSERT INTO sheet SELECT id, 0, $0 FROM generate_series($2, $2 + 4) id",
     "CREATE TABLE IF NOT EXISTS extra_$2 (id bigint PRIMARY KEY, version bigint, value bigint)",
     "INSERT INTO extra_$2 VALUES ($0, 0, 0)",
@@ -90,7 +92,7 @@ pub(super) fn writers(plan: &Plan, rng: &mut Rng) -> SimulationSpec {
             let own = ClientSpec { check: check.map(str::to_owned), ..client(text) };
             vec![client(INCREMENT), client(INCREMENT), client(INCREMENT), own]
         } else {
-            let changes_schema = rng.below(3) == 0;
+            let changes_schema = rng.below(2) == 0;
             WRITES
                 .iter()
                 .chain(SCHEMA_CHANGES.iter().filter(|_| changes_schema))

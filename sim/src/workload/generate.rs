@@ -12,7 +12,6 @@ use super::op::{
     PAIRS, REGISTERS, SchemaChange, TEXT_BYTES_MAX, UNIQUES, text_number,
 };
 use super::pg::OWN_ROWS;
-use super::settings::generate_settings;
 use crate::plan::{ClientPlan, Topology};
 
 /// Generates `count` clients with about `ops` operations each, paced to last `chaos_ms`.
@@ -267,7 +266,7 @@ impl Weights {
         let mut generators: Vec<_> = registers.iter().map(|op| (rng.range(1, 8), *op)).collect();
 
         generators.extend(sql.iter().map(|op| (rng.below(6), *op)));
-        generators.extend([message, settings].map(|op: OpGenerator| (rng.below(3), op)));
+        generators.extend([message, statistics].map(|op: OpGenerator| (rng.below(3), op)));
         if features.items {
             generators.extend(items.iter().map(|op| (rng.range(2, 8), *op)));
         }
@@ -451,10 +450,8 @@ fn message(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     Op::Message { first, message: *rng.choose(&Message::ALL).expect("not empty") }
 }
 
-/// Generates an operation on the state of a session: its settings or its statistics.
-fn settings(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
-    let steps = generate_settings(rng);
-    if k % 4 == 3 { Op::Statistics { id: unique(client, k) } } else { Op::Settings { steps } }
+fn statistics(client: u16, k: u64, _: u64, _: &mut Rng) -> Op {
+    Op::Statistics { id: unique(client, k) }
 }
 
 fn next_value(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {

@@ -267,7 +267,6 @@ fn edn_operation(op: Op, rows: Option<&[(i64, Option<i64>)]>) -> (&'static str, 
         Op::ScratchBlock { id, .. } => ("scratch-block", format!("[{id} {}]", list())),
         Op::ScratchListed => ("scratch-listed", list()),
         Op::Message { first, message } => ("message", format!("[{first} \"{message:?}\"]")),
-        Op::Settings { steps } => ("settings", format!("\"{steps:?}\"")),
         Op::Cancel { part, ends } => ("cancel", format!("[{part} {ends}]")),
         Op::Database { number, action } => {
             ("database", format!("[{number} \"{action:?}\" {}]", list()))

@@ -175,6 +175,14 @@ async fn attempt(
         }
         return Ok(());
     }
+    // Taking the lock again and giving that up must leave it held.
+    let again = match acquire.split_once("; ") {
+        Some((_, request)) => format!("savepoint s; {request}; rollback to s"),
+        None => format!("{acquire}; {release}"),
+    };
+    if key.is_some() && session.rng.below(3) == 0 && send(session, &again).await?.is_err() {
+        session.close();
+    }
     session.think().await?;
     let (lock, released_ns) = (LockUse { key: granted, ..wanted }, session.now_ns());
     match send(session, &release).await? {

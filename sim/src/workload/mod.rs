@@ -33,7 +33,6 @@ pub mod program;
 mod protocol;
 mod read_committed;
 mod session;
-mod settings;
 pub mod shared;
 mod snapshot_read;
 mod statistics;

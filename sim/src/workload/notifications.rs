@@ -12,6 +12,8 @@ use super::pg::rows;
 pub const SETUP: &str = "CREATE TABLE IF NOT EXISTS events (id BIGINT PRIMARY KEY)";
 pub const NOTIFY: &str =
     "INSERT INTO events (id) VALUES ($1) RETURNING pg_notify('events', id::TEXT)";
+/// A second notification of the same transaction, with the negated ID.
+const NOTIFY_AGAIN: &str = "SELECT pg_notify('events', (0 - $1::BIGINT)::TEXT)";
 const READ: &str = "SELECT id FROM events ORDER BY id";
 const WAIT: &str = "SELECT pg_sleep(0.25)";
 /// The number of waits for a missing notification or a disconnection, which outlasts the faults.
@@ -26,9 +28,9 @@ pub struct NotifyScript {
 
 impl Script for NotifyScript {
     fn statement(&self, at: usize) -> Option<Statement> {
-        let notify = Statement { parameters: vec![self.id.into()], ..Statement::plain(NOTIFY) };
+        let notify = |sql| Statement { parameters: vec![self.id.into()], ..Statement::plain(sql) };
         let end = Statement::plain(if self.commits { "COMMIT" } else { "ROLLBACK" });
-        [Statement::plain("BEGIN"), notify, end].into_iter().nth(at)
+        [Statement::plain("BEGIN"), notify(NOTIFY), notify(NOTIFY_AGAIN), end].into_iter().nth(at)
     }
 
     fn on_result(&mut self, _: usize, _: &Reply) -> Result<(), String> {
@@ -69,8 +71,11 @@ pub struct ListenScript {
 impl ListenScript {
     fn receive(&mut self, reply: &Reply) -> Result<(), String> {
         for (_, payload) in &reply.notifications {
-            let id = payload.parse().map_err(|_| format!("invalid notification {payload:?}"))?;
-            if !self.received.insert(id) {
+            let id: i64 =
+                payload.parse().map_err(|_| format!("invalid notification {payload:?}"))?;
+            if self.step == ListenStep::ReadLast || id < 0 && !self.received.contains(&-id) {
+                return Err(format!("notification {id} is out of order, or follows UNLISTEN"));
+            } else if id >= 0 && !self.received.insert(id) {
                 return Err(format!("notification {id} was delivered twice"));
             }
         }

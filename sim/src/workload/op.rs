@@ -9,7 +9,6 @@ use super::batched_statements::Message;
 use super::databases::DatabaseAction;
 use super::exported_snapshot::NO_SUCH_SNAPSHOT;
 use super::read_committed::Race;
-use super::settings::SettingSteps;
 use super::transaction::Transaction;
 
 /// The number of rows in the `registers` table. Keys start at 0, and every value is initially 0.
@@ -186,10 +185,6 @@ pub enum Op {
     Message {
         first: i64,
         message: Message,
-    },
-    /// Changes and shows a session setting across transactions and savepoints.
-    Settings {
-        steps: SettingSteps,
     },
     /// Cancels the statements of all other sessions in the cluster with `pid % 3 == part`, or
     /// terminates those sessions if `ends` is set.
@@ -380,7 +375,6 @@ impl Op {
                 | Op::Listen
                 | Op::ScratchRead
                 | Op::ScratchListed
-                | Op::Settings { .. }
                 | Op::Statistics { .. }
                 | Op::Cancel { .. }
                 | Op::CatalogRead
@@ -400,7 +394,6 @@ impl Op {
                 | Op::ImportSnapshot
                 | Op::NotifyBlock { .. }
                 | Op::Listen
-                | Op::Settings { .. }
                 | Op::Statistics { .. }
         )
     }

@@ -41,7 +41,6 @@ use super::op::{
 };
 use super::protocol::{Response, SessionOptions, SetupOption, TightLimit};
 use super::read_committed::{self, RaceScript};
-use super::settings::SettingsOp;
 use super::snapshot_read::SnapshotScript;
 use super::statistics::{self, StatisticsScript};
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
@@ -297,7 +296,6 @@ fn start_multi_statement(
         }
         Op::Statistics { id } => Box::new(ScriptedTransaction::new(StatisticsScript { id })),
         Op::Listen => Box::new(ScriptedTransaction::new(ListenScript::default())),
-        Op::Settings { steps } => Box::new(SettingsOp::new(steps)),
         other => unreachable!("{other:?} is a single request"),
     }
 }
@@ -339,12 +337,12 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         "CREATE INDEX IF NOT EXISTS items_g ON items (g)".to_owned(),
         "CREATE TABLE IF NOT EXISTS lists (id BIGINT PRIMARY KEY, g BIGINT NOT NULL, items TEXT NOT NULL)"
             .to_owned(),
-        "CREATE INDEX IF NOT EXISTS lists_g ON lists (g) INCLUDE (items)".to_owned(),
         fill("registers", &mut (0..REGISTERS as i64), 0),
         fill("pairs", &mut (0..PAIRS as i64 * 2), 0),
         fill("accounts", &mut (0..ACCOUNTS as i64), ACCOUNT_START),
         fill("own", &mut own_keys(), 0),
         format!("INSERT INTO lists (id, g, items) VALUES {}", lists.join(", ")),
+        "CREATE INDEX IF NOT EXISTS lists_g ON lists (g) INCLUDE (items)".to_owned(),
     ];
     let bulk = "CREATE TABLE IF NOT EXISTS bulk (id BIGINT PRIMARY KEY, c BIGINT NOT NULL, n BIGINT NOT NULL)";
     let some = [
@@ -521,7 +519,6 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         | Op::BulkBlock
         | Op::Race { .. }
         | Op::Snapshot
-        | Op::Settings { .. }
         | Op::Statistics { .. }
         | Op::Message { .. } => unreachable!("not a single-statement operation"),
         Op::CatalogRead => ("SELECT id, schema_version FROM _pico_table ORDER BY id", vec![]),

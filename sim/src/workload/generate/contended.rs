@@ -7,7 +7,7 @@ use super::{
     OpGenerator, Weights, bank_read, batch_read, foreign_key_change, insert, item_read,
     item_read_all, item_write, message, next_value, orphans, own_read, own_update, pair_read,
     pair_write, read, read_inserted, schema, scratch_block, scratch_insert, scratch_listed,
-    scratch_read, settings, snapshot, transfer, unique, write,
+    scratch_read, snapshot, statistics, transfer, unique, write,
 };
 use crate::feature::Feature;
 use crate::plan::{ClientPlan, Topology};
@@ -40,7 +40,7 @@ fn generators(workload: Feature) -> Vec<(u64, OpGenerator)> {
         Feature::Registers => vec![(3, write), (3, read), (2, own_update), (1, own_read)],
         Feature::ForeignKeys => vec![(6, foreign_key_change), (3, orphans), (2, next_value)],
         Feature::Inserts => {
-            vec![(8, insert), (3, message), (1, read_inserted), (1, settings)]
+            vec![(8, insert), (3, message), (1, read_inserted), (1, statistics)]
         }
         Feature::Rewrites => vec![(8, racing_block), (3, restock), (2, orphans)],
         Feature::Exports => vec![(2, transfer), (1, |_, _, _, _| Op::ImportSnapshot)],
@@ -88,7 +88,7 @@ const FOCUSES: &[Focus] = {
 
 /// The number of operations per client, which is more than most clients complete during the fault
 /// phase. The rest is discarded when the faults heal.
-const OPS: u64 = 120;
+const OPS: u64 = 300;
 /// The maximum number of rows that one statement inserts.
 const ROWS_MAX: u64 = 30;
 /// The number of parent rows that racing blocks compete for.
@@ -184,7 +184,7 @@ pub fn generate_probe(client: u16, key: u64) -> ClientPlan {
         0 => Op::Write { key, value: unique(client, k) },
         _ => Op::Read { key },
     };
-    let ops = (0..OPS / 2).map(op).collect();
+    let ops = (0..OPS / 5).map(op).collect();
     ClientPlan { dc: 0, think_us: 100_000, ops, followers: 0, stays_on: None }
 }
 

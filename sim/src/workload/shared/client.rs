@@ -37,7 +37,8 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
 pub fn clients(plan: &Plan, history: &Rc<RefCell<Vec<Execution>>>, rng: &Rng) -> Vec<Client> {
     let start = |(number, client): (usize, &SharedClient)| {
         Client::new(plan, Feature::Shared, rng.fork(&number.to_string()), |mut session| {
-            session.think_ns = plan.chaos_ms * 1_000_000 / if plan.is_dense() { 400 } else { 160 };
+            session.think_ns =
+                plan.chaos_ms * 1_000_000 / if plan.is_dense() { 1_200 } else { 300 };
             session.prepared = (session.rng.below(3) != 0).then(Default::default);
             let level = if client.is_read_committed { "read committed" } else { "serializable" };
             let role = if client.is_tenant { "sim_tenant" } else { "none" };
@@ -160,9 +161,9 @@ impl Runner {
         let mut sent = self.session.send(&request).await?;
         let Ok(reply) = &mut sent else { return Ok(sent) };
         reply.results.drain(..reply.results.len().saturating_sub(1));
-        for result in reply.results.iter_mut().filter(|_| request.copy_data.is_some()) {
-            // The reference inserts the rows.
-            result.tag = result.tag.replace("COPY", "INSERT 0");
+        for result in reply.results.iter_mut().filter(|_| statement.plain != statement.text) {
+            // The reference inserts the rows, and selects the value that a setting must have.
+            result.tag = result.tag.replace("COPY", "INSERT 0").replace("SHOW", "SELECT 1");
         }
         let is_plausible = match reply.sqlstate() {
             None => !text.contains(" as holds") || reply.value() == Some("t"),

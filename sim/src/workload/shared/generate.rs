@@ -22,7 +22,7 @@ use basalt_core::runtime::Rng;
 use super::{CONTENTS, SharedClient, SharedPlan, Statement};
 use crate::feature::{Feature, Features};
 
-const TRANSACTIONS_PER_CLIENT: usize = 50;
+const TRANSACTIONS_PER_CLIENT: usize = 70;
 /// A condition for each operator class of an inverted index.
 const SEARCH: &str = "[[to_tsvector('simple', body) @@ '[[w$f & v$a;;w$f <-> v$b | v$a;;v:* & !w$f]]';;\
     tags [[&&;;<@;;@>]] '{$f,$a}';;data @> '{\"n\": $f}';;data ? 'k$a';;body like '%w$f v%']]";
@@ -64,6 +64,7 @@ impl Template {
         let mut text = format!("{}\n{}", self.tags, self.body.replace("\n    ", " "));
         for (name, value) in [
             ("$SEARCH", SEARCH),
+            ("$COMPARE", "[[<;;<=;;=;;<>;;>=;;>]]"),
             ("$STORAGE", "<<$ENGINE [[$GLOBAL;;$TIER]]~~>>"),
             ("$ENGINE", when(Feature::ColdTables, "[[using vinyl;;using vinyl;;]]")),
             ("$GLOBAL", when(Feature::GlobalTables, "distributed globally")),
@@ -93,7 +94,7 @@ impl Template {
                 .map(|form| resolve(line.trim_end_matches(';'), ["<<", "~~", ">>"], |_| form));
             (!text.is_empty()).then(|| Statement { text, plain, writes: writes.clone() })
         };
-        body.lines().filter_map(statement).collect()
+        body.lines().filter(|line| !line.starts_with("--")).filter_map(statement).collect()
     }
 }
 
@@ -121,7 +122,7 @@ pub fn generate(features: &Features, rng: &mut Rng) -> SharedPlan {
     let weighted = |template: Template| {
         vec![
             template;
-            if template.has("frequent") { 12 } else { [1, 1, 2, 8][rng.below(4) as usize] }
+            if template.has("frequent") { 16 } else { [0, 1, 1, 8][rng.below(4) as usize] }
         ]
     };
     let templates: Vec<Template> = Template::parse(include_str!("statements.sql"), features)

@@ -19,7 +19,7 @@ pub const CONTENTS: [(&str, &str); 6] = [
     ("account", "select * from account order by id"),
     ("folder", "select * from folder order by id"),
     ("item", "select * from item order by id"),
-    ("seat", "select * from seat order by id"),
+    ("seat", "select id, place, span from seat order by id"),
     ("setting", "select * from setting"),
     ("log", "select source s, id, sum(delta), sum(n) from log group by s, id order by s, id"),
 ];

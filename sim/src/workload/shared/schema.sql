@@ -27,7 +27,7 @@ create table account (id int, $DROPPED zone int, v int not null, rev int,
 create table item (id int primary key, $DROPPED folder int, v int check (v < 40), tags int[],
     body text, data jsonb) <<partition by range (id) [[;;distributed by (v)]]~~>>;
 <<create table item_1 partition of item for values from (minvalue) to ($a) $ENGINE~~>>;
-<<create table item_2 partition of item for values from ($a) to (maxvalue)
+<<create table item_2 partition of item [[for values from ($a) to (maxvalue);;default]]
     partition by hash (id)~~>>;
 <<create table item_3 partition of item_2 for values with (modulus 2, remainder 0) $ENGINE~~>>;
 <<create table item_4 partition of item_2 for values with (modulus 2, remainder 1)~~>>
@@ -51,17 +51,29 @@ create function same(x int) returns int language plpgsql stable as $$ declare y 
     begin return y; end $$;
 create function others(x int) returns bigint language plpgsql stable as $$
     begin return (select sum(v) from account where id <> x); end $$;
+<<create function others_later(x int) returns bigint language plpgsql stable as $$
+    begin perform pg_sleep(0.03); return (select sum(v) from account where id <> x); end $$~~>>;
 create function revisions(x int) returns bigint language plpgsql stable as $$
     begin return (select sum(rev) from account where id <> x); end $$;
 create function items(low int) returns setof item language plpgsql stable as $$
-    begin return query select * from item where v >= low; end $$;
+    declare r item; begin return query select * from item where v > low + 3;
+    for r in select * from item where v = low loop return next r; end loop;
+    return query select * from item where v - low between 1 and 3; end $$;
+<<create function tally(low int) returns bigint language plpgsql stable as $$ declare n bigint := 0;
+    c cursor for select v from item; x int; begin [[perform from item where v >= low;
+    get diagnostics n = row_count;;open c; loop fetch c into x; exit when not found;
+    continue when x < low; n := n + 1; end loop; close c]]; return n; end $$~~>>;
+<<alter table item add check (folder > 0)~~>>;
 <<create function add(total bigint, x int) returns bigint language plpgsql strict as $$
     begin return total + x; end $$~~>>;
 <<create aggregate total(int) (sfunc = add, stype = bigint, initcond = 0)~~>>;
+create function noted(k int) returns int language plpgsql as $$
+    begin insert into log values ('account', k, 0, 1); return k; end $$;
 create function pass() returns trigger language plpgsql as $$
     begin if tg_op = 'DELETE' then return old; end if; return new; end $$
 
 --: constraints
+<<alter table seat add twice int generated always as (2 * place) stored check (twice = 2 * place)~~>>;
 alter table seat add unique (place) [[;;deferrable;;initially deferred]];
 alter table seat add exclude using gist (span with &&) [[;;initially deferred]]
 
@@ -94,6 +106,11 @@ create trigger revise before update [[;;of v]] on account for each row
     referencing old table o new table n for each statement execute function log_rows()]];
 create constraint trigger log after insert or update or delete on item [[;;initially deferred]]
     for each row execute function log_row('item');
+<<create function shift() returns trigger language plpgsql as $$
+    begin insert into log values ('account', 1, tg_argv[0]::int, 0); return null; end $$~~>>;
+<<[[create trigger opening before update on item execute function shift('1'); create trigger closing
+    after update on item execute function shift('-1');;create trigger never after update on item
+    for each row when (new.v > 40) execute function shift('1')]]~~>>;
 <<create trigger pass [[before;;after]] insert or update or delete on [[folder;;seat]]
     for each [[row;;row;;statement]] execute function pass()~~>>
 
@@ -126,6 +143,8 @@ create function sweep(f int) returns int language plpgsql as $$ declare r record
     begin for r in select id, v from item where folder = f order by id loop
     total := total + r.v; update item set v = total % 20 where id = r.id; end loop;
     return total; end $$;
+<<create function advance(k int) returns int language plpgsql as $$ begin update account
+    set rev = rev + 1 where id = k; return (select rev from account where id = k); end $$~~>>;
 create function bump(f int) returns int language sql as
     'update folder set n = n + 1 where id = f returning n'
 

@@ -25,6 +25,73 @@ select [[folder, count(*), max(v) from item group by rollup (folder);;id, sum(v)
     folder from item where v > $a;;v from item order by v offset $f;;id from item
     where v + id = $n]]
 
+--: any-level
+select [[id, v from item where [[$i $COMPARE id;;id $COMPARE $i;;$a $COMPARE v]];;id, v
+    from account where $f $COMPARE zone]] order by [[;;v desc, ]]id
+
+--: any-level
+select a.id, i.id from account a [[left;;right;;full]] join item i on i.v = a.id
+    where [[i.id is null;;a.zone $COMPARE $f;;i.folder = $f or a.id = $a;;coalesce(i.v, 0) < $a]]
+
+-- The reference computes the next results without the operator that the cluster uses.
+--: any-level
+[[<<select folder from item except all select zone from account~~select folder from item i where
+    not;;<<select folder from item intersect all select zone from account~~select folder from item i
+    where]] (select count(*) from item where folder is not distinct from i.folder and id <= i.id)
+    <= (select count(*) from account where zone = i.folder)>>
+
+--: any-level
+select id, [[<<sum(v) over (order by zone)~~(select sum(v) from account where zone <= a.zone)>>;;
+    <<rank() over (order by v)~~(select count(*) + 1 from account where v < a.v)>>;;
+    <<lag(v, $f) over (order by id)~~(select v from account where id = a.id - $f)>>;;
+    <<min(v) over (order by id rows $f preceding)~~(select min(v) from account
+    where a.id - id between 0 and $f)>>]] as n from account a
+
+--: any-level
+<<with wide as (select id, v, lpad((g / 2)::text, 200) as pad from account, generate_series(0, 19) g)
+    select sum(v) / 10 as n from ([[select distinct * from wide;;select v from wide group by id, v,
+    pad;;select * from wide intersect select * from wide]]) s~~select sum(v) as n from account>>
+
+--:
+select <<tally($a)~~(select count(*) from item where v >= $a)>> as n
+
+--: routines any-level account=$a
+<<select advance($a) as rev~~with u as (update account set rev = rev + 1 where id = $a returning rev)
+    select rev from u>>
+
+--: account=* folder=* item=*
+<<[[update account set v = nullif(v, v) where id [[=;;>=]] $a;;insert into folder select id + 20,
+    nullif(id, $a) from account;;insert into folder values (21, 0), (21, 1)]]~~select 1 / 0>>
+
+--: any-level account=$a
+update account set rev = rev + 1 where id = (select noted($a))
+
+--: any-level
+select count(*) from (select from [[account;;item]] limit $f offset $a) s
+
+--: folder=$f
+select id, v from [[account;;item]] where id $COMPARE $a;
+update folder set n = n + 1 where id = $f returning n;
+select id, v from account where id $COMPARE $b
+
+--: folder=30
+insert into folder values (30, $n);
+delete from folder where id = 30
+
+--: item=$i item=$j
+with u as (update item set v = $a where id = $i) update item set v = $b where id = $j
+
+--: alone
+<<begin; set application_name = '$a'; commit; begin; [[set local application_name = 'x'; commit;;set
+    application_name = 'x'; rollback;;savepoint t; set application_name = 'x'; rollback to t;
+    commit;;set application_name = 'x'; savepoint t; set application_name = '$a'; release t; commit]];
+    show application_name~~select '$a' as application_name>>
+
+--:
+set local application_name = '$a';
+<<savepoint t; set [[local;;]] application_name = '$b';
+    [[rollback to t; show~~select '$a';;release t; show~~select '$b']] as>> application_name
+
 -- With short time slices, these expressions yield in the middle of a row.
 --: any-level
 select id, v, length(upper(repeat('ab', 2000 + v))) from [[account;;item where id in ($i, $j)]]
@@ -38,7 +105,7 @@ with recursive chain as (select id, v from item where id = $i
     union select i.id, i.v from item i join chain c on i.id = c.v % 10) select * from chain
 
 --: any-level
-select * from [[item where id = $i;;folder where id = $f;;seat where id = $a]]
+select [[* from item where id = $i;;* from folder where id = $f;;place, span from seat where id = $a]]
 
 --: any-level account=$a account=$b
 update account set v = v - $n where id = $a;
@@ -71,7 +138,7 @@ insert into folder values ($f, $n)
 select count(*) = 0 as holds from item where folder not in (select id from folder)
     and folder is not null or v >= 40
 
---: any-level account=$a account=$b
+--: any-level frequent account=$a account=$b
 update account set v = v + case id when $a then -$n else $n end where id in ($a, $b) returning *
 
 --: any-level account=$a
@@ -189,10 +256,10 @@ update item set v = <<same(v)~~v>> + 1 where <<same(folder)~~folder>> = $f
 insert into seat values ($a, $i, int4range($n, $n + 3))
 
 --: constraints any-level seat=$f
-update seat set [[place = $a;;span = int4range($n, $n + 3)]] where id = $f returning *
+update seat set [[place = $a;;span = int4range($n, $n + 3)]] where id = $f returning place, span
 
 --: constraints seat=*
-delete from seat where id > 3 and [[place = $i;;span && int4range($a, $a + $n)]] returning *
+delete from seat where id > 3 and [[place = $i;;span && int4range($a, $a + $n)]] returning id, span
 
 --: constraints any-level alone
 select count(*) = 0 as holds from seat a join seat b
@@ -209,8 +276,8 @@ select id from item where $SEARCH
 insert into item select $i, null, $n, '{$f}', 'w$f v$a', '{"n": $f}'
     where not exists (select from item where $SEARCH)
 
---: statement-snapshots any-level
-select v + others(id) = 600 as holds from account where id = $a
+--: statement-snapshots any-level frequent
+select v + <<[[others;;others_later]]~~others>>(id) = 600 as holds from account where id = $a
 
 --: statement-snapshots any-level
 select (select sum(same(v)) from account where id <= $a)
