@@ -129,7 +129,9 @@ fn random_faults(
         allowed.extend(FaultKind::ALL.iter().filter(|kind| kind.damage() == Damage::BeyondBudget));
     }
     // A damaged instance leaves a dead voter behind, for which these plans have no budget left.
-    let is_budget_spent = plan.has(Permanent) || plan.has(Membership) && plan.has(Sharded);
+    let is_budget_spent = plan.has(Permanent)
+        || plan.has(RedundantWrites)
+        || plan.has(Membership) && plan.has(Sharded);
     allowed.retain(|kind| kind.damage() == Damage::None || !is_budget_spent);
     let config = swarm::SwarmConfig {
         allowed: &allowed,

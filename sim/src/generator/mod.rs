@@ -49,7 +49,7 @@ pub const PRESETS: &[Preset] = &[
 /// Fails if `recipe` contradicts itself.
 pub fn generate(recipe: &Recipe, seed: u64) -> Result<Plan, String> {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", crate::feature::names(&recipe.with)));
-    let features = features::draw(recipe, &mut root.fork("features"))?;
+    let features = features::draw(recipe, seed, &mut root.fork("features"))?;
     let mut plan = Plan {
         format: FORMAT,
         seed,
@@ -117,7 +117,7 @@ fn chaos_ms(features: &Features, rng: &mut Rng) -> u64 {
     let needed_ms = |feature: &Feature| match feature {
         MillionRows => 20_000,
         CatalogOutage => 17_000,
-        Paced => rng.range(4, 16) * 1_000,
+        Paced => (4 + rng.below(13).min(rng.below(13))) * 1_000,
         // Long enough for a primary to forget a decision.
         Timeouts => 6_000,
         Stalls | Programs => 5_000,

@@ -61,10 +61,7 @@ pub(super) struct Recovery {
 
 impl Phase {
     pub(super) fn is_after_chaos(self) -> bool {
-        matches!(
-            self,
-            Phase::Heal | Phase::FinalWrites | Phase::Audit | Phase::Quiesce { .. } | Phase::Over
-        )
+        !matches!(self, Phase::Setup | Phase::Chaos)
     }
 }
 
@@ -408,6 +405,9 @@ impl World<'_> {
         }
         if self.is_dense {
             self.recovery.operations_left = Some(1);
+        } else if self.plan.has(Feature::Distant) && !self.plan.has(Feature::Calm) {
+            // Their remaining operations would take many seconds, and meet no fault.
+            self.recovery.operations_left = Some(REQUESTS_AFTER_CUT);
         }
         // The clients stop thinking.
         for id in self.clients().map(|(id, _)| id).collect::<Vec<_>>() {
