@@ -51,7 +51,7 @@ impl Session {
 
     /// Runs `sql` and returns its result and the number of rows and buckets that all instances
     /// examined for it.
-    fn examine(&mut self, sql: &str) -> (String, u64) {
+    pub(super) fn examine(&mut self, sql: &str) -> (String, u64) {
         let examined = |world: &World| -> u64 {
             let count = |s: &State| {
                 let load = s.shard.as_ref().map(|shard| &shard.load);
@@ -113,6 +113,55 @@ fn selective_queries_examine_no_more_rows_in_larger_tables() {
 #[test]
 fn selective_queries_examine_no_more_rows_in_larger_tables_on_three_replica_sets() {
     check_growth(3);
+}
+
+#[test]
+fn replica_sets_share_the_rows_of_an_ordered_limit() {
+    let mut sessions = [shop(1), shop(3)];
+    sessions.iter_mut().for_each(|session| session.expect("analyze", "ANALYZE"));
+    for sql in [
+        "select * from orders order by id limit 50",
+        "select * from orders order by created desc limit 10 offset 300",
+        // No replica set has all wanted rows, so each would search to its end.
+        "select * from orders where id + 0 <= 30 order by created limit 30",
+        "select * from orders where total + 0 > 200 order by id limit 30",
+    ] {
+        let [one, three] = sessions.each_mut().map(|session| session.examine(sql));
+        assert_eq!(one.0, three.0, "{sql}");
+        assert!(three.1 <= 2 * one.1, "{sql}: {} and {} rows", one.1, three.1);
+    }
+}
+
+#[test]
+fn merged_range_without_a_match_is_not_read_to_its_end() {
+    let mut session = shop(1);
+    session.expect("create index on orders (status, total)", "CREATE INDEX");
+    let (_, examined) = session.examine(
+        "select id from orders where status in ('open', 'done') and coalesce(shipped, 0) < 10
+        order by total limit 2",
+    );
+    assert!(examined < 100, "{examined} rows");
+}
+
+#[test]
+fn index_only_scan_restores_each_of_similar_keys() {
+    let mut session = Session::new();
+    session.examine(
+        "create table t (id int primary key, a text, b int2, c timestamp, d date);
+        create index on t (a, b desc, c nulls first, d);
+        insert into t select g - 99, nullif(g % 3, 0), nullif(g % 7 - 3, 1),
+            timestamp '2000-01-01' + nullif(g % 5 - 2, 1) * interval '1 day', date '1999-10-01' + g
+        from generate_series(1, 300) g",
+    );
+    for columns in ["*", "b", "id, c"] {
+        let sql =
+            format!("select {columns} from t where a > '' order by a, b desc, c nulls first, d");
+        session.examine("set enable_indexonlyscan = off");
+        let expected = session.examine(&sql).0;
+        session.examine("reset all");
+        session.expect(&format!("explain {sql}"), "Index Only Scan");
+        assert_eq!(session.examine(&sql).0, expected);
+    }
 }
 
 #[test]
@@ -473,6 +522,9 @@ fn indexes_are_compact() {
         let is_small = format!("select 'ok=' || (pg_relation_size('{index}') < 22 * 20000)");
         session.expect(&is_small, "ok=true");
     }
+    // With deduplication, it takes 7 bytes for a repeated one.
+    session.expect("create index repeated on t ((code % 100))", "CREATE INDEX");
+    session.expect("select 'ok=' || (pg_relation_size('repeated') < 7 * 20000)", "ok=true");
 }
 
 #[test]
@@ -601,6 +653,44 @@ fn explain_analyze_counts_the_rows_that_scans_examine() {
         session.expect(&format!("explain analyze {query}"), "Rows Examined: 1200");
         session.expect(&format!("explain (analyze, format json) {query}"), "Buckets Visited");
     }
+}
+
+#[test]
+fn explain_has_estimates_qualified_names_and_the_execution_time() {
+    let mut session = shop(1);
+    session.examine("create table w (id int primary key)");
+    session.examine("insert into w select generate_series(1, 12000)");
+    session.examine("analyze");
+    // This builds the key directory, which adds bytes but no rows.
+    session.examine("select max(id) from w");
+    session.world.run(Duration::from_secs(1));
+    session.expect("explain select * from w", "rows=12000 ");
+    session.expect("select reltuples from pg_class where relname = 'w_pkey'", "12000");
+    session.expect("explain select distinct status from orders", "rows=2 ");
+    session.expect("explain select * from generate_series(1, 10)", "rows=10 ");
+    session.expect("explain select from orders a, orders b where a.id + b.id = 0", "a.id + b.id");
+    session.expect("explain (analyze, format json) select 1", "Execution Time");
+}
+
+#[test]
+fn join_keeps_the_whole_groups_that_match_its_few_keys() {
+    let mut session = shop(1);
+    session.examine("analyze");
+    let sum = "select sum(g.ids) from (select total, sum(id) as ids from orders group by 1) g
+        join product p on p.id = g.total where p.price = 7";
+    let expected = session.examine("select sum(id) from orders where total % 100 = 7").0;
+    assert_eq!(session.examine(sum).0, expected);
+    session.expect(&format!("explain (analyze, costs off) {sum}"), "HashAggregate (actual rows=9 ");
+}
+
+#[test]
+fn lookups_through_a_global_index_count_as_its_scans() {
+    let mut session = shop(3);
+    let [before, _] = index_usage(&mut session, "customer_email_key");
+    for id in 1..300 {
+        session.examine(&format!("select * from customer where email = 'c{id}'"));
+    }
+    assert!(index_usage(&mut session, "customer_email_key")[0] > before);
 }
 
 #[test]

@@ -14,15 +14,16 @@
 //! group being aggregated is in memory. That group must fit, except for the arguments of DISTINCT
 //! aggregates, which can spill separately.
 
-use std::collections::btree_map;
 use std::iter::Peekable;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::physical::HashAggregate;
+use basalt_storage::inline_key::Key;
+use basalt_storage::sorted_runs::SortedRuns;
 use basalt_types::{Datum, SqlType};
 
-use super::groups::{Group, GroupChunks, GroupTable, HEAD_TAG, allocate_group};
+use super::groups::{Group, GroupChunks, GroupTable, Groups, HEAD_TAG, allocate_group};
 use crate::ExecContext;
 use crate::external_sort::{KeyedRow, SortedRows, Sorter};
 use crate::memory::{OutputReservation, row_bytes};
@@ -104,8 +105,9 @@ impl AggregateSpill {
                     Some(chunk) => self.sorter.add(vec![key.clone()], chunk, context.memory)?,
                     None => self.evicting = None,
                 }
-            } else if let Some((key, group)) = groups.pop_first() {
-                self.evicting = Some((Datum::Bytea(key.into()), group.into_chunks(plan)?));
+            } else if let Some((key, group)) = groups.pop_first()? {
+                self.evicting =
+                    Some((Datum::Bytea(key.as_slice().into()), group.into_chunks(plan)?));
             } else {
                 self.is_evicting = false;
                 *groups = GroupTable::default();
@@ -125,9 +127,9 @@ impl AggregateSpill {
         let sorted = ready!(self.sorter.poll_finish(context))?;
         let GroupTable { order, by_id, .. } = std::mem::take(groups);
         let mut reserved = OutputReservation::default();
-        reserved.add(bytes, order.len());
+        reserved.add(bytes, by_id.len());
         Poll::Ready(Ok(GroupMerger {
-            order: order.into_iter().peekable(),
+            order: order.peekable(),
             groups: by_id,
             reserved,
             sorted,
@@ -148,8 +150,8 @@ impl AggregateSpill {
 /// A merge of the in-memory groups with the groups aggregated from spilled rows, in key order. No
 /// key occurs in both.
 pub struct GroupMerger {
-    order: Peekable<btree_map::IntoIter<Vec<u8>, usize>>,
-    groups: Vec<Option<Group>>,
+    order: Peekable<SortedRuns<usize>>,
+    groups: Groups,
     /// The memory reserved for the in-memory groups.
     reserved: OutputReservation,
     sorted: SortedRows,
@@ -216,14 +218,14 @@ impl GroupMerger {
                 context.memory.release(current.bytes);
                 return Poll::Ready(Ok(self.current.take().map(|current| current.group)));
             }
-            let is_before = |(other, _): &(Vec<u8>, usize)| match key {
+            let is_before = |(other, _): &(Key, usize)| match key {
                 Some(Datum::Bytea(key)) => other.as_slice() < &**key,
                 _ => true,
             };
             if self.current.is_none() && self.order.peek().is_some_and(is_before) {
                 let number = self.order.next().map_or(0, |(_, number)| number);
                 self.reserved.release(1, context.memory);
-                return Poll::Ready(Ok(self.groups[number].take()));
+                return Poll::Ready(self.groups.take(number).map(Some));
             }
             if let Some(current) = &mut self.current
                 && current.rows >= BATCH_ROWS

@@ -11,7 +11,9 @@
 //! [sorted run](run) of changes rebuilds each leaf once.
 
 mod entry;
+pub mod entry_leaf;
 pub mod entry_map;
+pub mod key_pattern;
 mod leaf;
 mod leaf_index;
 mod record;
@@ -85,6 +87,7 @@ impl PackedTree {
         assert_eq!(len, self.len, "the key count is wrong");
     }
 
+    #[inline(always)]
     pub fn get(&self, key: &[u8]) -> Option<Record<'_>> {
         self.record_at(self.locate(key)?)
     }
