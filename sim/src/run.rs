@@ -35,8 +35,6 @@ pub struct Verdict {
     pub checkpoints: Vec<u64>,
     /// The number of events and effects that crossed the runtime interface.
     pub events: u64,
-    /// The number of simulator events that were processed.
-    pub sim_events: u64,
     pub simulated_ns: u64,
     /// The number of client operations that succeeded.
     pub acknowledged: u64,
@@ -135,7 +133,6 @@ fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check
         trace_hash: finished.trace_hash,
         checkpoints: finished.checkpoints,
         events: finished.events,
-        sim_events: finished.sim_events,
         simulated_ns: finished.simulated_ns,
         acknowledged: finished.history.ok_count()
             + finished

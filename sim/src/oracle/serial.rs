@@ -159,8 +159,10 @@ impl Search<'_> {
             }
             let expected = self.reference.query(&statement.plain)?;
             status = expected.status;
-            mismatch = difference(&statement.plain, expected, actual).map(|Difference { aspect, expected, actual }| {
-                format!("difference in {aspect} at: {}\n  reference: {expected}\n  cluster:   {actual}", statement.text)
+            let (text, found) = (&statement.text, difference(&statement.plain, expected, actual));
+            mismatch = found.map(|Difference { aspect, expected, actual }| {
+                let replies = format!("  reference: {expected}\n  cluster:   {actual}");
+                format!("difference in {aspect} at: {text}\n{replies}")
             });
         }
         if status != b'I' {
@@ -199,7 +201,7 @@ impl Search<'_> {
     }
 }
 
-/// Compares two replies to `sql`. If `actual` was lost, the statement has committed and must succeed.
+/// Compares two replies to `sql`. If `actual` was lost, it has committed and so must succeed.
 fn difference(sql: &str, expected: Reply, actual: &Result<Reply, String>) -> Option<Difference> {
     let is_ordered = sql.starts_with("fetch") || sql.contains("order by") && sql.ends_with(" id");
     let comparison = if is_ordered { Comparison::Ordered } else { Comparison::Unordered };

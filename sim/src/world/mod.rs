@@ -227,7 +227,6 @@ pub struct World<'a> {
     waivers: Waivers,
     failure: Option<Failure>,
     event_log: Vec<String>,
-    sim_events: u64,
     samples: u64,
     coverage: FaultCounts,
     #[cfg(test)]
@@ -244,9 +243,7 @@ pub struct SimOutput {
     pub failure: Option<Failure>,
     pub trace_hash: u64,
     pub checkpoints: Vec<u64>,
-    /// The number of simulator events processed. `events` counts the events and effects that
-    /// crossed the runtime interface.
-    pub sim_events: u64,
+    /// The number of events and effects that crossed the runtime interface.
     pub events: u64,
     pub simulated_ns: u64,
     /// The simulated time at which the fault phase began.
@@ -328,7 +325,6 @@ impl<'a> World<'a> {
             waivers,
             failure: None,
             event_log: Vec::new(),
-            sim_events: 0,
             samples: 0,
             coverage: FaultCounts::default(),
             #[cfg(test)]
@@ -363,10 +359,8 @@ impl<'a> World<'a> {
                 return;
             };
             self.now_ns = at_ns;
-            self.sim_events += 1;
             self.dispatch(event);
             while let Some((host, incarnation)) = self.turn_now.take() {
-                self.sim_events += 1;
                 self.turn(host, incarnation);
             }
             if self.recorder.is_some() {
@@ -473,7 +467,6 @@ impl<'a> World<'a> {
             failure: self.failure,
             trace_hash: trace.digest(),
             checkpoints: self.checkpoints,
-            sim_events: self.sim_events,
             events: trace.count(),
             simulated_ns: self.now_ns,
             chaos_start_ns: self.chaos_start_ns,

@@ -73,7 +73,8 @@ create function pass() returns trigger language plpgsql as $$
     begin if tg_op = 'DELETE' then return old; end if; return new; end $$
 
 --: constraints
-<<alter table seat add twice int generated always as (2 * place) stored check (twice = 2 * place)~~>>;
+<<alter table seat add twice int generated always as (2 * place) stored
+    check (twice = 2 * place)~~>>;
 alter table seat add unique (place) [[;;deferrable;;initially deferred]];
 alter table seat add exclude using gist (span with &&) [[;;initially deferred]]
 

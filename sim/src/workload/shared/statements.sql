@@ -48,7 +48,8 @@ select id, [[<<sum(v) over (order by zone)~~(select sum(v) from account where zo
     where a.id - id between 0 and $f)>>]] as n from account a
 
 --: any-level
-<<with wide as (select id, v, lpad((g / 2)::text, 200) as pad from account, generate_series(0, 19) g)
+<<with wide as (select id, v, lpad((g / 2)::text, 200) as pad
+    from account, generate_series(0, 19) g)
     select sum(v) / 10 as n from ([[select distinct * from wide;;select v from wide group by id, v,
     pad;;select * from wide intersect select * from wide]]) s~~select sum(v) as n from account>>
 
@@ -56,8 +57,8 @@ select id, [[<<sum(v) over (order by zone)~~(select sum(v) from account where zo
 select <<tally($a)~~(select count(*) from item where v >= $a)>> as n
 
 --: routines any-level account=$a
-<<select advance($a) as rev~~with u as (update account set rev = rev + 1 where id = $a returning rev)
-    select rev from u>>
+<<select advance($a) as rev~~with u as (update account set rev = rev + 1 where id = $a
+    returning rev) select rev from u>>
 
 --: account=* folder=* item=*
 <<[[update account set v = nullif(v, v) where id [[=;;>=]] $a;;insert into folder select id + 20,
@@ -84,8 +85,8 @@ with u as (update item set v = $a where id = $i) update item set v = $b where id
 --: alone
 <<begin; set application_name = '$a'; commit; begin; [[set local application_name = 'x'; commit;;set
     application_name = 'x'; rollback;;savepoint t; set application_name = 'x'; rollback to t;
-    commit;;set application_name = 'x'; savepoint t; set application_name = '$a'; release t; commit]];
-    show application_name~~select '$a' as application_name>>
+    commit;;set application_name = 'x'; savepoint t; set application_name = '$a'; release t;
+    commit]]; show application_name~~select '$a' as application_name>>
 
 --:
 set local application_name = '$a';
@@ -105,7 +106,8 @@ with recursive chain as (select id, v from item where id = $i
     union select i.id, i.v from item i join chain c on i.id = c.v % 10) select * from chain
 
 --: any-level
-select [[* from item where id = $i;;* from folder where id = $f;;place, span from seat where id = $a]]
+select [[* from item where id = $i;;* from folder where id = $f;;place, span
+    from seat where id = $a]]
 
 --: any-level account=$a account=$b
 update account set v = v - $n where id = $a;
