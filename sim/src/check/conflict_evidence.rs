@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use basalt_core::Instance;
 use basalt_core::base::{GroupId, LogIndex, Term, TransactionId};
 use basalt_core::shard::txn::ShardEntry;
 use basalt_core::shard::txn::ledger::BucketChange;
@@ -10,7 +11,6 @@ use basalt_core::types::memcomparable::{self, KeyOrder};
 use basalt_core::types::{Datum, RowWrite, SqlType, lsn};
 
 use super::disturbances::Period;
-use crate::basalt::Basalt;
 use crate::node::GroupView;
 use crate::workload::shared::{Effect, Execution};
 
@@ -29,11 +29,11 @@ pub struct LoggedWrites {
 
 impl LoggedWrites {
     /// Reads the entries that `node`, whose Raft states are `views`, has appended as a leader.
-    pub fn observe(&mut self, views: &[GroupView], node: &Basalt) {
+    pub fn observe(&mut self, views: &[GroupView], node: &Instance) {
         for view in views.iter().filter(|view| view.is_leader && view.group != GroupId::RING) {
             let read = self.read.insert((view.group, view.term), view.last).unwrap_or(view.last);
             for index in read.0 + 1..=view.last.0 {
-                if let Some(entry) = node.instance.shard_entry(view.group, LogIndex(index)) {
+                if let Some(entry) = node.shard_entry(view.group, LogIndex(index)) {
                     self.record(view.group, entry);
                 }
             }

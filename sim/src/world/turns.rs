@@ -128,7 +128,7 @@ impl World<'_> {
             machine.appended_ns = self.now_ns;
         }
         if !machine.views.is_empty() {
-            self.logged_writes.observe(&machine.views, &process.node);
+            self.logged_writes.observe(&machine.views, &process.node.instance);
             self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
             self.take_failure();
             self.observe_leases(host);
