@@ -17,9 +17,12 @@ const FAULT_FAMILIES_MAX: usize = 3;
 /// otherwise hardly ever meet.
 const PAIR_EVERY: u64 = 3;
 
-/// All pairs of features that one run can have, in a fixed random order.
+/// The pairs of features that one run can have, in a fixed random order. Common features are left
+/// out, because they meet all others anyway.
 static PAIRS: LazyLock<Vec<(Feature, Feature)>> = LazyLock::new(|| {
     let mut pairs = PairCoverage::default().missing();
+    let is_common = |feature: &Feature| feature.needs().is_empty() && feature.percent() >= 35;
+    pairs.retain(|(first, second)| !is_common(first) && !is_common(second));
     shuffle(&mut pairs, &mut Rng::from_u64(0));
     pairs
 });
