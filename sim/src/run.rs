@@ -35,8 +35,6 @@ pub struct Verdict {
     pub checkpoints: Vec<u64>,
     /// The number of events and effects that crossed the runtime interface.
     pub events: u64,
-    /// The number of simulator events that were processed.
-    pub sim_events: u64,
     pub simulated_ns: u64,
     /// The number of client operations that succeeded.
     pub acknowledged: u64,
@@ -135,7 +133,6 @@ fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check
         trace_hash: finished.trace_hash,
         checkpoints: finished.checkpoints,
         events: finished.events,
-        sim_events: finished.sim_events,
         simulated_ns: finished.simulated_ns,
         acknowledged: finished.history.ok_count()
             + finished
@@ -192,9 +189,12 @@ fn check_shared(
     counts: &mut oracle::Counts,
 ) -> Option<Failure> {
     let shared = plan.shared.as_ref()?;
+    probe::begin_reference();
     let search =
         || serial::check(shared, history, &mut Reference::start(&Namespace::numbered(0), false)?);
-    match catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search) {
+    let conclusion = catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search);
+    probe::begin_run(Vec::new(), None);
+    match conclusion {
         Ok(Ok(serial::Conclusion::Serializable)) => {}
         Ok(Ok(serial::Conclusion::Undecided)) => {
             *counts.entry(Waiver::TooManyUnknownOutcomes.mark()).or_default() += 1

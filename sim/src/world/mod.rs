@@ -43,6 +43,7 @@ use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
 use basalt_core::storage::lsm::Archive;
 use bytes::Bytes;
 
+use crate::check::conflict_evidence::LoggedWrites;
 use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
@@ -221,11 +222,11 @@ pub struct World<'a> {
     upgrade: Option<upgrades::Upgrade>,
     /// The simulated time at which the fault phase started.
     chaos_start_ns: u64,
+    logged_writes: LoggedWrites,
     monitor: Monitor,
     waivers: Waivers,
     failure: Option<Failure>,
     event_log: Vec<String>,
-    sim_events: u64,
     samples: u64,
     coverage: FaultCounts,
     #[cfg(test)]
@@ -242,9 +243,7 @@ pub struct SimOutput {
     pub failure: Option<Failure>,
     pub trace_hash: u64,
     pub checkpoints: Vec<u64>,
-    /// The number of simulator events processed. `events` counts the events and effects that
-    /// crossed the runtime interface.
-    pub sim_events: u64,
+    /// The number of events and effects that crossed the runtime interface.
     pub events: u64,
     pub simulated_ns: u64,
     /// The simulated time at which the fault phase began.
@@ -321,11 +320,11 @@ impl<'a> World<'a> {
             recovery: Recovery::default(),
             upgrade: upgrades::Upgrade::of(plan, &root),
             chaos_start_ns: 0,
+            logged_writes: LoggedWrites::default(),
             monitor: Monitor::new(hosts.len(), waivers.clone()),
             waivers,
             failure: None,
             event_log: Vec::new(),
-            sim_events: 0,
             samples: 0,
             coverage: FaultCounts::default(),
             #[cfg(test)]
@@ -360,10 +359,8 @@ impl<'a> World<'a> {
                 return;
             };
             self.now_ns = at_ns;
-            self.sim_events += 1;
             self.dispatch(event);
             while let Some((host, incarnation)) = self.turn_now.take() {
-                self.sim_events += 1;
                 self.turn(host, incarnation);
             }
             if self.recorder.is_some() {
@@ -448,10 +445,15 @@ impl<'a> World<'a> {
         self.event_log.push(format!("{s:>4}.{us:06} {line}"));
     }
 
-    fn finish(self) -> SimOutput {
+    fn finish(mut self) -> SimOutput {
+        let requests: Vec<_> =
+            self.clients().flat_map(|(id, client)| client.take_requests(id)).collect();
+        let mut errors = requests.iter().filter_map(|request| request.error.as_ref());
+        if let Some(error) = errors.find(|error| !self.logged_writes.confirms(error)) {
+            self.fail(Check::Errors, format!("no log has the write that an error names: {error}"));
+        }
         let programs = self.clients().filter(|(_, client)| client.workload == Feature::Programs);
         let programs = programs.map(|(_, client)| client.history()).collect();
-        let requests = self.clients().flat_map(|(id, client)| client.take_requests(id)).collect();
         let history = self.history.take();
         let mut coverage = self.coverage;
         coverage.add(&self.network.coverage);
@@ -465,7 +467,6 @@ impl<'a> World<'a> {
             failure: self.failure,
             trace_hash: trace.digest(),
             checkpoints: self.checkpoints,
-            sim_events: self.sim_events,
             events: trace.count(),
             simulated_ns: self.now_ns,
             chaos_start_ns: self.chaos_start_ns,
