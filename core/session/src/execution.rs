@@ -234,10 +234,22 @@ pub(super) async fn collect<E: Engine>(
 ) -> SqlResult<Tag> {
     let Execution { prepared, params, context, timeout, .. } = execution;
     enter_statement(context, prepared);
-    client.submit_output();
-    let call = Call { prepared, params, context, interrupt: &client.shared.interrupt };
-    let mut outcome =
-        wait(engine, &client.shared, &client.sessions, timeout, engine.execute(&call, rows)).await;
+    let shared = client.shared.clone();
+    let call = Call { prepared, params, context, interrupt: &shared.interrupt };
+    // Merged inserts usually finish within the turn, unlike the queries of cursors.
+    let may_be_fast = matches!(prepared.plan, Plan::Insert(_))
+        && prepared.analyze.is_none()
+        && !client.is_in_doubt();
+    let mut outcome = match may_be_fast.then(|| engine.try_execute(&call, rows)) {
+        Some(FastPathResult::Done(outcome)) => outcome,
+        attempt => {
+            if attempt.is_some() {
+                rows.restart();
+            }
+            client.submit_output();
+            wait(engine, &shared, &client.sessions, timeout, engine.execute(&call, rows)).await
+        }
+    };
     runner::record_result(engine, context, prepared, &mut outcome.result);
     let mark = client.out.bytes.len();
     apply_outcome(client, Some(prepared), outcome, mark)

@@ -271,7 +271,7 @@ impl State {
             && !context.transaction.as_ref()?.has_global_snapshot()
             && context.settings.borrow().read_preference() == ReadPreference::Leader
             && !definitions::may_postdate_snapshot(prepared, context)
-            && !(prepared.access.locking.strongest_lock.is_some() && self.has_unsent_releases())
+            && (prepared.access.locking.strongest_lock.is_none() || !self.has_unsent_releases())
             && self.check_cluster_writable(prepared, context).is_ok()
             && sequences.all(|id| self.check_sequence_unchanged(context, *id).is_ok())
             && (!is_volatile(call) || is_at_home());

@@ -258,6 +258,20 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         !table.is_cold()
     }
 
+    fn expect_new_key(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<()> {
+        self.read(|reader| reader.expect_new_key(table, bucket, key))
+    }
+
+    fn prefers_all_buckets(&self) -> bool {
+        self.fiber
+            .host
+            .instance
+            .borrow()
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.ledger.owns_all())
+    }
+
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
         self.fiber.host.instance.borrow().owns(bucket)
     }

@@ -332,6 +332,7 @@ fn late_pin_request_leaves_a_global_snapshot_intact() {
 #[test]
 fn thaw_resumes_writers_without_a_timer() {
     let mut world = replica_sets(2);
+    world.connect(0, B);
     let account = one_account_per_set(&world, 2)[0];
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let (frozen, instance) = (shared.clone(), world.state(0, State::instance_id));
@@ -339,7 +340,8 @@ fn thaw_resumes_writers_without_a_timer() {
     shared.borrow().spawner.spawn(async move {
         freeze::begin(&frozen, reader, Default::default()).await;
     });
-    world.connect(0, B);
+    world.query(0, B, "select 1");
+    world.run(Duration::from_micros(50));
     world.query(0, A, &format!("update account set balance = 1 where id = {account}"));
     world.run(Duration::from_micros(2_500));
     assert!(!world.received(0, A, "UPDATE 1"));
