@@ -57,6 +57,15 @@ def keyed(*statements):
 
 SELECT = "SELECT n FROM t WHERE id = %(id)s"
 UPDATE = "UPDATE t SET n = n + 1 WHERE id = %(id)s"
+FUNCTION = """
+    CREATE FUNCTION increment(key int) RETURNS int LANGUAGE plpgsql AS $$
+    DECLARE result int;
+    BEGIN
+        UPDATE u SET n = n + 1 WHERE id = key;
+        SELECT n INTO result FROM u WHERE id = key;
+        RETURN result;
+    END $$
+"""
 
 # Each workload returns its number of rows or transactions.
 WORKLOADS = {
@@ -70,6 +79,7 @@ WORKLOADS = {
     "insert with keys": keyed("INSERT INTO child VALUES (%(id)s, %(id)s, %(id)s)"),
     "UPDATE": bulk("UPDATE t SET n = n + 1"),
     "DELETE": bulk("DELETE FROM t"),
+    "function": bulk(f"SELECT increment(id - 1) FROM generate_series(1, {ROWS}) id"),
 }
 
 
@@ -90,6 +100,7 @@ def test_instruction_counts(request, tmp_path):
         for table in "tu":
             db.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, n int, pad text)")
         db.execute("CREATE TABLE child (id int PRIMARY KEY, n int UNIQUE, u int REFERENCES u)")
+        db.execute(FUNCTION)
         run("vgdb", f"--pid={node.process.pid}", "instrumentation", "on")
         for number, (name, workload) in enumerate(WORKLOADS.items(), 1):
             operations = workload(db)
