@@ -18,12 +18,14 @@
 //! The production counterparts are the two-phase commit coordinator and the participant's record of
 //! prepared transactions and bucket ownership. The model has no tables: each key is a bucket with
 //! one row, which lists the transactions that wrote to it. One key is global, and has a copy on
-//! every replica set. Snapshots by stamp have a smaller model of their own, in `snapshots`.
+//! every replica set. Snapshots have smaller models of their own, in `snapshots` and
+//! `strict_snapshots`.
 
 mod client;
 mod follower;
 mod replica_set;
 mod snapshots;
+mod strict_snapshots;
 mod world;
 
 pub use world::RunStats;
@@ -94,6 +96,8 @@ rules! {
     ReportFinalVotes "the clock that a replica set reports to a snapshot covers its final votes";
     LogStamp "a primary logs the stamp of a snapshot before it reports a transaction as undecided";
     PatchLateCommits "a snapshot includes the commits that are applied after its stamp";
+    FreezeCommits "a strict snapshot holds back commits, and not only their replies";
+    DrainBeforePin "a strict snapshot waits for the decisions on prepared transactions";
 }
 
 impl Rule {
@@ -156,6 +160,13 @@ impl Rules {
 /// # Errors
 /// A description of the anomaly, if there is one.
 pub fn run(seed: u64, rules: Rules) -> Result<RunStats, String> {
+    match rules.without {
+        Some(Rule::FreezeCommits | Rule::DrainBeforePin) => {
+            return strict_snapshots::run(seed, rules).map(|()| RunStats::default());
+        }
+        None => strict_snapshots::run(seed, rules)?,
+        Some(_) => {}
+    }
     if rules.without.is_none_or(Rule::concerns_snapshots) {
         snapshots::run(seed, rules)?;
     }
