@@ -2,6 +2,7 @@
 
 use basalt_base::limits::KEY_BYTES_MAX;
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
 use basalt_types::bucket::BucketHasher;
 use basalt_types::memcomparable::{self, columns_end, prefix_end};
 use basalt_types::schema::{ColumnIndex, Distribution, IndexDef, TableDef};
@@ -73,6 +74,35 @@ pub fn check_length(key: &[u8]) -> SqlResult<()> {
     let message =
         format!("index row size {} exceeds the maximum of {KEY_BYTES_MAX} bytes", key.len());
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
+}
+
+/// Replaces the contents of `encoded` with a [literal](basalt_plan::physical::is_literal_key)
+/// primary `key` of `table`, and returns the row's bucket. Returns `None` if no row can match,
+/// because a value is NULL or out of range for its column.
+pub fn locate(
+    table: &TableDef,
+    key: &[Expr],
+    params: &[Datum],
+    encoded: &mut Vec<u8>,
+) -> SqlResult<Option<BucketId>> {
+    let value_at = |position: usize| match &key[position] {
+        Expr::Constant { value, .. } => Some(value),
+        Expr::Param { index, .. } => params.get(*index),
+        _ => None,
+    };
+    encoded.clear();
+    for (position, column) in table.primary_key.iter().enumerate() {
+        let ty = table.columns[usize::from(*column)].ty;
+        let value = value_at(position).ok_or_else(|| SqlError::internal("a key has no value"))?;
+        let KeyCoercion::Exact(value) = coerce_key(value.clone(), ty) else { return Ok(None) };
+        memcomparable::encode(ty, &value, KeyOrder::ASCENDING, encoded)?;
+    }
+    // Integers of all widths have the same hash.
+    let value_of = |column| {
+        let position = table.primary_key.iter().position(|key| *key == column);
+        position.and_then(value_at).expect("the primary key contains the distribution columns")
+    };
+    bucket(table, value_of).map(Some)
 }
 
 /// Returns the bucket that stores a row of `table`. `value` returns the row's value for a given

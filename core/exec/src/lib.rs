@@ -23,7 +23,7 @@
 //! | [`operator`], [`time_slice`] | the operator interface and time slices |
 //! | [`budget`], [`memory`] | the hierarchy of memory budgets, and the accounts in it |
 //! | [`storage_reader`], [`sink`] | the source of stored rows and the destination of results |
-//! | `scan`, [`point_query`], `count` | scans and their fast paths |
+//! | `scan`, `count` | scans and their fast paths |
 //! | [`key_encoding`], `key_ranges` | the keys and key ranges that a scan reads |
 //! | `join`, `apply`, `mark_join`, `hash_table` | joins |
 //! | `aggregate`, `distinct`, `set_op`, `window` | grouping, set operations and windows |
@@ -82,7 +82,6 @@ pub mod motion;
 pub mod operator;
 mod ordered;
 pub mod packed_rows;
-pub mod point_query;
 mod prefetch;
 mod project_set;
 mod recursive_cte;
@@ -119,7 +118,7 @@ pub use storage_reader::{
 };
 pub use time_slice::Slice;
 pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
-pub use write::point::{PointScratch, PointWrite};
+pub use write::point::{PointScratch, PointStatement, send_point_row};
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -435,7 +434,7 @@ impl<'p> Execution<'p> {
         self.memory.take_disk_wait();
         ready!(poll_sink(sink, &self.memory))?;
         if self.prepared.analyze.is_none() {
-            if let Some(point) = self.point_write(reader) {
+            if let Some(point) = self.point_statement(reader) {
                 return Poll::Ready(point.run(&self.context(reader, eval, slice), sink));
             }
             let advanced = self.advance_plan(reader, eval, slice, sink);
@@ -459,10 +458,10 @@ impl<'p> Execution<'p> {
         Poll::Ready(Ok(ExecOutcome { tag: CommandTag::Explain, ..outcome }))
     }
 
-    /// Returns the statement as a point write, if it is one and has not begun.
-    fn point_write(&self, reader: &dyn Reader) -> Option<PointWrite<'p>> {
+    /// Returns the statement as a point statement, if it is one and has not begun.
+    fn point_statement(&self, reader: &dyn Reader) -> Option<PointStatement<'p>> {
         let is_new = self.writes.is_none() && self.instrumentation.is_none();
-        (is_new && !reader.is_remote()).then(|| PointWrite::of(self.prepared)).flatten()
+        (is_new && !reader.is_remote()).then(|| PointStatement::of(self.prepared)).flatten()
     }
 
     fn context<'a>(
@@ -568,9 +567,17 @@ impl<'p> Execution<'p> {
                     work.insert(MainExec::Query { operator, rows: 0 })
                 }
                 Plan::Point(plan) => {
-                    let mut buffer = point_query::KeyBuffer::default();
-                    let row = point_query::execute(plan, eval.params, reader, &mut buffer)?;
-                    let sent = point_query::send(plan, row.as_deref(), sink)?;
+                    let mut key = Vec::new();
+                    let row = match key_encoding::locate(
+                        &plan.table,
+                        &plan.key,
+                        eval.params,
+                        &mut key,
+                    )? {
+                        Some(bucket) => reader.get(&plan.table, bucket, &key)?,
+                        None => None,
+                    };
+                    let sent = send_point_row(plan, row.as_deref(), sink)?;
                     return Poll::Ready(Ok(CommandTag::Select(sent)));
                 }
                 Plan::Explain(plan) => {

@@ -9,7 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`logical`], [`physical`], `lower` | logical and physical plans, and lowering between them |
-//! | [`spans`], [`access_path`], [`point_query`] | key ranges, the choice of a key, and point queries |
+//! | [`spans`], [`access_path`] | key ranges, and the choice of a key |
 //! | [`selectivity`], [`cost`], [`basis`] | estimates, and the facts that a plan was chosen by |
 //! | [`inverted_search`] | the conditions that an inverted index can search for |
 //! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
@@ -63,7 +63,6 @@ pub mod normalize;
 mod order;
 pub mod partition;
 pub mod physical;
-pub mod point_query;
 mod routing_key;
 mod row_lock;
 pub mod row_security;
@@ -81,7 +80,7 @@ pub use foreign_key::ForeignKeyPlan;
 pub use logical::Logical;
 pub use lower::{is_hashable, layout_of, lower, plain_columns, reads_arguments};
 pub use physical::Physical;
-pub use point_query::PointPlan;
+pub use physical::PointPlan;
 pub use routing_key::{KeyParam, RoutingKey};
 pub use row_lock::{RowLock, RowLocking, WaitPolicy};
 pub use table_access::{Locking, Relations, SideEffects, TableAccess, UnconditionalTables};

@@ -397,7 +397,56 @@ pub struct Receive {
     pub types: Option<Vec<SqlType>>,
 }
 
+/// The plan of a query that returns stored columns of one row by primary key, such as
+/// `SELECT a, b FROM t WHERE id = $1`. It evaluates no expression.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PointPlan {
+    pub table: TableRef,
+    pub layout: Arc<RowLayout>,
+    /// The value of each primary key column, which is a constant or a statement parameter.
+    pub key: Vec<Expr>,
+    /// The table columns to output.
+    pub columns: Vec<ColumnIndex>,
+}
+
+impl PointPlan {
+    /// Returns `plan` as a point plan if it is one. `params` is the number of statement parameters.
+    /// Higher numbers refer to subquery results.
+    pub fn from_physical(plan: &Physical, params: usize) -> Option<PointPlan> {
+        let (scan, key) = plan.as_lookup()?;
+        (scan.filter.is_none() && is_literal_key(key, params)).then(|| PointPlan {
+            table: scan.table.clone(),
+            layout: scan.layout.clone(),
+            key: key.to_vec(),
+            columns: scan.columns.clone(),
+        })
+    }
+}
+
+/// Returns whether `key` consists of constants and of the first `params` parameters.
+pub fn is_literal_key(key: &[Expr], params: usize) -> bool {
+    key.iter().all(|value| match value {
+        Expr::Param { index, .. } => *index < params,
+        value => matches!(value, Expr::Constant { .. }),
+    })
+}
+
 impl Physical {
+    /// Returns the scan and its key, if this plan reads at most one row by primary key.
+    #[inline]
+    pub fn as_lookup(&self) -> Option<(&TableScan, &[Expr])> {
+        let Physical::Scan(scan @ TableScan { access: Access::Get { keys }, .. }) = self else {
+            return None;
+        };
+        let ([key], table) = (&keys[..], &scan.table) else { return None };
+        // An array stands for several keys, unless the column is an array too.
+        let is_scalar = |(value, column): (&Expr, &ColumnIndex)| {
+            value.ty().element().is_none()
+                || table.columns[usize::from(*column)].ty.element().is_some()
+        };
+        key.iter().zip(&table.primary_key).all(is_scalar).then_some((scan, key))
+    }
+
     /// Returns the child nodes, left before right.
     pub fn inputs(&self) -> Vec<&Physical> {
         match self {

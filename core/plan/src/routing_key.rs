@@ -19,8 +19,7 @@ use basalt_expr::{CompareOp, Expr};
 use basalt_types::SqlType;
 use basalt_types::schema::{Distribution, TableDef};
 
-use crate::physical::{Physical, TableScan};
-use crate::point_query::{PointPlan, SlotSource};
+use crate::physical::{Physical, PointPlan, TableScan};
 use crate::{Plan, Prepared};
 
 /// The location of all rows of a statement, other than global ones.
@@ -119,9 +118,9 @@ impl KeyFinder<'_> {
 
 fn point_param(point: &PointPlan, column: usize) -> Option<usize> {
     let position = point.table.primary_key.iter().position(|key| usize::from(*key) == column)?;
-    match point.key[position].source {
-        SlotSource::Param(index) => Some(index),
-        SlotSource::Constant(_) => None,
+    match point.key[position] {
+        Expr::Param { index, .. } => Some(index),
+        _ => None,
     }
 }
 

@@ -28,7 +28,7 @@ use basalt_exec::motion::BlockSource;
 use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{
     KeyProbe, KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource,
-    point_query,
+    key_encoding, send_point_row,
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::{
@@ -278,29 +278,31 @@ impl<'a> StoreReader<'a> {
         &self,
         plan: &PointPlan,
         params: &[Datum],
-        buffer: &mut point_query::KeyBuffer,
+        buffer: &mut Vec<u8>,
         sink: &mut dyn RowSink,
     ) -> SqlResult<u64> {
-        let Some(bucket) = point_query::locate(plan, params, buffer)? else { return Ok(0) };
+        let Some(bucket) = key_encoding::locate(&plan.table, &plan.key, params, buffer)? else {
+            return Ok(0);
+        };
         let ShardReplica { store, load, .. } = self.owner_of(&plan.table, bucket)?;
-        let (table, key) = (plan.table.id, buffer.key());
+        let (table, key) = (plan.table.id, &buffer[..]);
         if store.is_cold(table) {
             // Record the read only if it succeeds, because another path repeats it otherwise.
             let row = self.get_unvalidated(&plan.table, bucket, key)?;
             if let Some(own) = self.overlay {
                 own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             }
-            return point_query::send(plan, row.as_deref(), sink);
+            return send_point_row(plan, row.as_deref(), sink);
         }
         load.record_lookup(&plan.table, bucket);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             if let Some(row) = own.row(table, bucket, key) {
-                return point_query::send(plan, row, sink);
+                return send_point_row(plan, row, sink);
             }
         }
         let seen = store.get(table, bucket, key, self.snapshot_ts);
-        point_query::send(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
+        send_point_row(plan, seen.and_then(|seen| self.observe_row(&seen)), sink)
     }
 
     /// Returns the row that the statement sees at `key`, in a replica that owns `bucket`.

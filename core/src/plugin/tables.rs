@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Host;
-use basalt_exec::point_query::{self, KeyBuffer};
+use basalt_exec::key_encoding;
 use basalt_plan::{Plan, Prepared};
 use basalt_plugin_abi::protocol::{Operation, Reply, Value, ValueKind};
 use basalt_types::schema::TableRef;
@@ -151,7 +151,7 @@ pub fn locate(
         return Err(SqlError::unsupported("locating a row by a key of this type"));
     };
     let state = host.instance.borrow();
-    let bucket = point_query::locate(point, &params, &mut KeyBuffer::default())?;
+    let bucket = key_encoding::locate(&point.table, &point.key, &params, &mut Vec::new())?;
     let bucket =
         bucket.ok_or_else(|| SqlError::new(SqlState::NullValueNotAllowed, "the key is null"))?;
     let is_local = state.is_shard_leader() && state.bucket_map.owner(bucket) == state.own_group();

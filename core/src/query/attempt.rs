@@ -9,7 +9,7 @@ use basalt_base::{
     TransactionProgress,
 };
 use basalt_cluster::activity;
-use basalt_exec::{CommandTag, ExecOutcome, Execution, Memory, PointWrite, RowSink, Slice};
+use basalt_exec::{CommandTag, ExecOutcome, Execution, Memory, PointStatement, RowSink, Slice};
 use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
@@ -31,7 +31,7 @@ pub type StatementResult = (SqlResult<CommandTag>, Option<LogIndex>);
 /// One attempt at executing a statement against a single MVCC snapshot.
 pub struct StatementAttempt<'a> {
     pub statement: Statement<'a>,
-    /// The execution, or `None` while a time slice is advancing it and for a [`PointWrite`].
+    /// The execution, or `None` while a time slice is advancing it and for a [`PointStatement`].
     pub execution: Option<Box<Execution<'a>>>,
     /// The statement timestamp, in microseconds since 2000-01-01 UTC.
     pub time: i64,
@@ -304,10 +304,10 @@ impl State {
     }
 
     /// Like [`State::advance_without_waiting`], for an `attempt` whose statement is `point`.
-    pub fn run_point_write(
+    pub fn run_point_statement(
         &self,
         attempt: &mut StatementAttempt<'_>,
-        point: &PointWrite<'_>,
+        point: &PointStatement<'_>,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<ExecOutcome>> {
         let resources = &self.query.resources;

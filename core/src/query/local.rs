@@ -28,7 +28,7 @@ use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_exec::{ExecOutcome, Execution, PointWrite, RowSink};
+use basalt_exec::{ExecOutcome, Execution, PointStatement, RowSink};
 use basalt_plan::WaitPolicy;
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::row_locks::Locker;
@@ -69,7 +69,7 @@ pub fn try_run(
         return Poll::Pending;
     }
     let has_params = statement.params.len() == statement.prepared.params.len();
-    let Some(point) = PointWrite::of(statement.prepared).filter(|_| has_params) else {
+    let Some(point) = PointStatement::of(statement.prepared).filter(|_| has_params) else {
         return match StatementAttempt::begin(state, statement, None) {
             Ok(attempt) => try_attempt(state, attempt, sink),
             Err(error) => Poll::Ready((Err(error), None)),
@@ -80,7 +80,7 @@ pub fn try_run(
     if let Err(error) = attempt.take_snapshot(state) {
         return Poll::Ready((Err(error), None));
     }
-    let advanced = state.run_point_write(attempt, &point, sink);
+    let advanced = state.run_point_statement(attempt, &point, sink);
     end_in_turn(state, attempt, advanced)
 }
 

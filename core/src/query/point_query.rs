@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 
 use basalt_base::{Timestamp, UserId};
-use basalt_exec::{CommandTag, RowSink, point_query};
+use basalt_exec::{CommandTag, RowSink, key_encoding};
 use basalt_plan::{Plan, PointPlan, Prepared};
 use basalt_session::{Call, Transaction};
 use basalt_shard::reader::StoreReader;
@@ -63,10 +63,8 @@ impl State {
             return false;
         };
         let buffer = &mut self.query.resources.key;
-        match point_query::locate(plan, params, buffer) {
-            Ok(Some(bucket)) => {
-                shard.ledger.writer_of(plan.table.id, bucket, buffer.key()).is_some()
-            }
+        match key_encoding::locate(&plan.table, &plan.key, params, buffer) {
+            Ok(Some(bucket)) => shard.ledger.writer_of(plan.table.id, bucket, buffer).is_some(),
             Ok(None) | Err(_) => false,
         }
     }

@@ -14,9 +14,9 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use basalt_base::{BucketId, DatabaseId, GroupId, SqlResult, TableId, TierBuckets};
-use basalt_exec::point_query::{self, KeyBuffer};
+use basalt_exec::key_encoding::locate;
 use basalt_exec::{
-    Execution, Memory, NullSink, PointWrite, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
+    Execution, Memory, NullSink, PointStatement, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
 };
 use basalt_plan::Plan;
 use basalt_plan::catalog::VirtualTable;
@@ -111,9 +111,9 @@ impl State {
         }
         let bucket = match &prepared.plan {
             Plan::Point(plan) => {
-                point_query::locate(plan, statement.params, &mut KeyBuffer::default()).ok()?
+                locate(&plan.table, &plan.key, statement.params, &mut Vec::new()).ok()?
             }
-            _ => PointWrite::of(prepared)?.bucket(statement.params),
+            _ => PointStatement::of(prepared)?.bucket(statement.params),
         };
         let bucket = bucket.filter(|bucket| *bucket != BucketId::GLOBAL)?;
         Some(Route::One(self.bucket_map.owner(bucket)))

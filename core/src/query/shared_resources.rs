@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_base::LogIndex;
-use basalt_exec::{PointScratch, point_query};
+use basalt_exec::PointScratch;
 use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::{Mono, Rng};
 use basalt_session::CommitBarrier;
@@ -14,7 +14,7 @@ use basalt_session::CommitBarrier;
 #[derive(Debug)]
 pub struct StatementResources {
     pub plans: PlanCache,
-    pub key: point_query::KeyBuffer,
+    pub key: Vec<u8>,
     pub point: PointScratch,
     pub rng: Rc<RefCell<Rng>>,
     /// The most recently created commit barrier, with its log index and reason, cached so that
@@ -26,7 +26,7 @@ impl StatementResources {
     pub fn new(rng: Rng) -> StatementResources {
         StatementResources {
             plans: PlanCache::new(CacheLimits::default()),
-            key: point_query::KeyBuffer::default(),
+            key: Vec::new(),
             point: PointScratch::default(),
             rng: Rc::new(RefCell::new(rng)),
             last_barrier: None,

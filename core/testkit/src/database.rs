@@ -15,8 +15,8 @@ use basalt_catalog::ddl::{
 };
 use basalt_exec::operator::open;
 use basalt_exec::{
-    Budget, CommandTag, CteRows, ExecContext, ExecOutcome, Execution, Memory, Reader, ScanPosition,
-    ScanRequest, ScanSink, ScanSource, Slice, VirtualRows, point_query,
+    Budget, CteRows, ExecContext, ExecOutcome, Execution, Memory, Reader, ScanPosition,
+    ScanRequest, ScanSink, ScanSource, Slice, VirtualRows,
 };
 use basalt_expr::function::Function;
 use basalt_expr::regex::RegexCache;
@@ -24,7 +24,7 @@ use basalt_expr::step_budget::StepBudget;
 use basalt_expr::{CatalogFunctions, EvalContext, SessionValues};
 use basalt_plan::catalog::{Catalog, Relation, VirtualColumn, VirtualTable};
 use basalt_plan::selectivity::TableProfile;
-use basalt_plan::{Ddl, Physical, Plan, PointPlan, Prepared, layout_of};
+use basalt_plan::{Ddl, Physical, Plan, Prepared, layout_of};
 use basalt_planner::bind::BindContext;
 use basalt_planner::prepare;
 use basalt_runtime::{Executor, Rng};
@@ -191,13 +191,6 @@ impl TestDb {
                 prepared.text
             );
         }
-        if let Plan::Point(plan) = &prepared.plan
-            && prepared.analyze.is_none()
-            && params.len() == prepared.params.len()
-        {
-            let point = self.run_point(plan, params);
-            assert_eq!(whole, point, "{}: result differs on the point path", prepared.text);
-        }
         whole
     }
 
@@ -237,19 +230,6 @@ impl TestDb {
             self.run_in_slices(prepared, params, &rng, Slice::unlimited)
         };
         assert_eq!(run(&parameterized, &constants), run(prepared, &[]), "{text}");
-    }
-
-    /// Executes a single-row lookup plan with the parameter values `params`, using the same fast
-    /// path as an instance. Returns the result rows and the command tag.
-    fn run_point(
-        &self,
-        plan: &PointPlan,
-        params: &[Datum],
-    ) -> SqlResult<(Vec<Vec<Datum>>, ExecOutcome)> {
-        let row = point_query::execute(plan, params, self, &mut point_query::KeyBuffer::default())?;
-        let mut rows: Vec<Vec<Datum>> = Vec::new();
-        let sent = point_query::send(plan, row.as_deref(), &mut rows)?;
-        Ok((rows, ExecOutcome::without_writes(CommandTag::Select(sent))))
     }
 
     /// Returns the number of time slices that the statement `text` takes when each slice may

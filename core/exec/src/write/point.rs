@@ -1,5 +1,5 @@
-//! Point writes: an `INSERT` of one row, an `UPDATE`, `DELETE` or locking `SELECT` by primary key,
-//! or the write of one row that a trigger has seen.
+//! Point statements: an `INSERT` of one row, a `SELECT`, `UPDATE` or `DELETE` by primary key, or the
+//! write of one row that a trigger has seen.
 //!
 //! Such a statement needs no operators and no write set, unless it removes a secondary unique key
 //! or a referenced key. Its row passes through the same [rules](RowRules), [unique keys](UniqueKey)
@@ -12,13 +12,12 @@ use basalt_expr::{ColumnSource, EvalContext, Expr};
 use basalt_plan::foreign_key::ForeignKeyPlan;
 use basalt_plan::hosted::{RowChange, Step};
 use basalt_plan::logical::OwnChanges;
-use basalt_plan::physical::{Access, LockPhase, TableScan};
+use basalt_plan::physical::{LockPhase, PointPlan, TableScan, is_literal_key};
 use basalt_plan::{
     Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
 };
-use basalt_types::bucket::BucketHasher;
 use basalt_types::row::assembler::RowAssembler;
-use basalt_types::schema::{Distribution, TableDef};
+use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
@@ -26,8 +25,8 @@ use super::foreign_keys::parents::{ForeignKey, are_equal};
 use super::row_rules::{NewValue, RowLocation, RowRules};
 use super::unique_key::UniqueKey;
 use super::write_set::{Change, WriteSets};
-use crate::key_encoding::{KeyCoercion, check_length, coerce_key};
-use crate::operator::{eval_exprs, project};
+use crate::key_encoding::{check_length, locate};
+use crate::operator::{eval_exprs, limit_value, project};
 use crate::step::{already_modified, is_unchanged};
 use crate::{
     CommandTag, CteRows, ExecContext, ExecOutcome, Memory, Reader, RowSink, Slice, VirtualRows,
@@ -39,11 +38,11 @@ const ROW_BYTES: usize = 256;
 /// The space that is reserved for the growth of an updated row, in bytes.
 const GROWTH_BYTES: usize = 48;
 
-/// A statement that changes or locks at most one row.
-pub struct PointWrite<'p> {
+/// A statement that reads, locks or changes at most one row.
+pub struct PointStatement<'p> {
     rules: RowRules<'p>,
     command: Command<'p>,
-    /// The `RETURNING` list, or the select list of a locking query.
+    /// The `RETURNING` list, or the select list of a query.
     returning: Option<&'p [Expr]>,
     /// The foreign keys that the statement affects. The row is the child in all of them.
     foreign_keys: Option<&'p ForeignKeyPlan>,
@@ -54,7 +53,7 @@ enum Command<'p> {
     Insert(&'p [Expr], Option<&'p [Expr]>),
     Update(Lookup<'p>, &'p Update),
     Delete(Lookup<'p>),
-    Lock(Lookup<'p>, RowLocking),
+    Select(Selection<'p>),
     /// A [`Step::Write`], with its `read_after`.
     Step(&'p RowChange, Option<u64>),
 }
@@ -67,12 +66,7 @@ struct Lookup<'p> {
 
 impl<'p> Lookup<'p> {
     fn of(source: &'p Physical) -> Option<Lookup<'p>> {
-        let Physical::Scan(scan @ TableScan { access: Access::Get { keys }, .. }) = source else {
-            return None;
-        };
-        let [key] = &keys[..] else { return None };
-        // An array can stand for several keys.
-        key.iter().all(|value| value.ty().element().is_none()).then_some(Lookup { scan, key })
+        source.as_lookup().map(|(scan, key)| Lookup { scan, key })
     }
 
     /// Returns the stored row if it exists and passes the filter.
@@ -92,7 +86,63 @@ impl<'p> Lookup<'p> {
     }
 }
 
-/// The parts of an [`ExecContext`] that a point write leaves empty, so that all can share them.
+/// A query of one row.
+struct Selection<'p> {
+    lookup: Lookup<'p>,
+    locking: Option<RowLocking>,
+    /// The `LIMIT`, which ORMs add to their lookups.
+    limit: Option<&'p Expr>,
+}
+
+impl<'p> Selection<'p> {
+    /// Returns `plan` as a query of one row, with its select list if that is not the scan's.
+    fn of(mut plan: &'p Physical) -> Option<(Selection<'p>, Option<&'p [Expr]>)> {
+        let (mut projection, mut locking, mut limit) = (None, None, None);
+        loop {
+            plan = match plan {
+                Physical::Project { input, exprs } if projection.is_none() && locking.is_none() => {
+                    projection = Some(&exprs[..]);
+                    input
+                }
+                Physical::Limit { input, limit: count, offset: None } if limit.is_none() => {
+                    limit = count.as_ref();
+                    input
+                }
+                Physical::LockRows { input, tables, top: None, phase: LockPhase::Direct } => {
+                    let ([locked], None) = (&tables[..], locking) else { return None };
+                    if locked.routing.is_some()
+                        || locked.locking.wait == WaitPolicy::Skip
+                        || !matches!(
+                            locked.own_changes,
+                            OwnChanges::Ignored | OwnChanges::OfOtherStatements
+                        )
+                    {
+                        return None;
+                    }
+                    locking = Some(locked.locking);
+                    input
+                }
+                _ => {
+                    let lookup = Lookup::of(plan)?;
+                    return Some((Selection { lookup, locking, limit }, projection));
+                }
+            };
+        }
+    }
+}
+
+/// Sends the output columns of the stored `row` that `plan` has found, if any, to `sink`. Returns
+/// the number of rows.
+pub fn send_point_row(
+    plan: &PointPlan,
+    row: Option<&[u8]>,
+    sink: &mut dyn RowSink,
+) -> SqlResult<u64> {
+    let Some(row) = row else { return Ok(0) };
+    sink.stored(RowRef::new(&plan.layout, row)?, &plan.columns).map(|_| 1)
+}
+
+/// The parts of an [`ExecContext`] that a point statement leaves empty, so that all can share them.
 #[derive(Default)]
 pub struct PointScratch {
     cte_rows: CteRows<'static>,
@@ -105,10 +155,10 @@ impl std::fmt::Debug for PointScratch {
     }
 }
 
-impl<'p> PointWrite<'p> {
-    /// Returns `prepared` as a point write, or `None` if it needs any other stage of the pipeline.
+impl<'p> PointStatement<'p> {
+    /// Returns `prepared` as a point statement, or `None` if it needs any other stage of the pipeline.
     #[inline(always)]
-    pub fn of(prepared: &'p Prepared) -> Option<PointWrite<'p>> {
+    pub fn of(prepared: &'p Prepared) -> Option<PointStatement<'p>> {
         let (rules, command, returning) = match &prepared.plan {
             Plan::Insert(plan) => {
                 let (projection, source) = split_projection(&plan.source);
@@ -137,24 +187,10 @@ impl<'p> PointWrite<'p> {
                 (rules, Command::Delete(Lookup::of(&plan.source)?), plan.returning.as_deref())
             }
             Plan::Query(plan) => {
-                let (projection, source) = split_projection(plan);
-                let Physical::LockRows { input, tables, top: None, phase: LockPhase::Direct } =
-                    source
-                else {
-                    return None;
-                };
-                let ([locked], lookup) = (&tables[..], Lookup::of(input)?) else { return None };
-                if locked.routing.is_some()
-                    || locked.locking.wait == WaitPolicy::Skip
-                    || !matches!(
-                        locked.own_changes,
-                        OwnChanges::Ignored | OwnChanges::OfOtherStatements
-                    )
-                {
-                    return None;
-                }
-                let rules = RowRules::new(&lookup.scan.table, &lookup.scan.layout, &[]);
-                (rules, Command::Lock(lookup, locked.locking), projection)
+                let (selection, projection) = Selection::of(plan)?;
+                let scan = selection.lookup.scan;
+                let rules = RowRules::new(&scan.table, &scan.layout, &[]);
+                (rules, Command::Select(selection), projection)
             }
             Plan::Step(step) => {
                 let Step::Write { table, changes, read_after } = &**step else { return None };
@@ -188,13 +224,14 @@ impl<'p> PointWrite<'p> {
         let is_chosen = is_simple
             && !basalt_runtime::probe::is_reference()
             && !basalt_runtime::buggify!("statement: a point write takes the general path");
-        is_chosen.then_some(PointWrite { rules, command, returning, foreign_keys })
+        is_chosen.then_some(PointStatement { rules, command, returning, foreign_keys })
     }
 
     /// Returns the bucket of the statement's row, if its key consists of constants and `params`.
     pub fn bucket(&self, params: &[Datum]) -> Option<BucketId> {
-        let (Command::Update(lookup, _) | Command::Delete(lookup) | Command::Lock(lookup, _)) =
-            &self.command
+        let (Command::Update(lookup, _)
+        | Command::Delete(lookup)
+        | Command::Select(Selection { lookup, .. })) = &self.command
         else {
             return None;
         };
@@ -202,21 +239,8 @@ impl<'p> PointWrite<'p> {
             // The parents can be in other buckets.
             return None;
         }
-        let table = self.rules.table;
-        let Distribution::Sharded { columns, tier } = &table.distribution else { return None };
-        let mut hasher = BucketHasher::default();
-        for column in columns {
-            let position = table.primary_key.iter().position(|key| key == column)?;
-            let value = match lookup.key.get(position)? {
-                Expr::Param { index, .. } => params.get(*index)?,
-                Expr::Constant { value, .. } => value,
-                _ => return None,
-            };
-            let ty = table.columns[usize::from(*column)].ty;
-            let KeyCoercion::Exact(value) = coerce_key(value.clone(), ty) else { return None };
-            hasher.write(ty, &value).ok()?;
-        }
-        Some(hasher.bucket(tier.buckets))
+        let key = Some(lookup.key).filter(|key| is_literal_key(key, params.len()))?;
+        locate(self.rules.table, key, params, &mut Vec::new()).ok()?
     }
 
     /// Executes the statement without an [`Execution`](crate::Execution), and sends its `RETURNING`
@@ -262,8 +286,8 @@ impl<'p> PointWrite<'p> {
             Command::Insert(values, projection) => self.insert(values, *projection, context, sink),
             Command::Update(lookup, plan) => self.update(lookup, plan, context, sink),
             Command::Delete(lookup) => self.delete(lookup, context, sink),
-            Command::Lock(lookup, locking) => {
-                let count = self.lock(lookup, *locking, context, sink)?;
+            Command::Select(selection) => {
+                let count = self.select(selection, context, sink)?;
                 Ok(ExecOutcome::without_writes(CommandTag::Select(count)))
             }
             Command::Step(change, read_after) => {
@@ -390,17 +414,21 @@ impl<'p> PointWrite<'p> {
         Ok(vec![self.encode(&location, context, |out| self.rules.layout.encode(new, out))?])
     }
 
-    /// Selects the row of `lookup` for locking and sends it to `sink`. Returns the number of rows.
-    fn lock(
+    /// Sends the selected row to `sink`, and returns the number of rows.
+    fn select(
         &self,
-        lookup: &Lookup<'_>,
-        locking: RowLocking,
+        Selection { lookup, locking, limit }: &Selection<'_>,
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> SqlResult<u64> {
+        if limit_value(*limit, context)? == 0 {
+            return Ok(0);
+        }
         let Some(((bucket, key), stored)) = lookup.find(context)? else { return Ok(0) };
         let mut row = project(RowRef::new(self.rules.layout, &stored)?, &lookup.scan.columns)?;
-        context.reader.lock_row(self.rules.table, bucket, &key, locking)?;
+        if let Some(locking) = *locking {
+            context.reader.lock_row(self.rules.table, bucket, &key, locking)?;
+        }
         if let Some(exprs) = self.returning {
             row = eval_exprs(exprs.iter(), &row, context)?;
         }

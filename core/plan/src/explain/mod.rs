@@ -818,19 +818,19 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
 
 fn point(plan: &PointPlan) -> Node<'_> {
     let table = &plan.table;
-    let slots: Vec<String> = table
+    let conditions: Vec<String> = table
         .primary_key
         .iter()
         .zip(&plan.key)
-        .map(|(column, slot)| {
+        .map(|(column, value)| {
             let name = &table.columns[usize::from(*column)].name;
-            format!("({name} = {})", expr::format_slot(slot))
+            format!("({name} = {})", expr::format_expr(value, &[]))
         })
         .collect();
     let (name, index) = (&table.name, &table.primary_key_name);
     let properties = properties::of_scan("Index Scan", name, name, Some(index));
     Node { properties, ..Node::new(format!("Point Get using {index} on {name}"), Vec::new()) }
-        .note("Index Cond", slots.join(" AND "))
+        .note("Index Cond", conditions.join(" AND "))
         .note("Buckets", by_distribution(table, "one"))
         .note_some("Placement", placement(table))
 }

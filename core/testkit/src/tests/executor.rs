@@ -408,6 +408,27 @@ fn conditional_expressions_keep_common_typmod() {
 }
 
 #[test]
+fn lookups_with_a_limit_a_filter_or_expressions_are_point_statements() {
+    let mut db = TestDb::new();
+    db.run("create table t (id int primary key, v int)");
+    db.run("insert into t select g, g - 1 from generate_series(1, 50) g");
+    for sql in [
+        "select v from t where KEY = $1 limit $2::int",
+        "select 10 / v, $2::int from t where KEY = $1",
+        "select v + 1 from t where KEY = $1 and v > $2 limit 21",
+        "select v from t where KEY = $1 limit $2::int for update",
+    ] {
+        let [point, general] =
+            ["id", "id + 0"].map(|key| db.prepare(&sql.replace("KEY", key)).unwrap());
+        assert!(basalt_exec::PointStatement::of(&point).is_some(), "{sql}: {:?}", point.plan);
+        for params in [[1, 1], [7, 0], [7, 9], [7, -1], [99, 1]].map(|pair| pair.map(Datum::Int4)) {
+            let rows = |plan| db.execute(plan, &params).map(|(rows, _)| rows);
+            assert_eq!(rows(&point), rows(&general), "{sql} with {params:?}");
+        }
+    }
+}
+
+#[test]
 fn point_path_matches_general_path() {
     let mut db = TestDb::new();
     db.run("create table t (a int, b text, v int, primary key (b, a)) distributed by (a)");
