@@ -216,13 +216,16 @@ pub struct LocationArguments {
     pub location: String,
 }
 
-/// The option that names the instances on which a long job runs.
+/// The options for the connections of a long job.
 #[derive(Args, Debug)]
 pub struct SessionArguments {
     /// Path of an admin socket, or a postgres:// URL of a superuser. If it is repeated, the next
     /// instance takes over when one fails
     #[arg(long, value_name = "SOCKET|URL", default_value = "./data/admin.sock")]
     pub connect: Vec<String>,
+    /// Maximum number of replica sets whose rows are transferred at the same time
+    #[arg(short, long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub jobs: u16,
 }
 
 /// The arguments of `basalt plugin build`.

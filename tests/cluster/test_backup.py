@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import re
 import select
 import subprocess
 import time
@@ -119,6 +120,37 @@ def test_dropped_table_is_recovered_from_a_continuous_backup(tmp_path):
     next(tmp_path.glob("*/data-0000000002")).write_bytes(b"damaged")
     with pytest.raises(RuntimeError, match="data-0000000002"):
         basalt("backup", "verify", "--from", tmp_path)
+
+
+def peer_bytes(cluster):
+    """Returns the size of the requests and responses between the instances so far."""
+    pattern = re.compile(r"^basalt_request_sent_bytes_total\S* (\d+)", re.M)
+    return sum(int(pattern.search(node.get("/metrics"))[1]) for node in cluster.nodes)
+
+
+def test_rows_bypass_the_instance_of_the_url(tmp_path):
+    size, digest = 24_000_000, "SELECT md5(string_agg(md5(t::text), '' ORDER BY id)) FROM t"
+
+    def admin_url(cluster):
+        cluster.wait_balanced()
+        cluster.live().admin("ALTER ROLE admin PASSWORD 'backup-test';\n")
+        return f"postgres://admin:backup-test@127.0.0.1:{cluster.live().pg}/basalt"
+
+    with empty_cluster(2) as source:
+        url = admin_url(source)
+        source.live().admin(
+            "CREATE TABLE t (id int PRIMARY KEY, v text) DISTRIBUTED BY (id);\n"
+            f"INSERT INTO t SELECT g, repeat('x', 8000) FROM generate_series(1, {size // 8000}) g;\n"
+            "ANALYZE t;\n"
+        )
+        expected, before = source.live().value(digest), peer_bytes(source)
+        basalt("backup", "--to", tmp_path, "--connect", url)
+        assert peer_bytes(source) - before < size / 10
+    with empty_cluster(2) as target:
+        basalt("restore", "--from", tmp_path, "--connect", admin_url(target))
+        # Through one instance, half of the rows would be forwarded.
+        assert peer_bytes(target) < size / 4
+        assert target.live().value(digest) == expected
 
 
 @pytest.mark.optional  # It runs nine instances.

@@ -5,7 +5,8 @@
 //! ```text
 //!   20261227-095100-123456/start              the cluster, and whether the backup is incremental
 //!                          data-0000000001    consecutive batches of the stream
-//!                          data-0000000002
+//!                          rows-5e1f…         copied rows of one replica set, named by their hash
+//!                          data-0000000002    more batches, and the list of the rows that follow
 //!                          complete           the first time to which it can be restored
 //!                          data-0000000003    later transactions
 //!                          closed             the slot is gone, so no data can follow
@@ -22,7 +23,7 @@ use std::collections::BTreeSet;
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_struct};
 use bytes::Bytes;
 use uuid::Uuid;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::environment::{ObjectStore, overtaken};
 use crate::protocol::{self, Batch, Boundary};
@@ -32,6 +33,7 @@ const MAGIC: &[u8; 8] = b"BASALTBK";
 /// The maximum size of an object's contents in bytes, far above what a backup writes.
 const CONTENTS_MAX: usize = 1 << 30;
 const DATA_PREFIX: &str = "data-";
+const ROWS_PREFIX: &str = "rows-";
 pub(crate) const START: &str = "start";
 pub(crate) const COMPLETE: &str = "complete";
 pub(crate) const CLOSED: &str = "closed";
@@ -51,6 +53,8 @@ pub(crate) struct Segment {
     pub batches: Vec<Batch>,
     /// The last boundary in this object or an earlier one.
     pub last: Option<Boundary>,
+    /// The files with the round of copied rows that follows the batches.
+    pub row_files: Vec<String>,
 }
 
 /// The contents of the objects `complete` and `closed`.
@@ -87,9 +91,11 @@ pub struct RestorePlan {
     pub last: BatchNumber,
     /// The batches with parts of a transaction that was later read again from its start.
     pub abandoned: BTreeSet<BatchNumber>,
+    /// The files with copied rows.
+    pub row_files: Vec<String>,
 }
 
-/// The location of a batch within a backup.
+/// The location of a batch within a backup. The copied rows of an object count as its last batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BatchNumber {
     pub object: u64,
@@ -137,17 +143,20 @@ fn checksum(name: &str, body: &[u8]) -> [u8; 8] {
     xxh3_64_with_seed(body, xxh3_64(name.as_bytes())).to_le_bytes()
 }
 
-/// Returns the object `name` with the contents `value`.
-fn seal(name: &str, value: &impl Wire) -> Bytes {
-    let body = lz4_flex::compress_prepend_size(&protocol::encode(value));
-    [&MAGIC[..], &[OBJECT_VERSION], &checksum(name, &body), &body].concat().into()
+fn compress(value: &impl Wire) -> Vec<u8> {
+    lz4_flex::compress_prepend_size(&protocol::encode(value))
 }
 
-/// Returns the contents of the object `name`.
+/// Returns the object `name` with the compressed contents `body`.
+fn seal(name: &str, body: &[u8]) -> Bytes {
+    [&MAGIC[..], &[OBJECT_VERSION], &checksum(name, body), body].concat().into()
+}
+
+/// Returns the compressed contents of the object `name`.
 ///
 /// # Errors
 /// `XX001` if it is damaged, or `0A000` if it has an unknown version.
-fn unseal<T: Wire>(name: &str, object: &[u8]) -> SqlResult<T> {
+fn unseal<'a>(name: &str, object: &'a [u8]) -> SqlResult<&'a [u8]> {
     let header = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<9>);
     let ([version, sum @ ..], body) = header.ok_or_else(|| damaged(name, "has no valid header"))?;
     if *version != OBJECT_VERSION {
@@ -157,6 +166,11 @@ fn unseal<T: Wire>(name: &str, object: &[u8]) -> SqlResult<T> {
     if *sum != checksum(name, body) {
         return Err(damaged(name, "has a wrong checksum"));
     }
+    Ok(body)
+}
+
+/// Decodes the `body` of the object `name`, with the errors of [`unseal`].
+fn decompress<T: Wire>(name: &str, body: &[u8]) -> SqlResult<T> {
     let sized = lz4_flex::block::uncompressed_size(body).ok();
     let contents = sized
         .filter(|(size, _)| *size <= CONTENTS_MAX)
@@ -166,6 +180,10 @@ fn unseal<T: Wire>(name: &str, object: &[u8]) -> SqlResult<T> {
         Some(Err(newer)) if newer.state == SqlState::FeatureNotSupported => Err(newer),
         _ => Err(damaged(name, "cannot be decoded")),
     }
+}
+
+async fn fetch(store: &mut impl ObjectStore, name: &str) -> SqlResult<Bytes> {
+    store.get(name).await?.ok_or_else(|| damaged(name, "is missing"))
 }
 
 fn damaged(name: &str, problem: &str) -> SqlError {
@@ -234,7 +252,32 @@ impl Backup {
         file: &str,
     ) -> SqlResult<T> {
         let name = self.name(file);
-        unseal(&name, &store.get(&name).await?.ok_or_else(|| damaged(&name, "is missing"))?)
+        decompress(&name, unseal(&name, &fetch(store, &name).await?)?)
+    }
+
+    /// Fails with `XX001` if `file` is missing or damaged.
+    pub(crate) async fn check(&self, store: &mut impl ObjectStore, file: &str) -> SqlResult<()> {
+        let name = self.name(file);
+        unseal(&name, &fetch(store, &name).await?).map(drop)
+    }
+
+    /// Stores `batches` of copied rows, and returns their file and its size in bytes. The file is
+    /// not part of the backup until a data object lists it.
+    pub(crate) async fn write_rows(
+        &self,
+        store: &mut impl ObjectStore,
+        batches: Vec<Bytes>,
+    ) -> SqlResult<(String, u64)> {
+        let body = compress(&batches);
+        drop(batches);
+        let file = format!("{ROWS_PREFIX}{:032x}", xxh3_128(&body));
+        let object = seal(&self.name(&file), &body);
+        let bytes = object.len() as u64;
+        // If the file exists, an earlier attempt has stored the same rows.
+        if !store.create(&self.name(&file), object).await? {
+            self.check(store, &file).await?;
+        }
+        Ok((file, bytes))
     }
 
     /// Creates `file`, or fails with `40001` if it exists.
@@ -245,7 +288,7 @@ impl Backup {
         value: &impl Wire,
     ) -> SqlResult<()> {
         let name = self.name(file);
-        let object = seal(&name, value);
+        let object = seal(&name, &compress(value));
         self.bytes += object.len() as u64;
         match store.create(&name, object).await? {
             true => Ok(()),
@@ -288,14 +331,22 @@ impl Backup {
     ///
     /// # Errors
     /// `XX001` if one is missing or damaged, or `55000` if the backup does not reach `until`.
-    pub async fn verify(
+    pub async fn verify(&self, store: &mut impl ObjectStore, until: Timestamp) -> SqlResult<()> {
+        for file in self.plan(store, until).await?.row_files {
+            self.check(store, &file).await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Backup::verify`], but only lists the files with copied rows.
+    pub(crate) async fn plan(
         &self,
         store: &mut impl ObjectStore,
         until: Timestamp,
     ) -> SqlResult<RestorePlan> {
         self.read::<Origin>(store, START).await?;
         self.read::<Marker>(store, COMPLETE).await?;
-        let (mut abandoned, mut parts) = (BTreeSet::new(), Vec::new());
+        let (mut abandoned, mut parts, mut row_files) = (BTreeSet::new(), Vec::new(), Vec::new());
         for object in 1..=self.objects {
             let segment: Segment = self.read(store, &data_file(object)).await?;
             for (index, batch) in (0..).zip(segment.batches) {
@@ -307,12 +358,13 @@ impl Backup {
                 let last = BatchNumber { object, index };
                 match batch.end {
                     Some(end) if end.is_consistent && end.stamp >= until => {
-                        return Ok(RestorePlan { last, abandoned });
+                        return Ok(RestorePlan { last, abandoned, row_files });
                     }
                     Some(_) => parts.clear(),
                     None => parts.push(last),
                 }
             }
+            row_files.extend(segment.row_files);
         }
         let message = format!("backup {} ends before {}", self.id, format_stamp(until));
         Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
@@ -320,7 +372,9 @@ impl Backup {
 
     /// Deletes the backup. If that is interrupted, the rest cannot be restored.
     pub async fn delete(&self, store: &mut impl ObjectStore) -> SqlResult<()> {
-        let data = (1..=self.objects).rev().map(data_file);
+        let files = store.files(&self.id).await?.into_iter().map(|(file, _)| file);
+        let rows = files.filter(|file| file.starts_with(ROWS_PREFIX));
+        let data = (1..=self.objects).rev().map(data_file).chain(rows);
         for file in
             [COMPLETE.to_owned()].into_iter().chain(data).chain([CLOSED, START].map(Into::into))
         {
@@ -331,6 +385,11 @@ impl Backup {
 }
 
 wire_struct!(Origin { cluster, cluster_name, is_incremental });
-wire_struct!(Segment { batches, last });
+wire_struct!(Segment {
+    batches,
+    last,
+    #[since(2)]
+    row_files
+});
 wire_struct!(Marker { objects, stamp });
 wire_struct!(BatchNumber { object, index });

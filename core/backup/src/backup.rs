@@ -7,10 +7,12 @@
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
+use bytes::Bytes;
 
 use crate::archive::{self, Backup, CLOSED, COMPLETE, Marker, Origin, START, Segment};
-use crate::environment::{Failures, ObjectStore, Progress, Session, call, overtaken};
-use crate::protocol::{Batch, Boundary, Description, Read, Request, Start};
+use crate::environment::{Failures, ObjectStore, Progress, Workers, call, overtaken};
+use crate::protocol::{Batch, Boundary, Copier, CopyAssignment, Description, Read, Request, Start};
+use crate::tasks::{StoreRows, StoredRows};
 
 /// The size in bytes, before compression, at which an object is written.
 const OBJECT_BYTES: usize = 16 << 20;
@@ -45,9 +47,9 @@ pub struct Options {
 /// # Errors
 /// The first error that will not go away by itself, or the last of too many others. Running the job
 /// again resumes it.
-pub async fn back_up(
-    session: &mut impl Session,
-    store: &mut impl ObjectStore,
+pub async fn back_up<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
     options: Options,
 ) -> SqlResult<Backup> {
     let mut job =
@@ -76,7 +78,7 @@ fn is_slot_gone(error: &SqlError) -> bool {
     matches!(error.state, SqlState::UndefinedObject | SqlState::ObjectNotInPrerequisiteState)
 }
 
-impl<S: Session, O: ObjectStore> Job<'_, S, O> {
+impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
     /// Returns the finished backup, or `None` if it had to be abandoned.
     async fn attempt(&mut self) -> SqlResult<Option<Backup>> {
         let description: Description = call(self.session, &Request::Describe).await?;
@@ -164,32 +166,61 @@ impl<S: Session, O: ObjectStore> Job<'_, S, O> {
         let is_reached = |last: &Option<Boundary>| {
             last.as_ref().is_some_and(|last| last.is_consistent && last.stamp >= target)
         };
-        let mut segment = Segment { batches: Vec::new(), last: backup.last.clone() };
+        let mut segment = Segment { last: backup.last.clone(), ..Segment::default() };
         let (mut part, mut bytes) = (0, 0);
         self.confirm(backup).await?;
         while !is_reached(&backup.last) {
-            let from =
-                segment.last.as_ref().map_or(Start::Copy, |last| Start::After(last.cursor.clone()));
             let confirmed = match basalt_runtime::canary!(BackupConfirmsEarly) {
                 true => segment.last.as_ref().map(|last| last.stamp).unwrap_or_default(),
                 false => Timestamp(0),
             };
-            let read = Read { slot: backup.slot(), from, part, confirmed };
-            let batch = self.read(backup, read).await?;
+            let read = Read { part, confirmed, ..segment.next_read(backup, Vec::new()) };
+            let mut batch = self.read(backup, read).await?;
+            let assignments = std::mem::take(&mut batch.assignments);
             let is_current = batch.end.as_ref().is_some_and(|end| end.is_current);
             part = if batch.end.is_some() { 0 } else { part + 1 };
             bytes += batch.changes.len();
             segment.push(batch);
+            self.copy_round(backup, &mut segment, assignments).await?;
             if is_reached(&segment.last) || self.is_due(backup, &segment, bytes) {
                 backup.write(self.store, &archive::data_file(backup.objects + 1), &segment).await?;
                 (backup.objects, backup.last) = (backup.objects + 1, segment.last.clone());
-                (segment.batches, bytes) = (Vec::new(), 0);
+                (segment.batches, segment.row_files, bytes) = (Vec::new(), Vec::new(), 0);
                 self.failures.reset();
                 self.confirm(backup).await?;
             } else if is_current && target == Timestamp::MAX {
                 self.session.sleep(POLL_INTERVAL).await;
             }
         }
+        Ok(())
+    }
+
+    /// Stores the rows of `assignments`, and adds them to the end of `segment`. Fails only if all
+    /// assignments do, because the next round repeats the others.
+    async fn copy_round(
+        &mut self,
+        backup: &mut Backup,
+        segment: &mut Segment,
+        assignments: Vec<CopyAssignment>,
+    ) -> SqlResult<()> {
+        let tasks = assignments.into_iter().map(|assignment| StoreRows { backup, assignment });
+        let (mut finished, mut failure) = (Vec::new(), None);
+        for stored in self.session.run_all(self.store, tasks.collect()).await {
+            match stored {
+                Ok(StoredRows { task, file }) => {
+                    finished.push(task);
+                    backup.bytes += file.as_ref().map_or(0, |(_, bytes)| *bytes);
+                    segment.row_files.extend(file.map(|(file, _)| file));
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        if finished.is_empty() {
+            return failure.map_or(Ok(()), Err);
+        }
+        // The files and the cursor that follows them are stored together, so no key is copied twice.
+        let end = self.read(backup, segment.next_read(backup, finished)).await?.end;
+        segment.last = Some(end.ok_or_else(|| SqlError::internal("a round has no boundary"))?);
         Ok(())
     }
 
@@ -215,6 +246,7 @@ impl<S: Session, O: ObjectStore> Job<'_, S, O> {
             _ => false,
         };
         is_old
+            || !segment.row_files.is_empty()
             || bytes >= OBJECT_BYTES
             || read.is_consistent != stored.is_consistent
             || basalt_runtime::buggify!("backup: a small object")
@@ -222,7 +254,8 @@ impl<S: Session, O: ObjectStore> Job<'_, S, O> {
 
     /// Marks `backup` as complete if it is, and advances its slot to the end of its objects.
     async fn confirm(&mut self, backup: &mut Backup) -> SqlResult<()> {
-        let Some(Boundary { stamp, is_consistent, copied_rows, .. }) = backup.last else {
+        let Some(Boundary { stamp, is_consistent, copied_rows, expected_rows, .. }) = backup.last
+        else {
             return Ok(());
         };
         if is_consistent && backup.earliest.is_none() {
@@ -231,7 +264,7 @@ impl<S: Session, O: ObjectStore> Job<'_, S, O> {
         }
         self.session.report(match is_consistent {
             true => Progress::Archived(stamp),
-            false => Progress::Copied { rows: copied_rows },
+            false => Progress::Copied { done: copied_rows, total: expected_rows.max(copied_rows) },
         });
         let request = Request::Confirm { slot: backup.slot(), stamp, is_restorable: is_consistent };
         call::<bool>(self.session, &request).await.map(drop)
@@ -251,6 +284,13 @@ impl<S: Session, O: ObjectStore> Job<'_, S, O> {
 }
 
 impl Segment {
+    /// Returns the request that continues `backup` after this segment and the `finished` tasks.
+    fn next_read(&self, backup: &Backup, finished: Vec<Bytes>) -> Read {
+        let from = self.last.as_ref().map_or(Start::Copy, |last| Start::After(last.cursor.clone()));
+        let copier = Copier::Client { finished };
+        Read { slot: backup.slot(), from, part: 0, confirmed: Timestamp(0), copier }
+    }
+
     /// Appends `batch`. An empty batch replaces an empty predecessor, because it only advances time.
     fn push(&mut self, batch: Batch) {
         let is_idle = |batch: &Batch| batch.changes.is_empty() && batch.part == 0;

@@ -1,6 +1,6 @@
 //! The interfaces through which a job reaches a cluster and an object store, and its retry policy.
 
-#![expect(async_fn_in_trait, reason = "a job runs on one thread")]
+#![expect(async_fn_in_trait, reason = "a future stays on its thread")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -77,9 +77,41 @@ pub trait Session {
     /// The server's error, or `08006` if the connection fails.
     async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes>;
 
+    /// Like [`Session::execute`], but prefers the instance whose `host:port` is `address`.
+    async fn execute_at(&mut self, _address: &str, request: Bytes) -> SqlResult<Bytes> {
+        self.execute(request).await
+    }
+
     async fn sleep(&mut self, time: Duration);
 
     fn report(&mut self, progress: Progress<'_>);
+}
+
+/// A part of a job that can run on another thread, with another session and handle of the store.
+pub trait Task: Send {
+    type Output: Send;
+
+    async fn run(
+        self,
+        session: &mut impl Session,
+        store: &mut impl ObjectStore,
+    ) -> SqlResult<Self::Output>;
+}
+
+/// A session that can also run tasks on a store of type `O`.
+pub trait Workers<O: ObjectStore>: Session + Sized {
+    /// Runs all `tasks`, by default one by one, and returns their results in order.
+    async fn run_all<T: Task>(
+        &mut self,
+        store: &mut O,
+        tasks: Vec<T>,
+    ) -> Vec<SqlResult<T::Output>> {
+        let mut results = Vec::new();
+        for task in tasks {
+            results.push(task.run(self, store).await);
+        }
+        results
+    }
 }
 
 /// An event of a running job.
@@ -87,12 +119,14 @@ pub trait Session {
 pub enum Progress<'a> {
     /// The job has begun or resumed writing the backup with this ID.
     Writing(&'a str),
-    /// The existing rows are being copied, and this many are stored.
-    Copied { rows: u64 },
+    /// The existing rows are being copied, and `done` of about `total` are stored.
+    Copied { done: u64, total: u64 },
     /// The backup can restore the cluster as of this stamp.
     Archived(Timestamp),
     /// The objects of the backup with this ID are being checked.
     Verifying(&'a str),
+    /// A restore has checked `done` of `total` objects with copied rows.
+    Verified { done: u64, total: u64 },
     /// A restore has applied `done` of `total` objects.
     Restored { done: u64, total: u64 },
     /// A step has failed and will be repeated.

@@ -10,12 +10,16 @@
 //!      └──── Confirm ──────┘  once the object is durable
 //! ```
 //!
+//! The rows of sharded tables bypass that connection. Between two batches of the stream, a backup
+//! fetches a *round* of them from all leaders at once, and a restore loads the round in the same way.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`protocol`] | the requests to a cluster |
 //! | [`environment`] | the cluster connection and the object store, which the caller provides |
 //! | [`archive`] | the objects of a backup; listing, verifying and deleting backups |
 //! | [`backup`], [`restore`] | the two jobs |
+//! | `tasks` | the parts of a job that run concurrently |
 //!
 //! # Invariants
 //!
@@ -32,3 +36,4 @@ pub mod backup;
 pub mod environment;
 pub mod protocol;
 pub mod restore;
+mod tasks;

@@ -39,6 +39,12 @@ pub enum Request {
     Apply(Apply),
     /// Opens the cluster to clients.
     FinishRestore,
+    /// Returns the [`CopiedBatch`] with the next rows of a [`CopyAssignment`].
+    Copy {
+        task: Bytes,
+    },
+    /// Writes copied rows, and returns the address of the best instance for similar ones.
+    Load(Load),
 }
 
 /// The arguments of [`Request::Read`].
@@ -51,6 +57,50 @@ pub struct Read {
     pub part: u32,
     /// The stamp up to which the slot may forget transactions.
     pub confirmed: Timestamp,
+    pub copier: Copier,
+}
+
+/// The party that copies the existing rows of sharded tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Copier {
+    /// The rows are part of the batches.
+    #[default]
+    Source,
+    /// Batches have [`CopyAssignment`]s instead. `finished` has the final tasks of the last batch's
+    /// assignments whose rows are stored. If there are any, the response only has a new boundary.
+    Client { finished: Vec<Bytes> },
+}
+
+/// Rows of one replica set, which belong in the stream after the batch that has this assignment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyAssignment {
+    /// The `host:port` of the instance that has the rows, or an empty string if it is unknown. Any
+    /// other instance fetches them from there.
+    pub address: String,
+    /// The argument of the first [`Request::Copy`].
+    pub task: Bytes,
+}
+
+/// The response to [`Request::Copy`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopiedBatch {
+    /// The encoded rows, which only a cluster interprets.
+    pub rows: Bytes,
+    /// The state of the task after these rows.
+    pub task: Bytes,
+    /// Whether the assignment has ended.
+    pub is_last: bool,
+}
+
+/// The arguments of [`Request::Load`]. The loads between two [`Apply`] requests can run concurrently
+/// and be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Load {
+    pub point: RestorePoint,
+    /// The `position` of the last `Apply`. After another one, the request fails with `40001`.
+    pub expected: Bytes,
+    /// The rows of a [`CopiedBatch`].
+    pub rows: Bytes,
 }
 
 /// The point from which a stream is read.
@@ -73,6 +123,8 @@ pub struct Batch {
     pub part: u32,
     /// The end of the batch, or `None` if it ends within a transaction.
     pub end: Option<Boundary>,
+    /// The next round of the copy. Assignments that the client does not finish are repeated.
+    pub assignments: Vec<CopyAssignment>,
 }
 
 /// A point between two transactions of a stream.
@@ -89,6 +141,8 @@ pub struct Boundary {
     pub is_current: bool,
     /// The number of existing rows that the stream has copied so far.
     pub copied_rows: u64,
+    /// An estimate of the final value of `copied_rows`.
+    pub expected_rows: u64,
 }
 
 /// The state that a restore produces.
@@ -173,15 +227,47 @@ wire_enum!(Request {
     5 = BeginRestore(point),
     6 = Apply(apply),
     7 = FinishRestore,
+    #[since(2)]
+    8 = Copy { task },
+    #[since(2)]
+    9 = Load(load),
 });
-wire_struct!(Read { slot, from, part, confirmed });
+wire_struct!(Read {
+    slot,
+    from,
+    part,
+    confirmed,
+    #[since(2)]
+    copier
+});
+wire_enum!(Copier {
+    0 = Source,
+    1 = Client { finished },
+});
+wire_struct!(CopyAssignment { address, task });
+wire_struct!(CopiedBatch { rows, task, is_last });
+wire_struct!(Load { point, expected, rows });
 wire_enum!(Start {
     0 = Copy,
     1 = Changes,
     2 = After(cursor),
 });
-wire_struct!(Batch { changes, part, end });
-wire_struct!(Boundary { cursor, stamp, is_consistent, is_current, copied_rows });
+wire_struct!(Batch {
+    changes,
+    part,
+    end,
+    #[since(2)]
+    assignments
+});
+wire_struct!(Boundary {
+    cursor,
+    stamp,
+    is_consistent,
+    is_current,
+    copied_rows,
+    #[since(2)]
+    expected_rows
+});
 wire_struct!(RestorePoint { backup, until });
 wire_struct!(Apply { point, expected, position, changes });
 wire_struct!(Description { cluster, cluster_name, stamp, is_empty, fingerprint, restore });

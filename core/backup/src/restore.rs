@@ -1,14 +1,21 @@
 //! The job that loads a backup into an empty cluster.
 //!
 //! The cluster records the number of each batch in the transaction that applies it, so an
-//! interrupted restore continues with the next one.
+//! interrupted restore continues with the next one. A round of copied rows is recorded once all its
+//! objects are loaded, and is otherwise repeated.
+
+use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
 use bytes::Bytes;
 
 use crate::archive::{self, Backup, BatchNumber, RestorePlan, Segment, format_stamp};
-use crate::environment::{Failures, ObjectStore, Progress, Session, call};
+use crate::environment::{Failures, ObjectStore, Progress, Workers, call};
 use crate::protocol::{self, Apply, Description, Request, RestorePoint};
+use crate::tasks::{LoadRows, VerifyRows};
+
+/// The number of objects that are verified between two reports of progress.
+const VERIFIED_PER_REPORT: usize = 64;
 
 /// The state to restore.
 #[derive(Clone, Debug, Default)]
@@ -24,9 +31,9 @@ pub struct Options {
 /// # Errors
 /// `55000` if the cluster is not empty or no backup matches, and `XX001` if the backup is damaged. The
 /// cluster is then unchanged. After any other error, running the job again resumes it.
-pub async fn restore(
-    session: &mut impl Session,
-    store: &mut impl ObjectStore,
+pub async fn restore<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
     options: &Options,
 ) -> SqlResult<RestorePoint> {
     let mut failures = Failures::default();
@@ -36,7 +43,16 @@ pub async fn restore(
             Err(error) => failures.wait(session, error).await?,
         }
     };
-    let mut job = Job { session, store, backup, point, plan, failures };
+    let mut job = Job {
+        session,
+        store,
+        backup,
+        point,
+        plan,
+        failures,
+        addresses: Vec::new(),
+        loaded: BTreeSet::new(),
+    };
     while let Err(error) = job.apply_batches().await {
         job.failures.wait(job.session, error).await?;
     }
@@ -57,9 +73,9 @@ fn refused(message: String) -> SqlError {
 }
 
 /// Chooses and verifies the backup, without changing the cluster.
-async fn prepare(
-    session: &mut impl Session,
-    store: &mut impl ObjectStore,
+async fn prepare<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
     options: &Options,
 ) -> SqlResult<(Backup, RestorePoint, RestorePlan)> {
     let description: Description = call(session, &Request::Describe).await?;
@@ -86,7 +102,14 @@ async fn prepare(
         (None, None) => backup.latest().unwrap_or_default(),
     };
     session.report(Progress::Verifying(&backup.id));
-    let plan = backup.verify(store, until).await?;
+    let plan = backup.plan(store, until).await?;
+    let (mut done, total) = (0, plan.row_files.len() as u64);
+    for files in plan.row_files.chunks(VERIFIED_PER_REPORT) {
+        let tasks = files.iter().map(|file| VerifyRows { backup: &backup, file }).collect();
+        session.run_all(store, tasks).await.into_iter().collect::<SqlResult<()>>()?;
+        done += files.len() as u64;
+        session.report(Progress::Verified { done, total });
+    }
     let point = RestorePoint { backup: backup.id.clone(), until };
     Ok((backup, point, plan))
 }
@@ -143,9 +166,13 @@ struct Job<'a, S, O> {
     point: RestorePoint,
     plan: RestorePlan,
     failures: Failures,
+    /// The best instance for each file of the last round.
+    addresses: Vec<String>,
+    /// The files of the current round that an earlier attempt has loaded.
+    loaded: BTreeSet<String>,
 }
 
-impl<S: Session, O: ObjectStore> Job<'_, S, O> {
+impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
     /// Applies the batches of the plan that the cluster does not have yet.
     async fn apply_batches(&mut self) -> SqlResult<()> {
         let begin = Request::BeginRestore(self.point.clone());
@@ -155,6 +182,7 @@ impl<S: Session, O: ObjectStore> Job<'_, S, O> {
         for object in applied.map_or(1, |applied| applied.object)..=total {
             let segment: Segment =
                 self.backup.read(self.store, &archive::data_file(object)).await?;
+            let round = BatchNumber { object, index: segment.batches.len() as u32 };
             for (index, batch) in (0..).zip(segment.batches) {
                 let number = BatchNumber { object, index };
                 let is_abandoned = self.plan.abandoned.contains(&number);
@@ -165,14 +193,55 @@ impl<S: Session, O: ObjectStore> Job<'_, S, O> {
                 {
                     continue;
                 }
-                let (point, position) = (self.point.clone(), protocol::encode(&number));
-                let expected = expected.replace(position.clone());
-                let apply = Apply { point, expected, position, changes: batch.changes };
-                call::<bool>(self.session, &Request::Apply(apply)).await?;
-                self.failures.reset();
+                expected = Some(self.apply(expected, number, batch.changes).await?);
+            }
+            if !segment.row_files.is_empty() && Some(round) > applied {
+                self.load_round(&expected.clone().unwrap_or_default(), &segment.row_files).await?;
+                expected = Some(self.apply(expected, round, Bytes::new()).await?);
+                self.loaded.clear();
             }
             self.session.report(Progress::Restored { done: object, total });
         }
         Ok(())
+    }
+
+    /// Applies the `changes` of the batch `number` if the cluster is at the `expected` position, and
+    /// returns the new position.
+    async fn apply(
+        &mut self,
+        expected: Option<Bytes>,
+        number: BatchNumber,
+        changes: Bytes,
+    ) -> SqlResult<Bytes> {
+        let (point, position) = (self.point.clone(), protocol::encode(&number));
+        let apply = Apply { point, expected, position: position.clone(), changes };
+        call::<bool>(self.session, &Request::Apply(apply)).await?;
+        self.failures.reset();
+        Ok(position)
+    }
+
+    /// Loads `files` concurrently, if the cluster is at the `expected` position.
+    async fn load_round(&mut self, expected: &Bytes, files: &[String]) -> SqlResult<()> {
+        let Job { session, store, backup, point, failures, addresses, loaded, .. } = self;
+        addresses.resize(files.len(), String::new());
+        let missing: Vec<usize> =
+            (0..files.len()).filter(|at| !loaded.contains(&files[*at])).collect();
+        let task = |at: &usize| {
+            let address = std::mem::take(&mut addresses[*at]);
+            LoadRows { backup, file: &files[*at], point, expected, address }
+        };
+        let results = session.run_all(store, missing.iter().map(task).collect()).await;
+        let mut outcome = Ok(());
+        for (at, result) in missing.into_iter().zip(results) {
+            match result {
+                Ok(address) => {
+                    addresses[at] = address;
+                    loaded.insert(files[at].clone());
+                    failures.reset();
+                }
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
     }
 }

@@ -9,6 +9,7 @@ use basalt_storage::Store;
 use basalt_storage::cold::{ColdWait, ScanPlan};
 use basalt_storage::lsm::{Access, Pins};
 use basalt_types::RowWrite;
+use basalt_types::byte_arena::ByteArena;
 use bytes::Bytes;
 
 use crate::state::InstanceHandle;
@@ -24,6 +25,7 @@ const PAGE_KEYS: usize = 2 * TURN_ROWS;
 pub struct PageScan {
     at: Timestamp,
     pub rows: Vec<RowWrite>,
+    arena: ByteArena,
     bytes: usize,
     examined: usize,
     /// The key at which the scan has stopped because the page is full or needs the disk.
@@ -73,15 +75,16 @@ impl PageScan {
         let range = (Bound::Excluded(after), end);
         let Some(reader) = store.cold_reader(table, self.at, Access::Background) else {
             return Ok(store.scan(table, bucket, range, self.at).all(|(key, seen)| {
-                let row = seen.row.map(Bytes::copy_from_slice);
-                self.add(RowWrite { table, bucket, key: key.to_vec().into(), row })
+                let row = seen.row.map(|row| self.arena.copy(row));
+                let key = self.arena.concat(key.parts());
+                self.add(RowWrite { table, bucket, key, row })
             }));
         };
         let reader = reader.map_err(|_| read_conflict())?;
         let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
         Ok(reader.scan(bucket, range, plan).all(|entry| match entry {
             Ok(entry) => {
-                let key = Bytes::copy_from_slice(entry.key.as_slice());
+                let key = self.arena.copy(entry.key.as_slice());
                 self.add(RowWrite { table, bucket, key, row: entry.seen.row })
             }
             Err(wait) => {

@@ -166,20 +166,7 @@ impl<'a> Applier<'a> {
 
     async fn add_rows(&mut self, rows: Rows, format: FormatVersion) -> SqlResult<()> {
         let table = self.table(rows.table)?.ok_or_else(|| diverged("the set of tables"))?;
-        if !rows.shape.fits(&table) {
-            return Err(diverged(&format!("table \"{}\"", table.name)));
-        }
-        let (layout, mut arena) = (layout_of(&table), ByteArena::default());
-        let keeps_keys = !super::importer::has_outdated_keys(format, &table);
-        let converter = Converter { table: &table, layout: &layout, source: &rows, keeps_keys };
-        let mut writes = Vec::with_capacity(rows.rows.len());
-        for step in rows.rows.chunks(ROWS_PER_STEP) {
-            self.instance.borrow().charge_rows(step.len());
-            wait::yield_if_slice_spent(self.instance).await;
-            for row in step {
-                writes.push(converter.convert(row, &mut arena)?);
-            }
-        }
+        let mut writes = convert_rows(self.instance, &table, &rows, format).await?;
         // A sequence can be filled with several values in turn.
         match self.private_storage(table.id).filter(|_| rows.is_fill && table.sequence().is_none())
         {
@@ -277,6 +264,33 @@ impl<'a> Applier<'a> {
             false => txn::commit::roll_back(self.instance, &self.transaction),
         }
     }
+}
+
+/// Returns the writes to `table` for the source's `rows`, which are encoded in `format`.
+///
+/// # Errors
+/// `55000` if the table has diverged from the source's, or `XX001` for an invalid row.
+pub(super) async fn convert_rows(
+    instance: &InstanceHandle,
+    table: &TableDef,
+    rows: &Rows,
+    format: FormatVersion,
+) -> SqlResult<Vec<RowWrite>> {
+    if !rows.shape.fits(table) {
+        return Err(diverged(&format!("table \"{}\"", table.name)));
+    }
+    let (layout, mut arena) = (layout_of(table), ByteArena::default());
+    let keeps_keys = !super::importer::has_outdated_keys(format, table);
+    let converter = Converter { table, layout: &layout, source: rows, keeps_keys };
+    let mut writes = Vec::with_capacity(rows.rows.len());
+    for step in rows.rows.chunks(ROWS_PER_STEP) {
+        instance.borrow().charge_rows(step.len());
+        wait::yield_if_slice_spent(instance).await;
+        for row in step {
+            writes.push(converter.convert(row, &mut arena)?);
+        }
+    }
+    Ok(writes)
 }
 
 /// Turns the source's rows of one table into writes of this cluster.

@@ -1,6 +1,10 @@
 //! Requests to a replica set's leader for its part of the change feed, and for copies of its rows.
 
-use basalt_base::{BucketId, CatalogVersion, LogIndex, TableId, Timestamp, wire_enum, wire_struct};
+use std::sync::Arc;
+
+use basalt_base::{
+    BucketId, CatalogVersion, LogIndex, TableId, TierBuckets, Timestamp, wire_enum, wire_struct,
+};
 use basalt_shard::feed::{RecordKey, StagedChanges};
 use basalt_types::RowWrite;
 use bytes::Bytes;
@@ -21,9 +25,56 @@ pub enum FeedRequest {
     Read { after: RecordKey, through: Timestamp },
     /// Returns the batches of `staged` that follow the log index `after`.
     ReadStaged { staged: StagedChanges, after: LogIndex },
-    /// Returns the newest rows of `table`, which must have the definition `version`, up to the
-    /// bucket `last`.
-    Copy { table: TableId, version: CatalogVersion, from: CopyPosition, last: BucketId },
+    /// Returns the newest rows of `table`, which must have the definition `version`, in `buckets`.
+    Copy { table: TableId, version: CatalogVersion, from: CopyPosition, buckets: BucketRanges },
+    /// Returns a payload with an estimate of the number of rows in all sharded tables.
+    CountRows,
+    /// Writes rows that a backup has copied.
+    Load(Arc<LoadRequest>),
+}
+
+/// The rows of a restore that belong to one replica set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LoadRequest {
+    /// The owner and the position that the progress row must have.
+    pub owner: String,
+    pub expected: Bytes,
+    /// The definitions with which `writes` are encoded.
+    pub versions: Vec<(TableId, CatalogVersion)>,
+    pub writes: Vec<RowWrite>,
+}
+
+/// A set of buckets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BucketRanges {
+    /// The first and the last bucket of each range, in ascending order.
+    ranges: Vec<(BucketId, BucketId)>,
+}
+
+impl BucketRanges {
+    /// Adds `bucket`, which must follow all others.
+    pub fn push(&mut self, bucket: BucketId) {
+        assert!(self.ranges.last().is_none_or(|(_, last)| *last < bucket), "buckets are unordered");
+        match self.ranges.last_mut() {
+            Some((_, last)) if last.0 + 1 == bucket.0 => *last = bucket,
+            _ => self.ranges.push((bucket, bucket)),
+        }
+    }
+
+    /// Returns the members from `start` on that belong to a table with the buckets `tier`, which are
+    /// none for a global table.
+    pub fn of_table(&self, tier: TierBuckets, start: BucketId) -> impl Iterator<Item = BucketId> {
+        let (lowest, highest) = if tier.is_empty() {
+            (start, BucketId::GLOBAL)
+        } else {
+            (start.max(tier.first()), tier.last())
+        };
+        let later = &self.ranges[self.ranges.partition_point(|(_, last)| *last < lowest)..];
+        let overlapping = later.iter().take_while(move |(first, _)| *first <= highest);
+        overlapping
+            .flat_map(move |(first, last)| lowest.max(*first).0..=highest.min(*last).0)
+            .map(BucketId)
+    }
 }
 
 /// Consecutive values of a replica set's feed.
@@ -60,8 +111,12 @@ wire_enum!(FeedRequest {
     3 = Wait { after },
     4 = Read { after, through },
     5 = ReadStaged { staged, after },
-    6 = Copy { table, version, from, last },
+    6 = Copy { table, version, from, buckets },
+    7 = CountRows,
+    8 = Load(request),
 });
+wire_struct!(LoadRequest { owner, expected, versions, writes });
+wire_struct!(BucketRanges { ranges });
 wire_struct!(FeedPage { values, is_last });
 wire_struct!(CopyPosition { bucket, after });
 wire_struct!(CopiedRows { rows, next, clock });

@@ -22,11 +22,13 @@
 //! |---|---|
 //! | a consumer's instance | [`slots`], [`reader`], [`merge`], [`position`] |
 //! | a replica set's leader | [`source`] |
-//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], [`applier`], `importer` |
+//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], `copy`, [`applier`], `loader`, `importer` |
 //! | every instance | [`maintenance`], [`state`], [`message`] |
 
 pub mod applier;
+mod copy;
 mod importer;
+mod loader;
 pub mod maintenance;
 pub mod merge;
 pub mod message;

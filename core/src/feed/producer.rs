@@ -14,35 +14,27 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use basalt_backup::protocol::{self, Batch, Boundary, Read, Start};
+use basalt_backup::protocol::{self, Batch, Boundary, Copier, CopyAssignment, Read, Start};
 use basalt_base::format;
-use basalt_base::limits::FORWARDED_BYTES_MAX;
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp, Wire, wire_struct};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId, Timestamp, Wire, wire_struct};
+use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::ImportRequest;
 use basalt_shard::feed::Previous;
-use basalt_types::RowWrite;
 use basalt_types::schema::{TableDef, TableRef};
 
-use super::message::{CopyPosition, FeedRequest};
-use super::position::{Position, group_end};
+use super::copy::{BATCH_BYTES_MAX, CopyTask, Lane, batch_bytes, check_batch_size};
+use super::message::FeedRequest;
+use super::position::Position;
 use super::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
 use super::slots::{IfActive, SlotClient, call};
 use super::stream::{Message, Row, Rows, Shape};
 use crate::rpc::message::ResponseKind;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
-/// The size in bytes at which a batch ends, of changes and again of copied rows.
-const BATCH_BYTES: usize = 1 << 20;
-/// The maximum size of a batch in bytes (54000), which a restore must send in one statement. It
-/// leaves room for the largest catalog after [`BATCH_BYTES`] of other messages.
-const BATCH_BYTES_MAX: usize = FORWARDED_BYTES_MAX - (4 << 20);
-/// The time after which a batch takes no further pages.
-const COPY_TIME: Duration = Duration::from_millis(500);
-/// The maximum number of bucket ranges of a table that are copied concurrently.
-const RANGES_MAX: usize = 8;
+/// The maximum number of lanes whose rows one batch has.
+const BATCH_LANES_MAX: usize = 8;
 
 /// Everything that is needed to continue a stream on any instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,21 +43,58 @@ struct Cursor {
     stamp: Timestamp,
     /// The fingerprint of the catalog that the consumer has, or `None` if it has none.
     fingerprint: Option<u64>,
-    /// The table that is being copied or was copied last. Tables are copied in the order of their IDs.
-    table: TableId,
-    /// The parts of `table` that remain to be copied.
-    ranges: Vec<BucketRange>,
+    /// The lanes of the copy that may have rows left.
+    lanes: Vec<Lane>,
+    /// The tables that need no copy, because the feed has their whole contents.
+    replaced: BTreeSet<TableId>,
     /// The highest ID of a table to copy.
     last_table: TableId,
     /// A stamp that is at least that of every transaction that the copied rows reflect.
     copy_clock: Timestamp,
     copied_rows: u64,
+    expected_rows: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct BucketRange {
-    from: CopyPosition,
-    last: BucketId,
+impl Cursor {
+    /// Returns the start of a copy of the cluster, whose catalog at `stamp` is `catalog`.
+    async fn of_copy(
+        instance: &InstanceHandle,
+        catalog: &Catalog,
+        stamp: Timestamp,
+    ) -> SqlResult<Cursor> {
+        let mut cursor =
+            Cursor { stamp, last_table: TableId(catalog.next_oid), ..Cursor::default() };
+        let map = instance.borrow().bucket_map.clone();
+        cursor.lanes = Lane::divide(&cursor.tables_to_copy(catalog), &map);
+        let count = |group: &GroupId| call(instance, *group, FeedRequest::CountRows);
+        for response in wait::join(map.groups().iter().map(count)).await {
+            if let ResponseKind::Payload(rows) = response? {
+                cursor.expected_rows = cursor.expected_rows.saturating_add(protocol::decode(rows)?);
+            }
+        }
+        Ok(cursor)
+    }
+
+    /// Returns the tables of `catalog` that the copy covers, ordered by ID.
+    fn tables_to_copy(&self, catalog: &Catalog) -> Vec<TableRef> {
+        let mut ids = BTreeSet::new();
+        ids.extend(catalog.databases.stored_tables().map(|table| table.id));
+        let covered = ids.range(..=self.last_table).filter(|id| !self.replaced.contains(id));
+        covered
+            .filter_map(|id| catalog.by_id(*id))
+            .filter(|table| is_permanent(table))
+            .cloned()
+            .collect()
+    }
+
+    /// Records that the stream has the rows that `task` has returned.
+    fn advance(&mut self, task: CopyTask) {
+        self.copy_clock = self.copy_clock.max(task.clock);
+        self.copied_rows = self.copied_rows.saturating_add(task.copied_rows);
+        if let Some(lane) = self.lanes.iter_mut().find(|lane| lane.buckets == task.lane.buckets) {
+            *lane = task.lane;
+        }
+    }
 }
 
 /// An open stream. After an error, it must be dropped.
@@ -73,8 +102,6 @@ struct BucketRange {
 pub struct Producer {
     pub reader: FeedReader,
     cursor: Cursor,
-    /// The tables after `cursor.table` that remain to be copied, last first.
-    tables: Vec<TableId>,
     /// The `from` and `part` of the request that continues the stream.
     next: (Start, u32),
     /// The stamp of the group that the last batch has left unfinished.
@@ -91,10 +118,7 @@ impl Producer {
     /// [`FeedReader::open`].
     pub async fn open(client: SlotClient<'_>, read: &Read) -> SqlResult<Producer> {
         if read.part > 0 {
-            return Err(SqlError::new(
-                SqlState::SerializationFailure,
-                "the stream was interrupted",
-            ));
+            return Err(interrupted());
         }
         let resumed: Option<Cursor> = match &read.from {
             Start::After(cursor) => Some(protocol::decode(cursor.clone())?),
@@ -119,7 +143,7 @@ impl Producer {
         let cursor = match resumed {
             Some(cursor) => cursor,
             None if read.from == Start::Copy => {
-                Cursor { stamp, last_table: TableId(catalog.next_oid), ..Cursor::default() }
+                Cursor::of_copy(client.instance, &catalog, stamp).await?
             }
             None => Cursor {
                 stamp,
@@ -127,12 +151,8 @@ impl Producer {
                 ..Cursor::default()
             },
         };
-        let stored = catalog.databases.stored_tables().map(|table| table.id);
-        let remaining =
-            BTreeSet::from_iter(stored.filter(|id| *id > cursor.table && *id <= cursor.last_table));
-        let (tables, next) = (remaining.into_iter().rev().collect(), (read.from.clone(), 0));
-        let mut producer =
-            Producer { reader, cursor, tables, next, open_group: None, out: Vec::new() };
+        let next = (read.from.clone(), 0);
+        let mut producer = Producer { reader, cursor, next, open_group: None, out: Vec::new() };
         // A change of the catalog that concerns no rows can have a stamp that the cursor has passed.
         producer.send_catalog(BTreeSet::new(), from.is_none())?;
         Ok(producer)
@@ -152,15 +172,27 @@ impl Producer {
     ///
     /// # Errors
     /// `54000` if the batch is too large to be restored.
-    pub async fn next_batch(&mut self, instance: &InstanceHandle) -> SqlResult<Batch> {
-        let is_current = self.out.is_empty() && self.fill(instance).await?;
-        let bytes = self.out.len();
-        if bytes > BATCH_BYTES_MAX {
-            let message =
-                format!("batch of {bytes} bytes exceeds the maximum of {BATCH_BYTES_MAX}");
-            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
-                .with_hint("Shorten the largest rows, and then start a new backup or copy."));
+    pub async fn next_batch(
+        &mut self,
+        instance: &InstanceHandle,
+        copier: &Copier,
+    ) -> SqlResult<Batch> {
+        let (mut is_current, mut assignments) = (false, Vec::new());
+        if let Copier::Client { finished } = copier
+            && !finished.is_empty()
+        {
+            if !self.out.is_empty() {
+                // The stream was opened again, and the rows may not fit its catalog.
+                return Err(interrupted());
+            }
+            for task in finished {
+                self.cursor.advance(protocol::decode(task.clone())?);
+            }
+        } else if self.out.is_empty() && self.fill(instance).await? {
+            is_current = self.is_consistent();
+            assignments = self.copy_rows(instance, copier).await?;
         }
+        check_batch_size(self.out.len())?;
         let cursor = &self.cursor;
         let end = self.open_group.is_none().then(|| Boundary {
             cursor: protocol::encode(cursor),
@@ -168,17 +200,18 @@ impl Producer {
             is_consistent: self.is_consistent(),
             is_current,
             copied_rows: cursor.copied_rows,
+            expected_rows: cursor.expected_rows,
         });
         let part = self.next.1;
         match &end {
             Some(end) => self.next = (Start::After(end.cursor.clone()), 0),
             None => self.next.1 += 1,
         }
-        Ok(Batch { changes: std::mem::take(&mut self.out).into(), part, end })
+        Ok(Batch { changes: std::mem::take(&mut self.out).into(), part, end, assignments })
     }
 
     fn is_copying(&self) -> bool {
-        !self.tables.is_empty() || !self.cursor.ranges.is_empty()
+        !self.cursor.lanes.is_empty()
     }
 
     fn is_consistent(&self) -> bool {
@@ -186,9 +219,9 @@ impl Producer {
         !self.is_copying() && has_passed
     }
 
-    /// Writes the messages of one batch, and returns whether there is nothing more to send for now.
+    /// Writes the messages of one batch, and returns whether it has caught up with the feed.
     async fn fill(&mut self, instance: &InstanceHandle) -> SqlResult<bool> {
-        let limit = if basalt_runtime::buggify!("feed: tiny batches") { 100 } else { BATCH_BYTES };
+        let limit = batch_bytes();
         if let Some(stamp) = self.open_group {
             self.send(&Message::Transaction(stamp));
         }
@@ -217,11 +250,7 @@ impl Producer {
                 }
                 FeedEvent::Keepalive(position) => {
                     self.cursor.stamp = position.confirmed_stamp();
-                    let is_current = self.is_consistent();
-                    return self
-                        .copy_rows(instance, self.out.len() + limit)
-                        .await
-                        .map(|()| is_current);
+                    return Ok(true);
                 }
             }
             if self.out.len() >= limit {
@@ -234,11 +263,9 @@ impl Producer {
     fn send_catalog(&mut self, replaced: BTreeSet<TableId>, is_forced: bool) -> SqlResult<()> {
         let catalog = self.reader.catalog().portable()?;
         let previous = self.cursor.fingerprint.replace(catalog.fingerprint());
-        // The feed has the whole contents of a replaced table.
-        self.tables.retain(|table| !replaced.contains(table));
-        if replaced.contains(&self.cursor.table) {
+        if self.is_copying() && !replaced.is_empty() {
             basalt_runtime::sometimes!("backup: a table is replaced while it is copied");
-            self.cursor.ranges.clear();
+            self.cursor.replaced.extend(replaced.range(..=self.cursor.last_table));
         }
         if is_forced || previous != self.cursor.fingerprint || !replaced.is_empty() {
             let request = ImportRequest { catalog: Arc::new(catalog), previous, replaced };
@@ -249,8 +276,8 @@ impl Producer {
 
     fn send_changes(&mut self, changes: Vec<Change>) {
         let row = |Change { write, previous, .. }: &Change| match (&write.row, previous) {
-            (None, Previous::Row(old)) => Row { values: old.clone(), ..row_of(write.clone()) },
-            _ => row_of(write.clone()),
+            (None, Previous::Row(old)) => Row { values: old.clone(), ..Row::from(write.clone()) },
+            _ => Row::from(write.clone()),
         };
         for run in changes.chunk_by(|a, b| (a.table.id, a.is_fill) == (b.table.id, b.is_fill)) {
             self.send_rows(&run[0].table, run[0].is_fill, run.iter().map(row).collect());
@@ -264,87 +291,67 @@ impl Producer {
         }
     }
 
-    /// Sends pages of existing rows until the batch has `size` bytes, or until the feed must catch up
-    /// with a schema change or the bucket map with a migration.
-    async fn copy_rows(&mut self, instance: &InstanceHandle, size: usize) -> SqlResult<()> {
-        let end = instance.borrow().now.mono + COPY_TIME;
-        while self.out.len() < size
-            && instance.borrow().now.mono < end
-            && let Some(table) = self.table_to_copy(instance)
-        {
-            let map = instance.borrow().bucket_map.clone();
-            let fetch = |BucketRange { from, last }: BucketRange| {
-                let owner = map.owner(from.bucket);
-                call(
-                    instance,
-                    owner,
-                    FeedRequest::Copy { table: table.id, version: table.version, from, last },
-                )
-            };
-            let ranges = std::mem::take(&mut self.cursor.ranges);
-            let pages = wait::join(ranges.iter().cloned().map(fetch)).await;
-            let mut must_wait = false;
-            for (range, page) in ranges.into_iter().zip(pages) {
-                let next = match page {
-                    // Pages of very large rows could together exceed the maximum. The next batch
-                    // fetches this one again.
-                    Ok(_) if self.out.len() > BATCH_BYTES_MAX / 3 => Some(range.from),
-                    Ok(ResponseKind::CopiedRows(page)) => {
-                        instance.borrow().charge_rows(page.rows.len());
-                        self.cursor.copy_clock = self.cursor.copy_clock.max(group_end(page.clock));
-                        self.cursor.copied_rows += page.rows.len() as u64;
-                        self.send_rows(&table, false, page.rows.into_iter().map(row_of).collect());
-                        page.next
-                    }
-                    Ok(_) => return Err(SqlError::internal("unexpected response type")),
-                    Err(error) if error.is_table_changed() || error.is_bucket_not_owned() => {
-                        must_wait = true;
-                        Some(range.from)
-                    }
-                    Err(error) => return Err(error),
-                };
-                self.cursor.ranges.extend(next.map(|from| BucketRange { from, last: range.last }));
-                wait::yield_if_slice_spent(instance).await;
+    /// Advances the lanes whose rows are part of the stream, and returns assignments for the others.
+    async fn copy_rows(
+        &mut self,
+        instance: &InstanceHandle,
+        copier: &Copier,
+    ) -> SqlResult<Vec<CopyAssignment>> {
+        let (mut own, mut assignments) = (Vec::new(), Vec::new());
+        if !self.is_copying() {
+            return Ok(assignments);
+        }
+        let tables = self.cursor.tables_to_copy(self.reader.catalog());
+        for lane in std::mem::take(&mut self.cursor.lanes) {
+            instance.borrow().charge_rows(tables.len());
+            wait::yield_if_slice_spent(instance).await;
+            let Some(task) = lane.next_task(&tables) else { continue };
+            // A restore needs a transaction to write all copies of a global table.
+            if *copier == Copier::Source || lane.is_global() {
+                own.push(task);
+            } else {
+                let state = instance.borrow();
+                let owner = state.bucket_map.owner(task.position().unwrap_or_default().bucket);
+                let address = leader_address(&state, owner);
+                assignments.push(CopyAssignment { address, task: protocol::encode(&task) });
             }
-            if must_wait {
-                basalt_runtime::sometimes!(
-                    "backup: the copy waits for a schema change or a migration"
-                );
-                wait::pause(instance).await;
-                break;
+            self.cursor.lanes.push(lane);
+        }
+        own.truncate(BATCH_LANES_MAX);
+        let size = batch_bytes() / own.len().max(1);
+        let results = wait::join(own.iter_mut().map(|task| task.run(instance, size))).await;
+        for (task, rows) in own.into_iter().zip(results) {
+            let rows = rows?;
+            // Pages of very large rows could together exceed the maximum. The next batch fetches
+            // the omitted ones again.
+            if self.out.len() <= BATCH_BYTES_MAX / 3 {
+                self.out.extend(rows);
+                self.cursor.advance(task);
             }
         }
-        Ok(())
-    }
-
-    /// Returns the table that has ranges to copy, after moving on to the next one if necessary.
-    fn table_to_copy(&mut self, instance: &InstanceHandle) -> Option<TableRef> {
-        let (cursor, catalog) = (&mut self.cursor, self.reader.catalog());
-        let find = |id| catalog.by_id(id).filter(|table| is_permanent(table)).cloned();
-        if let Some(table) = find(cursor.table).filter(|_| !cursor.ranges.is_empty()) {
-            return Some(table);
-        }
-        cursor.ranges.clear();
-        let table = std::iter::from_fn(|| self.tables.pop()).find_map(find)?;
-        let buckets: Vec<BucketId> = match table.is_global() {
-            true => vec![BucketId::GLOBAL],
-            false => table.buckets().ids().collect(),
-        };
-        let count =
-            instance.borrow().bucket_map.groups_in(table.buckets()).len().clamp(1, RANGES_MAX);
-        let range = |ids: &[BucketId]| {
-            let from = CopyPosition { bucket: ids[0], ..CopyPosition::default() };
-            BucketRange { from, last: ids[ids.len() - 1] }
-        };
-        cursor.table = table.id;
-        cursor.ranges = buckets.chunks(buckets.len().div_ceil(count)).map(range).collect();
-        Some(table)
+        Ok(assignments)
     }
 }
 
-fn row_of(RowWrite { bucket, key, row, .. }: RowWrite) -> Row {
-    Row { bucket, key, is_delete: row.is_none(), values: row.unwrap_or_default() }
+/// Returns the `host:port` at which the leader of `group` accepts clients, or an empty string if
+/// that is unknown.
+pub fn leader_address(state: &State, group: GroupId) -> String {
+    let leader = state.leader_of(group).zip(state.ring.as_ref());
+    let leader = leader.and_then(|(id, ring)| ring.state.instances.get(&id));
+    leader.map(|instance| instance.endpoints.pg.clone()).unwrap_or_default()
 }
 
-wire_struct!(Cursor { stamp, fingerprint, table, ranges, last_table, copy_clock, copied_rows });
-wire_struct!(BucketRange { from, last });
+fn interrupted() -> SqlError {
+    SqlError::new(SqlState::SerializationFailure, "the stream was interrupted")
+}
+
+wire_struct!(Cursor {
+    stamp,
+    fingerprint,
+    lanes,
+    replaced,
+    last_table,
+    copy_clock,
+    copied_rows,
+    expected_rows
+});

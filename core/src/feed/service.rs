@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use basalt_backup::protocol::{self, Apply, Batch, Description, Read, Request, RestorePoint};
+use basalt_backup::protocol::{
+    self, Apply, Batch, CopiedBatch, Description, Load, Read, Request, RestorePoint,
+};
 use basalt_backup::restore::restore_in_progress;
 use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState, Timestamp};
 use basalt_cluster::RingState;
@@ -12,8 +14,10 @@ use basalt_session::Interrupt;
 use bytes::Bytes;
 
 use super::applier::Applier;
+use super::copy::{CopyTask, batch_bytes};
+use super::loader;
 use super::position::Position;
-use super::producer::Producer;
+use super::producer::{Producer, leader_address};
 use super::reader::{FeedReader, FeedScope};
 use super::slots::{IfActive, NewSlot, SlotClient, current_position, sync_with_ring, with_ring};
 use super::state::ParkedStream;
@@ -55,6 +59,12 @@ async fn handle(client: SlotClient<'_>, caller: Caller, request: Request) -> Sql
         }
         Request::Read(read) => {
             return read_batch(client, &read).await.map(|of| protocol::encode(&of));
+        }
+        Request::Copy { task } => {
+            return copy(client.instance, task).await.map(|batch| protocol::encode(&batch));
+        }
+        Request::Load(request) => {
+            return load(client.instance, request).await.map(|address| protocol::encode(&address));
         }
         Request::BeginRestore(point) => {
             let restore = begin_restore(client, &point).await?;
@@ -142,9 +152,15 @@ async fn read_batch(client: SlotClient<'_>, read: &Read) -> SqlResult<Batch> {
         }
     };
     producer.reader.confirm(Position::after_group(read.confirmed));
-    let batch = producer.next_batch(instance).await?;
+    let batch = producer.next_batch(instance, &read.copier).await?;
     park(instance, &read.slot, producer);
     Ok(batch)
+}
+
+async fn copy(instance: &InstanceHandle, task: Bytes) -> SqlResult<CopiedBatch> {
+    let mut task: CopyTask = protocol::decode(task)?;
+    let rows = task.run(instance, batch_bytes()).await?.into();
+    Ok(CopiedBatch { rows, task: protocol::encode(&task), is_last: !task.has_work() })
 }
 
 async fn confirm(client: SlotClient<'_>, slot: &str, stamp: Timestamp) -> SqlResult<()> {
@@ -205,10 +221,27 @@ pub async fn recorded_position(client: SlotClient<'_>, owner: &str) -> SqlResult
     position
 }
 
+/// Returns the owner of the progress row, or fails with `55000` unless the cluster is being restored
+/// to `point`.
+async fn current_owner(instance: &InstanceHandle, point: &RestorePoint) -> SqlResult<String> {
+    sync_with_ring(instance).await?;
+    let restore = with_ring(instance, |ring| restore_to(ring, point))??;
+    restore.as_ref().map(owner_of).ok_or_else(not_restoring)
+}
+
+/// Executes `request`, and returns the address of the instance that should get the next rows.
+async fn load(instance: &InstanceHandle, request: Load) -> SqlResult<String> {
+    let owner = current_owner(instance, &request.point).await?;
+    let majority = loader::load(instance, &owner, request).await?;
+    // Rows that are spread evenly, as after a change of the bucket count, can go to any leader.
+    let state = &mut *instance.borrow_mut();
+    let groups: Vec<GroupId> = state.bucket_map.groups().iter().copied().collect();
+    let group = majority.or_else(|| state.rng.choose(&groups).copied());
+    Ok(group.map(|group| leader_address(state, group)).unwrap_or_default())
+}
+
 async fn apply(client: SlotClient<'_>, request: Apply) -> SqlResult<()> {
-    sync_with_ring(client.instance).await?;
-    let restore = with_ring(client.instance, |ring| restore_to(ring, &request.point))??;
-    let owner = restore.as_ref().map(owner_of).ok_or_else(not_restoring)?;
+    let owner = current_owner(client.instance, &request.point).await?;
     let mut applier = Applier::begin(client.instance, client.interrupt, &owner);
     let applied = async {
         applier.expect(request.expected.as_ref()).await?;

@@ -14,7 +14,8 @@ use basalt_shard::feed::{FeedChange, FeedRetention, RecordKey};
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::RowWrite;
 
-use super::message::{CopiedRows, CopyPosition, FeedPage, FeedRequest};
+use super::loader;
+use super::message::{BucketRanges, CopiedRows, CopyPosition, FeedPage, FeedRequest};
 use crate::cold::page_scan::{PageScan, read_page};
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
@@ -46,9 +47,18 @@ pub async fn handle_request(
             let tables = |shard: &ShardReplica| Some(vec![shard.feed.table_of(&staged)?]);
             leader.read_page(range, tables).await
         }
-        FeedRequest::Copy { table, version, from, last } => {
-            leader.copy(table, version, from, last).await
+        FeedRequest::Copy { table, version, from, buckets } => {
+            leader.copy(table, version, from, &buckets).await
         }
+        FeedRequest::CountRows => leader.with_shard(|ShardReplica { store, .. }| {
+            let sharded = store.tables().filter(|table| !table.is_global());
+            let rows: u64 = sharded.map(|table| store.table_keys(table.id)).sum();
+            ResponseKind::Payload(basalt_base::format::encode(&rows))
+        }),
+        FeedRequest::Load(request) => match loader::serve(instance, &request, interrupt).await {
+            Ok(()) => Ok(leader.when_committed(ResponseKind::Done).await),
+            Err(error) => Err(error),
+        },
     };
     response.unwrap_or_else(|error| match error == transaction_lost() {
         true => ResponseKind::NotLeader(None),
@@ -184,23 +194,22 @@ impl Leader<'_> {
         read_page(self.instance, || self.with_shard(&read)?).await
     }
 
-    /// Reads the rows of `table` from `from` on, up to the bucket `last` or one that is not owned.
+    /// Reads the rows of `table` in `buckets` from `from` on, up to a bucket that is not owned.
     async fn copy(
         self,
         table: TableId,
         version: CatalogVersion,
         from: CopyPosition,
-        last: BucketId,
+        buckets: &BucketRanges,
     ) -> SqlResult<ResponseKind> {
         let read = |shard: &ShardReplica| {
             let stored = shard.store.table(table).filter(|stored| stored.version == version);
-            let buckets = stored.ok_or_else(SqlError::table_changed)?.buckets();
+            let tier = stored.ok_or_else(SqlError::table_changed)?.buckets();
             if !shard.ledger.owns(from.bucket) {
                 return Err(SqlError::bucket_not_owned());
             }
-            let later = buckets.ids().filter(|bucket| *bucket > from.bucket && *bucket <= last);
             let (mut page, mut after) = (PageScan::at(Timestamp::MAX), from.after.clone());
-            for bucket in std::iter::once(from.bucket).chain(later) {
+            for bucket in buckets.of_table(tier, from.bucket) {
                 if !shard.ledger.owns(bucket) {
                     return Ok((page, Some(CopyPosition { bucket, after })));
                 }

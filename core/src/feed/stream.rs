@@ -6,6 +6,7 @@
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, TierBuckets, Timestamp, Wire, wire_enum, wire_struct};
 use basalt_catalog::ddl::import::ImportRequest;
+use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -39,6 +40,12 @@ pub struct Row {
     pub is_delete: bool,
     /// The new row or, for a delete, the old one. That is empty if it was in a corrupt block.
     pub values: Bytes,
+}
+
+impl From<RowWrite> for Row {
+    fn from(RowWrite { bucket, key, row, .. }: RowWrite) -> Row {
+        Row { bucket, key, is_delete: row.is_none(), values: row.unwrap_or_default() }
+    }
 }
 
 /// The properties of a table on which the meaning of its rows depends.

@@ -13,7 +13,7 @@
 //! Every step commits together with the [`Progress`], so another worker can continue. The cluster
 //! closes only once it has the whole transaction on disk, so it can open again without its source.
 
-use basalt_backup::protocol::{self, Batch, Boundary, Read, Request, RestorePoint, Start};
+use basalt_backup::protocol::{self, Batch, Boundary, Copier, Read, Request, RestorePoint, Start};
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_struct};
 use basalt_catalog::replication::SubscriptionDef;
 use basalt_cluster::slots::SlotEntry;
@@ -114,8 +114,13 @@ pub async fn run(instance: &InstanceHandle, worker: &Worker, copies_data: bool) 
         }
         None => Start::Changes,
     };
-    let read =
-        Read { slot: def.slot.clone().unwrap_or_default(), from, part: 0, confirmed: Timestamp(0) };
+    let read = Read {
+        slot: def.slot.clone().unwrap_or_default(),
+        from,
+        part: 0,
+        confirmed: Timestamp(0),
+        copier: Copier::Source,
+    };
     let source = &mut Source { upstream, read };
     loop {
         let end = follower.apply_next(source).await?;

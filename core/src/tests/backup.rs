@@ -2,7 +2,7 @@
 
 use basalt_backup::archive::{self, Backup};
 use basalt_backup::backup::{Mode, Options, back_up};
-use basalt_backup::environment::{ObjectStore, Progress, Session, run_blocking};
+use basalt_backup::environment::{ObjectStore, Progress, Session, Workers, run_blocking};
 use basalt_backup::protocol::{self, Request as BackupRequest, RestorePoint, STATEMENT};
 use basalt_backup::restore::{self, restore};
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
@@ -45,14 +45,26 @@ struct Cluster {
     history: Vec<(Timestamp, String)>,
     /// The number of requests after which the response is lost and the job is killed.
     requests_left: usize,
+    /// The requests that were meant for a certain instance, each with its address.
+    directed: Vec<(String, Bytes)>,
+    /// The size of the other requests and of their responses, in bytes.
+    stream_bytes: usize,
 }
 
 impl Cluster {
     fn new(world: World) -> Cluster {
         let client = Client::new(Login { user: "admin", database: "", password: None, nonce: "" });
-        let (load, history) = Default::default();
-        let mut cluster =
-            Cluster { world, client, conn: ConnId(100), load, history, requests_left: usize::MAX };
+        let (load, history, directed, stream_bytes) = Default::default();
+        let mut cluster = Cluster {
+            world,
+            client,
+            conn: ConnId(100),
+            load,
+            history,
+            directed,
+            stream_bytes,
+            requests_left: usize::MAX,
+        };
         cluster.connect("admin", "basalt");
         cluster
     }
@@ -157,8 +169,18 @@ impl Cluster {
     }
 }
 
+impl<O: ObjectStore> Workers<O> for Cluster {}
+
 impl Session for Cluster {
     async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
+        self.stream_bytes += request.len();
+        let response = self.execute_at("", request).await;
+        self.directed.pop();
+        response.inspect(|response| self.stream_bytes += response.len())
+    }
+
+    async fn execute_at(&mut self, address: &str, request: Bytes) -> SqlResult<Bytes> {
+        self.directed.push((address.to_owned(), request.clone()));
         if let Some(sql) = self.load.pop() {
             self.run(&sql);
         }
@@ -238,6 +260,48 @@ fn restore_reproduces_a_cluster_in_another_topology() {
     assert_eq!(target.restore(&mut store, None).unwrap_err().message, "the cluster is not empty");
     target.world.run(Duration::from_secs(2));
     target.world.check_stores();
+}
+
+#[test]
+fn rows_are_transferred_by_the_leaders_that_own_them() {
+    let (mut source, mut store) = (source(3), Store::new());
+    add_large_table(&mut source);
+    source.back_up(&mut store, Mode::Full).unwrap();
+    let mut target = Cluster::empty(3, source.world.nodes[0].config.limits.buckets);
+    target.world.run(Duration::from_secs(10));
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(target.dump(), source.dump());
+    for cluster in [&source, &target] {
+        let mut addresses = Vec::from_iter(cluster.directed.iter().map(|(address, _)| &**address));
+        addresses.retain(|address| !address.is_empty());
+        addresses.sort_unstable();
+        addresses.dedup();
+        assert_eq!(addresses, ["i1:4327", "i2:4327", "i3:4327"]);
+        // The rows have 4 MB.
+        assert!(cluster.stream_bytes < 40_000, "{} bytes", cluster.stream_bytes);
+    }
+}
+
+#[test]
+fn late_load_does_not_undo_later_transactions() {
+    let (mut source, mut store) = (source(2), Store::new());
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.run("update account set balance = 7; delete from app.event");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let mut target = Cluster::empty(2, 10);
+    target.restore(&mut store, None).unwrap();
+    // Kill the same restore of another cluster before its last request, which would finish it.
+    let requests = usize::MAX - target.requests_left;
+    let mut target = Cluster { requests_left: requests - 2, ..Cluster::empty(2, 10) };
+    target.restore(&mut store, None).unwrap_err();
+    target.requests_left = usize::MAX;
+    assert_eq!(target.directed.len(), 2);
+    for (_, load) in target.directed.clone() {
+        let refused = run_blocking(target.execute(load)).unwrap_err();
+        assert_eq!(refused.state, SqlState::SerializationFailure);
+    }
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(target.dump(), source.dump());
 }
 
 #[test]

@@ -18,6 +18,8 @@ pub struct LeaderState {
     pub freezes: CommitFreezes,
     pub large_commit_lock: LockedTables,
     pub migration: MigrationState,
+    /// The number of log entries with rows that a restore has loaded without a transaction.
+    pub load_entries: u64,
 }
 
 /// The leader's volatile state for the two-phase commit records in its ledger.

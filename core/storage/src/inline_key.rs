@@ -210,6 +210,12 @@ impl<'a> KeyRef<'a> {
         out.extend_from_slice(self.rest);
     }
 
+    /// Returns the two parts whose concatenation is the key.
+    #[inline]
+    pub fn parts(self) -> [&'a [u8]; 2] {
+        [self.shared, self.rest]
+    }
+
     /// Returns the key without its first `bytes` bytes.
     #[inline]
     pub fn skip(self, bytes: usize) -> KeyRef<'a> {

@@ -14,7 +14,7 @@ mod arguments;
 mod kv;
 mod loader;
 mod money;
-mod progress;
+pub mod progress;
 mod report;
 mod runner;
 mod tpcb;

@@ -1,6 +1,7 @@
 //! Progress bars on stderr. They are hidden unless it is a terminal.
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+pub use indicatif::ProgressBar;
+use indicatif::{ProgressFinish, ProgressStyle};
 
 /// Creates a bar with `length` steps, which disappears when it is dropped.
 pub fn bar(label: &'static str, length: u64) -> ProgressBar {

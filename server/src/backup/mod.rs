@@ -1,6 +1,7 @@
 //! `basalt backup` and `basalt restore`, which run the jobs of `basalt-backup` on real connections
 //! and object stores.
 
+mod report;
 mod session;
 mod store;
 
@@ -45,9 +46,10 @@ pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
         (None, None) => None,
     };
     let mut store = Store::open(&arguments.from.location)?;
-    let mut session = ClusterSession::open(&arguments.cluster.connect, "basalt restore")?;
+    let mut session = ClusterSession::open(&arguments.cluster, "basalt restore")?;
     let options = restore::Options { backup: arguments.backup, until };
     let point = complete(restore::restore(&mut session, &mut store, &options))?;
+    drop(session);
     print_stdout(&format!(
         "Restored backup {} as of {}\n",
         point.backup,
@@ -62,13 +64,14 @@ fn create(arguments: &BackupArguments) -> Result<()> {
         (_, true) => Mode::Incremental,
         _ => Mode::Full,
     };
-    let mut session = ClusterSession::open(&arguments.cluster.connect, "basalt backup")?;
+    let mut session = ClusterSession::open(&arguments.cluster, "basalt backup")?;
     // Backups have all data and the password hashes, and `object_store` cannot set a file's mode.
     let others = rustix::fs::Mode::RWXO;
     rustix::process::umask(rustix::process::umask(others) | others);
     let mut store = Store::create(arguments.to.as_deref().context("--to is required")?)?;
     let backup =
         complete(back_up(&mut session, &mut store, Options { mode, starts_over: arguments.full }))?;
+    drop(session);
     print_stdout(&format!("Backup {} {}\n", backup.id, coverage(&backup)));
     Ok(())
 }
@@ -107,7 +110,7 @@ fn verify(store: &mut Store, id: Option<String>) -> Result<()> {
     for backup in &backups {
         let checked = match (&backup.damage, backup.latest()) {
             (Some(damage), _) => Err(with_hint(damage.clone())),
-            (None, Some(latest)) => complete(backup.verify(store, latest)).map(drop),
+            (None, Some(latest)) => complete(backup.verify(store, latest)),
             (None, None) => Ok(()),
         };
         damaged += usize::from(checked.is_err());

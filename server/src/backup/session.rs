@@ -1,39 +1,58 @@
-//! A job's connection to a cluster, which moves to the next address after a failure.
+//! A job's connections to a cluster, and the threads that run its tasks.
+//!
+//! The main connection moves to the next given address after a failure. Tasks connect directly to
+//! the leaders if the user has given a URL, and otherwise take turns among the given addresses.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use basalt_core::backup::archive::format_stamp;
-use basalt_core::backup::environment::{Progress, Session};
-use basalt_core::backup::protocol::STATEMENT;
+use anyhow::{Context, Result, ensure};
+use basalt_core::backup::environment::{Progress, Session, Task, Workers, run_blocking};
+use basalt_core::backup::protocol::{Description, Request, STATEMENT, decode};
 use basalt_core::base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 
-use crate::shell::{Connection, Target};
-use crate::{format_error_chain, print_stderr};
+use super::report::Report;
+use super::store::Store;
+use crate::arguments::SessionArguments;
+use crate::format_error_chain;
+use crate::shell::{Address, Connection, Target};
 
 /// How long an instance may take to respond before the next one is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The shortest interval between two lines that only report progress.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which no direct connection to an instance is attempted after one has failed.
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A superuser's session on one of several instances.
 pub struct ClusterSession {
     /// The instances, starting with the one that is in use.
     targets: Vec<Target>,
     connection: Option<Connection>,
-    last_report: Instant,
-    /// The last event that was printed other than progress, which is not repeated.
-    last_event: String,
-    /// Whether the backup being written has been reported as restorable.
-    is_restorable: bool,
+    /// The sessions of the threads that run tasks. They connect on first use.
+    workers: Vec<ClusterSession>,
+    shared: Arc<Mutex<SharedState>>,
+}
+
+/// The state that a session shares with its workers.
+#[derive(Default)]
+struct SharedState {
+    report: Report,
+    /// The direct connections that no task is using, by address.
+    idle: BTreeMap<String, Vec<Connection>>,
+    /// The time of the last failed attempt to connect to each address.
+    unreachable: BTreeMap<String, Instant>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ClusterSession {
-    /// Connects to the first of `addresses`, which are admin sockets or URLs, that allows it.
-    pub fn open(addresses: &[String], application: &str) -> Result<ClusterSession> {
+    /// Connects to the first of the admin sockets or URLs in `arguments` that allows it.
+    pub fn open(arguments: &SessionArguments, application: &str) -> Result<ClusterSession> {
         let mut targets = Vec::new();
-        for address in addresses {
+        for address in &arguments.connect {
             let mut target = Target::from_socket_or_url(address)?;
             let settings = [("application_name", application), ("statement_timeout", "0")];
             target
@@ -41,60 +60,109 @@ impl ClusterSession {
                 .splice(0..0, settings.map(|(name, value)| (name.into(), value.into())));
             targets.push(target);
         }
-        let (last_report, last_event) = (Instant::now(), String::new());
-        let mut session = ClusterSession {
-            targets,
+        let shared = Arc::default();
+        let new_session = |number: usize| ClusterSession {
+            targets: targets.iter().cycle().skip(number).take(targets.len()).cloned().collect(),
             connection: None,
-            last_report,
-            last_event,
-            is_restorable: false,
+            workers: Vec::new(),
+            shared: Arc::clone(&shared),
         };
-        for _ in 1..addresses.len() {
-            if session.connect().is_ok() {
-                break;
-            }
-        }
+        let workers = (0..arguments.jobs.into()).map(new_session).collect();
+        let mut session = ClusterSession { workers, ..new_session(0) };
         session.connect()?;
         Ok(session)
     }
 
-    /// Returns the open connection. If opening one fails, the next call tries the next instance.
+    /// Returns the open connection, after trying each instance once if there is none.
     fn connect(&mut self) -> Result<&mut Connection> {
-        let connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => Connection::open(self.targets[0].clone())
-                .inspect_err(|_| self.targets.rotate_left(1))?,
+        let mut connection = self.connection.take().context("there is no instance to connect to");
+        for _ in 0..self.targets.len() {
+            connection = connection.or_else(|_| {
+                Connection::open(self.targets[0].clone())
+                    .inspect_err(|_| self.targets.rotate_left(1))
+            });
+        }
+        Ok(self.connection.insert(connection?))
+    }
+
+    /// Returns a connection to the instance at `address`, or `None` if that is not possible.
+    async fn take_direct(&mut self, address: &str) -> Option<Connection> {
+        {
+            let mut shared = lock(&self.shared);
+            let idle = shared.idle.get_mut(address).and_then(Vec::pop);
+            let failed = shared.unreachable.get(address);
+            if idle.is_some() || failed.is_some_and(|at| at.elapsed() < DIRECT_RETRY_INTERVAL) {
+                return idle;
+            }
+        }
+        let target = self.targets.iter().find_map(|target| redirect(target, address))?;
+        let own = self.execute(Request::Describe.encode()).await.and_then(decode).ok()?;
+        let report = |error: &anyhow::Error| {
+            let mut shared = lock(&self.shared);
+            shared.unreachable.insert(address.to_owned(), Instant::now());
+            shared.report.print_event(format!(
+                "Cannot use {address}, so its rows pass through another instance: {}",
+                format_error_chain(error)
+            ));
         };
-        Ok(self.connection.insert(connection))
+        connect_to_member(target, &own).inspect_err(report).ok()
     }
+}
 
-    fn print_event(&mut self, line: String) {
-        if line != self.last_event {
-            print_stderr(&format!("{line}\n"));
-            self.last_event = line;
-        }
-    }
+/// Returns the settings of a URL's `target` with the `host:port` of `address`. Returns `None` for an
+/// admin socket, which has no credentials for other instances.
+fn redirect(target: &Target, address: &str) -> Option<Target> {
+    let (mut target, (new_host, new_port)) = (target.clone(), address.rsplit_once(':')?);
+    let Address::Tcp { host, port, .. } = &mut target.address else { return None };
+    (*host, *port) = (new_host.trim_matches(['[', ']']).to_owned(), new_port.parse().ok()?);
+    // With this parameter, a shared port does not hand the connection to another instance.
+    target.parameters.push(("routing_notices".into(), "off".into()));
+    Some(target)
+}
 
-    fn print_progress(&mut self, line: &str) {
-        if self.last_report.elapsed() >= REPORT_INTERVAL {
-            print_stderr(&format!("{line}\n"));
-            self.last_report = Instant::now();
-        }
+/// Connects to `target`, and checks that it belongs to the `expected` cluster. From another network,
+/// an advertised address can lead to any server.
+fn connect_to_member(target: Target, expected: &Description) -> Result<Connection> {
+    let mut connection = Connection::open(target)?;
+    let found: Description = send(&mut connection, Request::Describe.encode()).and_then(decode)?;
+    ensure!(found.cluster == expected.cluster, "the address belongs to another cluster");
+    Ok(connection)
+}
+
+fn send(connection: &mut Connection, request: Bytes) -> SqlResult<Bytes> {
+    let reply = connection.call(STATEMENT, request, RESPONSE_TIMEOUT).map_err(connection_lost)?;
+    match &reply.error {
+        Some(error) => Err(SqlError::from(error)),
+        None => Ok(reply.rows().flatten().flatten().next().cloned().unwrap_or_default()),
     }
+}
+
+fn connection_lost(error: anyhow::Error) -> SqlError {
+    SqlError::new(SqlState::ConnectionFailure, format_error_chain(&error))
+}
+
+/// Returns whether `error` shows that an instance is down or cut off from the others.
+fn is_unavailable(error: &SqlError) -> bool {
+    matches!(&error.state.code()[..2], "08" | "57")
 }
 
 impl Session for ClusterSession {
     async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
-        let lost = |error| SqlError::new(SqlState::ConnectionFailure, format_error_chain(&error));
-        let reply = self.connect().map_err(lost)?.call(STATEMENT, request, RESPONSE_TIMEOUT);
-        let reply = reply.map_err(lost).and_then(|reply| match &reply.error {
-            Some(error) => Err(SqlError::from(error)),
-            None => Ok(reply.rows().flatten().flatten().next().cloned().unwrap_or_default()),
-        });
-        // The instance may also be cut off from the others.
-        if reply.as_ref().is_err_and(|error| matches!(&error.state.code()[..2], "08" | "57")) {
+        let reply = send(self.connect().map_err(connection_lost)?, request);
+        if reply.as_ref().is_err_and(is_unavailable) {
             self.connection = None;
             self.targets.rotate_left(1);
+        }
+        reply
+    }
+
+    async fn execute_at(&mut self, address: &str, request: Bytes) -> SqlResult<Bytes> {
+        let Some(mut connection) = self.take_direct(address).await else {
+            return self.execute(request).await;
+        };
+        let reply = send(&mut connection, request);
+        if !reply.as_ref().is_err_and(is_unavailable) {
+            lock(&self.shared).idle.entry(address.to_owned()).or_default().push(connection);
         }
         reply
     }
@@ -104,30 +172,35 @@ impl Session for ClusterSession {
     }
 
     fn report(&mut self, progress: Progress<'_>) {
-        match progress {
-            Progress::Writing(id) => {
-                self.is_restorable = false;
-                self.print_event(format!("Writing backup {id}"));
-            }
-            Progress::Copied { rows } => self.print_progress(&format!("Copied {rows} rows")),
-            Progress::Archived(stamp) if !self.is_restorable => {
-                self.is_restorable = true;
-                self.print_event(format!("The backup is restorable as of {}", format_stamp(stamp)));
-            }
-            Progress::Archived(_) => {}
-            Progress::Verifying(id) => self.print_event(format!("Verifying backup {id}")),
-            Progress::Restored { done, total } => {
-                self.print_progress(&format!("Restored {done} of {total} objects"))
-            }
-            Progress::Retrying(error) => {
-                self.print_event(format!("Retrying after an error: {}", error.message))
-            }
-            Progress::Abandoned { backup, cause } => {
-                self.print_event(format!(
-                    "Backup {backup} cannot be continued, so a new one begins: {}",
-                    cause.message
-                ));
-            }
+        let mut shared = lock(&self.shared);
+        if let Progress::Archived(_) = progress {
+            // The copy is complete, and a continuous backup would keep its connections for good.
+            shared.idle.clear();
+            self.workers.iter_mut().for_each(|worker| worker.connection = None);
         }
+        shared.report.show(progress);
+    }
+}
+
+impl Workers<Store> for ClusterSession {
+    async fn run_all<T: Task>(
+        &mut self,
+        store: &mut Store,
+        tasks: Vec<T>,
+    ) -> Vec<SqlResult<T::Output>> {
+        let (count, queue) = (tasks.len(), Mutex::new(tasks.into_iter().enumerate()));
+        let results = Mutex::new(BTreeMap::new());
+        let work = |session: &mut ClusterSession| {
+            for (position, task) in std::iter::from_fn(|| lock(&queue).next()) {
+                let result = run_blocking(task.run(session, &mut store.clone()));
+                lock(&results).insert(position, result);
+            }
+        };
+        std::thread::scope(|scope| {
+            for session in self.workers.iter_mut().take(count) {
+                scope.spawn(|| work(session));
+            }
+        });
+        results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
     }
 }

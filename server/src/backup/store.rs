@@ -1,6 +1,7 @@
 //! Directories and S3 buckets, through the crate `object_store`.
 
 use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -16,12 +17,13 @@ use tokio::runtime::Runtime;
 /// How long one request to S3 is repeated before the job sees an error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The location of a set of backups.
+/// The location of a set of backups. Several threads can use its clones at once.
+#[derive(Clone)]
 pub struct Store {
-    objects: Box<dyn object_store::ObjectStore>,
+    objects: Arc<dyn object_store::ObjectStore>,
     /// The folder of the backups within `objects`.
     prefix: Path,
-    runtime: Runtime,
+    runtime: Arc<Runtime>,
 }
 
 /// Returns the directory that `location` names, or `None` if it is a URL of another kind.
@@ -44,7 +46,7 @@ impl Store {
 
     /// Opens a directory, or `s3://BUCKET[/PREFIX]` with the settings in the `AWS_` variables.
     pub fn open(location: &str) -> Result<Store> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Arc::new(tokio::runtime::Builder::new_current_thread().enable_all().build()?);
         if let Some(path) = directory(location) {
             let is_directory =
                 std::fs::metadata(path).with_context(|| format!("cannot open {path}"))?.is_dir();
@@ -52,7 +54,7 @@ impl Store {
             let files = LocalFileSystem::new_with_prefix(path)?
                 .with_fsync(true)
                 .with_automatic_cleanup(true);
-            return Ok(Store { objects: Box::new(files), prefix: Path::default(), runtime });
+            return Ok(Store { objects: Arc::new(files), prefix: Path::default(), runtime });
         }
         // The URL is not quoted, because it may have credentials.
         let Some(path) = location.strip_prefix("s3://").filter(|path| !path.contains(['@', '?']))
@@ -60,7 +62,7 @@ impl Store {
             bail!("the location of backups must be a directory or s3://BUCKET[/PREFIX]");
         };
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        let provider = std::sync::Arc::unwrap_or_clone(basalt_net::tls_provider());
+        let provider = Arc::unwrap_or_clone(basalt_net::tls_provider());
         // This fails only if a provider is already installed.
         drop(provider.install_default());
         let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
@@ -71,7 +73,7 @@ impl Store {
             bail!("AWS_ENDPOINT must not contain a user name or password");
         }
         let s3 = builder.with_bucket_name(bucket).with_retry(retry).build()?;
-        Ok(Store { objects: Box::new(s3), prefix: Path::parse(prefix)?, runtime })
+        Ok(Store { objects: Arc::new(s3), prefix: Path::parse(prefix)?, runtime })
     }
 
     fn path(&self, name: &str) -> Path {

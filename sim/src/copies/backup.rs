@@ -271,6 +271,9 @@ impl environment::Session for Target {
     fn report(&mut self, _: Progress<'_>) {}
 }
 
+impl<O: ObjectStore> environment::Workers<O> for Source {}
+impl<O: ObjectStore> environment::Workers<O> for Target {}
+
 /// An object store that fails requests, before or after they take effect.
 struct FaultyStore {
     objects: BTreeMap<String, Bytes>,

@@ -1,0 +1,189 @@
+//! The copy of a cluster's existing rows, in *lanes* that can advance concurrently.
+//!
+//! A lane has the buckets that one replica set owned when the copy began, and passes through all
+//! tables in the order of their IDs. It follows a bucket that has moved since to its new owner.
+//!
+//! A [`CopyTask`] has all that is needed to advance a lane, so any instance can run it. A backup
+//! sends it to the leader of the lane's replica set, and a live copy leaves it to its
+//! [producer](super::producer).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_base::limits::FORWARDED_BYTES_MAX;
+use basalt_base::{
+    BucketId, CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TierBuckets,
+    Timestamp, Wire, format, wire_struct,
+};
+use basalt_types::schema::TableRef;
+
+use super::message::{BucketRanges, CopyPosition, FeedRequest};
+use super::position::group_end;
+use super::slots::call;
+use super::stream::{Message, Row, Rows, Shape};
+use crate::rebalance::bucket_map::BucketMap;
+use crate::rpc::message::ResponseKind;
+use crate::state::InstanceHandle;
+use crate::wait;
+
+/// The size in bytes at which a batch ends, of changes and again of copied rows.
+const BATCH_BYTES: usize = 1 << 20;
+/// The maximum size of a batch in bytes (54000), which a restore must send in one statement. It
+/// leaves room for the largest catalog after [`BATCH_BYTES`] of other messages.
+pub const BATCH_BYTES_MAX: usize = FORWARDED_BYTES_MAX - (4 << 20);
+/// The time after which a batch takes no further pages.
+const COPY_TIME: Duration = Duration::from_millis(500);
+/// The maximum number of tables in a task.
+const TASK_TABLES_MAX: usize = 256;
+
+/// A share of the buckets, and the position of its copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lane {
+    pub buckets: BucketRanges,
+    /// The lowest ID of a table that may have rows left.
+    table: TableId,
+    /// The position within `table`.
+    from: CopyPosition,
+}
+
+/// The definition of a table at the point of the stream where its pages are inserted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct TableToCopy {
+    id: TableId,
+    version: CatalogVersion,
+    shape: Shape,
+    buckets: TierBuckets,
+}
+
+/// The next part of a lane's work, and the result of what has been done so far.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyTask {
+    pub lane: Lane,
+    /// The remaining tables, last first.
+    tables: Vec<TableToCopy>,
+    /// A stamp that is at least that of every transaction that the copied rows reflect.
+    pub clock: Timestamp,
+    pub copied_rows: u64,
+}
+
+/// Returns the size in bytes at which a batch ends.
+pub fn batch_bytes() -> usize {
+    if basalt_runtime::buggify!("feed: tiny batches") { 100 } else { BATCH_BYTES }
+}
+
+/// Fails with `54000` if a batch of `bytes` is too large to be restored.
+pub fn check_batch_size(bytes: usize) -> SqlResult<()> {
+    if bytes <= BATCH_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("batch of {bytes} bytes exceeds the maximum of {BATCH_BYTES_MAX}");
+    Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
+        .with_hint("Shorten the largest rows, and then start a new backup or copy."))
+}
+
+impl Lane {
+    /// Returns a lane for the global tables, and one for each owner of buckets of `tables`.
+    pub fn divide(tables: &[TableRef], map: &BucketMap) -> Vec<Lane> {
+        let sharded = tables.iter().filter(|table| !table.is_global());
+        let mut tiers = BTreeSet::new();
+        tiers.extend(sharded.map(|table| (table.buckets().first(), table.buckets().last())));
+        let mut by_owner: BTreeMap<Option<GroupId>, BucketRanges> = BTreeMap::new();
+        by_owner.entry(None).or_default().push(BucketId::GLOBAL);
+        for bucket in tiers.into_iter().flat_map(|(first, last)| first.0..=last.0).map(BucketId) {
+            by_owner.entry(Some(map.owner(bucket))).or_default().push(bucket);
+        }
+        by_owner.into_values().map(|buckets| Lane { buckets, ..Lane::default() }).collect()
+    }
+
+    pub fn is_global(&self) -> bool {
+        self.buckets.of_table(TierBuckets::default(), BucketId::GLOBAL).next().is_some()
+    }
+
+    /// Returns the lane's next task, or `None` if it has copied all `tables`, which are ordered by
+    /// ID.
+    pub fn next_task(&self, tables: &[TableRef]) -> Option<CopyTask> {
+        let remaining = &tables[tables.partition_point(|table| table.id < self.table)..];
+        let own =
+            remaining.iter().filter(|table| self.start_in(table.id, table.buckets()).is_some());
+        let describe = |table: &TableRef| TableToCopy {
+            id: table.id,
+            version: table.version,
+            shape: Shape::of(table),
+            buckets: table.buckets(),
+        };
+        let mut tables: Vec<_> = own.take(TASK_TABLES_MAX).map(describe).collect();
+        tables.reverse();
+        let task = CopyTask { lane: self.clone(), tables, clock: Timestamp(0), copied_rows: 0 };
+        task.has_work().then_some(task)
+    }
+
+    /// Returns the position at which the copy of `table` continues, or `None` if the lane has none
+    /// of its `buckets` left.
+    fn start_in(&self, table: TableId, buckets: TierBuckets) -> Option<CopyPosition> {
+        let from = if table == self.table { self.from.clone() } else { CopyPosition::default() };
+        let bucket = self.buckets.of_table(buckets, from.bucket).next()?;
+        Some(CopyPosition { bucket, ..from })
+    }
+}
+
+impl CopyTask {
+    pub fn has_work(&self) -> bool {
+        !self.tables.is_empty()
+    }
+
+    /// Returns the position of the next page, or `None` if the task has ended.
+    pub fn position(&self) -> Option<CopyPosition> {
+        self.tables.last().and_then(|table| self.lane.start_in(table.id, table.buckets))
+    }
+
+    /// Returns the stream messages with the next rows, about `size` bytes of them. The task ends
+    /// early if the feed must catch up with a schema change, or the bucket map with a migration.
+    ///
+    /// # Errors
+    /// `57P03` if a replica set has no leader, or as [`check_batch_size`].
+    pub async fn run(&mut self, instance: &InstanceHandle, size: usize) -> SqlResult<Vec<u8>> {
+        let (mut out, end) = (Vec::new(), instance.borrow().now.mono + COPY_TIME);
+        while out.len() < size
+            && instance.borrow().now.mono < end
+            && let Some((from, next)) = self.position().zip(self.tables.last())
+        {
+            let TableToCopy { id: table, version, shape, buckets } = *next;
+            let owner = instance.borrow().bucket_map.owner(from.bucket);
+            let request =
+                FeedRequest::Copy { table, version, from, buckets: self.lane.buckets.clone() };
+            let page = match call(instance, owner, request).await {
+                Ok(ResponseKind::CopiedRows(page)) => *page,
+                Ok(_) => return Err(SqlError::internal("unexpected response type")),
+                Err(error) if error.is_table_changed() || error.is_bucket_not_owned() => {
+                    basalt_runtime::sometimes!(
+                        "backup: the copy waits for a schema change or a migration"
+                    );
+                    self.tables.clear();
+                    wait::pause(instance).await;
+                    break;
+                }
+                Err(error) => return Err(error),
+            };
+            instance.borrow().charge_rows(page.rows.len());
+            self.clock = self.clock.max(group_end(page.clock));
+            self.copied_rows = self.copied_rows.saturating_add(page.rows.len() as u64);
+            if !page.rows.is_empty() {
+                let rows = page.rows.into_iter().map(Row::from).collect();
+                let message = Message::Rows(Rows { table, shape, buckets, is_fill: false, rows });
+                out = format::append_frame(out, |w| message.write(w));
+            }
+            self.lane.table = table;
+            if page.next.is_none() {
+                self.tables.pop();
+                self.lane.table = TableId(table.0.saturating_add(1));
+            }
+            self.lane.from = page.next.unwrap_or_default();
+            wait::yield_if_slice_spent(instance).await;
+        }
+        check_batch_size(out.len()).map(|()| out)
+    }
+}
+
+wire_struct!(Lane { buckets, table, from });
+wire_struct!(TableToCopy { id, version, shape, buckets });
+wire_struct!(CopyTask { lane, tables, clock, copied_rows });
