@@ -20,6 +20,9 @@ const APPLY_BATCH_BYTES: u64 = 256 << 10;
 
 /// A member does not campaign while it has more than this many committed entries left to apply.
 const CAMPAIGN_BACKLOG_MAX: u64 = 4_096;
+/// The maximum size of a membership change, which can name 10,000 instances. It is the only input of
+/// `protobuf` 2, whose recursion is limited only by the size of its input (RUSTSEC-2024-0437).
+const CHANGE_BYTES_MAX: usize = 80 << 10;
 
 /// The Raft role of a member in its current term. A pre-candidate counts as a candidate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -634,6 +637,9 @@ impl Node {
             "entry {} is not a membership change",
             entry.index
         );
+        if entry.data.len() > CHANGE_BYTES_MAX {
+            return Err(format!("membership change of {} bytes is too large", entry.data.len()));
+        }
         let mut change = ConfChangeV2::default();
         change.merge_from_bytes(&entry.data).map_err(|e| e.to_string())?;
         let state = match forced_membership::is_forced(&change) {
@@ -907,6 +913,18 @@ mod tests {
         3 append 2/1 commit 9 -> last 4 committed 2 lost
         1 append 2/1 commit 9 -> last 4 committed 2
     ";
+
+    #[test]
+    fn oversized_membership_change_is_refused() {
+        for (padding, is_accepted) in [(100, true), (CHANGE_BYTES_MAX, false)] {
+            let mut change = ConfChangeV2::default();
+            change.mut_changes().push(to_conf_change(&MemberChange::AddLearner(InstanceId(4))));
+            change.set_context(vec![0; padding].into());
+            let (kind, data) = (EntryKind::Config, change.write_to_bytes().unwrap().into());
+            let entry = Entry { index: LogIndex(2), term: Term(2), kind, data };
+            assert_eq!(follower((1, 1)).apply_change(&entry).is_ok(), is_accepted);
+        }
+    }
 
     /// Returns a follower whose log is compacted up to the given (index, term), followed by three
     /// entries of term 2, of which the first is committed.
