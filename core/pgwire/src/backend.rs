@@ -4,13 +4,18 @@
 //! `tag u8, length i32, body`. Strings are NUL-terminated on the wire, so a NUL byte inside a
 //! string is dropped.
 //!
-//! The encoders are written by hand because a response of three small messages takes 9 ns this way
-//! and 119 ns through message structs.
+//! The `pgwire` crate defines and encodes the messages, except those that are sent for each row or
+//! successful statement. A response of three such messages takes 9 ns here, and 119 ns through the
+//! crate's structs, which own their strings. Tests compare the two encodings.
 //!
 //! Source: PostgreSQL manual, "Message Formats".
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use bytes::BufMut;
+use bytes::{BufMut, Bytes, BytesMut};
+use pgwire::messages::startup::{
+    Authentication, BackendKeyData, NegotiateProtocolVersion, ParameterStatus, SecretKey,
+};
+use pgwire::messages::{Message, copy, data, extendedquery, response};
 
 use super::{Format, Severity};
 
@@ -59,6 +64,18 @@ fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
     out[offset..offset + 4].copy_from_slice(&len);
 }
 
+/// Appends `value`. [`Message::encode`] would apply the size limits of a receiver, which a long
+/// setting or nonce of the client could exceed.
+pub(crate) fn append<M: Message>(out: &mut Vec<u8>, value: &M) {
+    let mut body = BytesMut::with_capacity(value.message_length());
+    value.encode_body(&mut body).expect("the body of a backend message can be encoded");
+    message(out, M::message_type().expect("a backend message has a tag"), |out| out.put(body));
+}
+
+fn without_nul(text: &str) -> String {
+    text.replace('\0', "")
+}
+
 /// Encodes a length field. Fails with SQLSTATE 54000 if `bytes` does not fit in an `i32`.
 fn length(bytes: usize) -> SqlResult<[u8; 4]> {
     match i32::try_from(bytes) {
@@ -88,59 +105,37 @@ fn count(n: usize) -> SqlResult<u16> {
 }
 
 pub fn authentication_ok(out: &mut Vec<u8>) {
-    out.put_slice(b"R\0\0\0\x08\0\0\0\0");
+    append(out, &Authentication::Ok);
 }
 
 /// Appends `AuthenticationSASL`, which asks the client to authenticate with one of `mechanisms`.
 pub fn authentication_sasl(out: &mut Vec<u8>, mechanisms: &[&str]) {
-    message(out, b'R', |out| {
-        out.put_i32(10);
-        for name in mechanisms {
-            c_string(out, name);
-        }
-        out.put_u8(0);
-    });
+    append(out, &Authentication::SASL(mechanisms.iter().copied().map(without_nul).collect()));
 }
 
 pub fn authentication_sasl_continue(out: &mut Vec<u8>, data: &str) {
-    message(out, b'R', |out| {
-        out.put_i32(11);
-        out.put_slice(data.as_bytes());
-    });
+    append(out, &Authentication::SASLContinue(data.to_owned().into()));
 }
 
 pub fn authentication_sasl_final(out: &mut Vec<u8>, data: &str) {
-    message(out, b'R', |out| {
-        out.put_i32(12);
-        out.put_slice(data.as_bytes());
-    });
+    append(out, &Authentication::SASLFinal(data.to_owned().into()));
 }
 
 /// Appends `NegotiateProtocolVersion`, which reports the minor version that the server will use and
 /// the `_pq_.` options that it does not recognize.
 pub fn negotiate_protocol_version(out: &mut Vec<u8>, minor: u16, unknown: &[String]) {
-    message(out, b'v', |out| {
-        out.put_u16(3);
-        out.put_u16(minor);
-        out.put_u32(u32::try_from(unknown.len()).unwrap_or(u32::MAX));
-        for option in unknown {
-            c_string(out, option);
-        }
-    });
+    append(out, &NegotiateProtocolVersion::new((3 << 16) | i32::from(minor), unknown.to_vec()));
 }
 
 pub fn parameter_status(out: &mut Vec<u8>, name: &str, value: &str) {
-    message(out, PARAMETER_STATUS, |out| {
-        c_string(out, name);
-        c_string(out, value);
-    });
+    append(out, &ParameterStatus::new(without_nul(name), without_nul(value)));
 }
 
 pub fn backend_key_data(out: &mut Vec<u8>, pid: u32, secret: &[u8]) {
-    message(out, b'K', |out| {
-        out.put_u32(pid);
-        out.put_slice(secret);
-    });
+    append(
+        out,
+        &BackendKeyData::new(pid.cast_signed(), SecretKey::Bytes(Bytes::copy_from_slice(secret))),
+    );
 }
 
 /// Appends `ReadyForQuery`. `status` is `I` (idle), [`IN_BLOCK`] or [`IN_FAILED_BLOCK`].
@@ -157,7 +152,7 @@ pub fn bind_complete(out: &mut Vec<u8>) {
 }
 
 pub fn close_complete(out: &mut Vec<u8>) {
-    out.put_slice(b"3\0\0\0\x04");
+    append(out, &extendedquery::CloseComplete::new());
 }
 
 pub fn no_data(out: &mut Vec<u8>) {
@@ -165,11 +160,11 @@ pub fn no_data(out: &mut Vec<u8>) {
 }
 
 pub fn portal_suspended(out: &mut Vec<u8>) {
-    out.put_slice(b"s\0\0\0\x04");
+    append(out, &extendedquery::PortalSuspended::new());
 }
 
 pub fn empty_query_response(out: &mut Vec<u8>) {
-    out.put_slice(b"I\0\0\0\x04");
+    append(out, &response::EmptyQueryResponse::new());
 }
 
 /// Appends `ParameterDescription`. Fails with SQLSTATE 54011, appending nothing, if there are more
@@ -178,13 +173,8 @@ pub fn parameter_description(
     out: &mut Vec<u8>,
     oids: impl ExactSizeIterator<Item = u32>,
 ) -> SqlResult<()> {
-    let oid_count = count(oids.len())?;
-    message(out, b't', |out| {
-        out.put_u16(oid_count);
-        for oid in oids {
-            out.put_u32(oid);
-        }
-    });
+    count(oids.len())?;
+    append(out, &data::ParameterDescription::new(oids.collect()));
     Ok(())
 }
 
@@ -322,13 +312,13 @@ pub fn copy_response(
     format: Format,
     columns: usize,
 ) -> SqlResult<()> {
-    let columns = count(columns)?;
-    let tag = if direction == CopyDirection::In { b'G' } else { b'H' };
-    message(out, tag, |out| {
-        out.put_u8(format as u8);
-        out.put_u16(columns);
-        (0..columns).for_each(|_| out.put_i16(format as i16));
-    });
+    let (count, formats) = (count(columns)?.cast_signed(), vec![format as i16; columns]);
+    match direction {
+        CopyDirection::In => append(out, &copy::CopyInResponse::new(format as i8, count, formats)),
+        CopyDirection::Out => {
+            append(out, &copy::CopyOutResponse::new(format as i8, count, formats))
+        }
+    }
     Ok(())
 }
 
@@ -338,7 +328,7 @@ pub fn copy_data(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 }
 
 pub fn copy_done(out: &mut Vec<u8>) {
-    out.put_slice(b"c\0\0\0\x04");
+    append(out, &copy::CopyDone::new());
 }
 
 /// Iterates over the column values in the body of a `DataRow` message. `None` is NULL.
@@ -373,66 +363,52 @@ pub fn error_response(out: &mut Vec<u8>, severity: Severity, error: &SqlError) {
         Severity::Error => "ERROR",
         Severity::Fatal => "FATAL",
     };
-    append_error_fields(out, b'E', severity, error);
+    append(out, &response::ErrorResponse::new(error_fields(severity, error)));
 }
 
 /// Appends a `NoticeResponse`. `severity` is `WARNING`, `NOTICE`, `INFO`, `LOG` or `DEBUG`.
 pub fn notice_response(out: &mut Vec<u8>, severity: &str, notice: &SqlError) {
-    append_error_fields(out, b'N', severity, notice);
+    append(out, &response::NoticeResponse::new(error_fields(severity, notice)));
 }
 
 /// Appends a `NotificationResponse`, which delivers a NOTIFY from session `pid` to a listening
 /// client.
 pub fn notification_response(out: &mut Vec<u8>, pid: i32, channel: &str, payload: &str) {
-    message(out, b'A', |out| {
-        out.extend_from_slice(&pid.to_be_bytes());
-        for text in [channel, payload] {
-            out.extend_from_slice(text.as_bytes());
-            out.push(0);
-        }
-    });
+    append(
+        out,
+        &response::NotificationResponse::new(pid, without_nul(channel), without_nul(payload)),
+    );
 }
 
-fn append_error_fields(out: &mut Vec<u8>, tag: u8, severity: &str, error: &SqlError) {
+fn error_fields(severity: &str, error: &SqlError) -> Vec<(u8, String)> {
     let fields = &error.fields;
     let position = fields.position.map(|p| p.to_string());
-    message(out, tag, |out| {
-        let optional = [
-            (b'D', &fields.detail),
-            (b'H', &fields.hint),
-            (b'P', &position),
-            (b'W', &fields.context),
-            (b's', &fields.schema),
-            (b't', &fields.table),
-            (b'c', &fields.column),
-            (b'd', &fields.data_type),
-            (b'n', &fields.constraint),
-        ];
-        let always = [
-            (b'S', severity),
-            (b'V', severity),
-            (b'C', error.state.code()),
-            (b'M', error.message.as_str()),
-        ];
-        let given = optional.iter().filter_map(|(code, text)| Some((*code, text.as_deref()?)));
-        let routine = error.routine().map(|routine| (b'R', routine));
-        for (code, text) in always.into_iter().chain(given).chain(routine) {
-            out.put_u8(code);
-            c_string(out, text);
-        }
-        out.put_u8(0);
-    });
+    let optional = [
+        (b'D', &fields.detail),
+        (b'H', &fields.hint),
+        (b'P', &position),
+        (b'W', &fields.context),
+        (b's', &fields.schema),
+        (b't', &fields.table),
+        (b'c', &fields.column),
+        (b'd', &fields.data_type),
+        (b'n', &fields.constraint),
+    ];
+    let always = [
+        (b'S', severity),
+        (b'V', severity),
+        (b'C', error.state.code()),
+        (b'M', error.message.as_str()),
+    ];
+    let given = optional.iter().filter_map(|(code, text)| Some((*code, text.as_deref()?)));
+    let routine = error.routine().map(|routine| (b'R', routine));
+    let all = always.into_iter().chain(given).chain(routine);
+    all.map(|(code, text)| (code, without_nul(text))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_base::SqlState;
-    use bytes::{Bytes, BytesMut};
-    use pgwire::messages::startup::{
-        Authentication, BackendKeyData, NegotiateProtocolVersion, ParameterStatus, SecretKey,
-    };
-    use pgwire::messages::{Message, data, extendedquery, response};
 
     /// Asserts that our encoder and the `pgwire` crate produce the same bytes.
     fn assert_same_encoding(ours: impl FnOnce(&mut Vec<u8>), theirs: &impl Message) {
@@ -443,42 +419,31 @@ mod tests {
     }
 
     #[test]
-    fn login_messages_agree_with_another_implementation() {
-        assert_same_encoding(authentication_ok, &Authentication::Ok);
-        assert_same_encoding(
-            |out| authentication_sasl(out, &["SCRAM-SHA-256"]),
-            &Authentication::SASL(vec!["SCRAM-SHA-256".into()]),
-        );
-        assert_same_encoding(
-            |out| authentication_sasl_continue(out, "r=x"),
-            &Authentication::SASLContinue(Bytes::from_static(b"r=x")),
-        );
-        assert_same_encoding(
-            |out| authentication_sasl_final(out, "v=x"),
-            &Authentication::SASLFinal(Bytes::from_static(b"v=x")),
-        );
-        assert_same_encoding(
-            |out| parameter_status(out, "TimeZone", "UTC"),
-            &ParameterStatus::new("TimeZone".into(), "UTC".into()),
-        );
-        assert_same_encoding(
-            |out| backend_key_data(out, 7, &[0, 0, 1, 2]),
-            &BackendKeyData::new(7, SecretKey::I32(258)),
-        );
-        assert_same_encoding(
-            |out| negotiate_protocol_version(out, 2, &["_pq_.x".into()]),
-            &NegotiateProtocolVersion::new(196_610, vec!["_pq_.x".into()]),
-        );
+    fn login_messages_have_the_documented_layout() {
+        let mut out = Vec::new();
+        authentication_sasl(&mut out, &["A"]);
+        backend_key_data(&mut out, 7, &[0, 0, 1, 2]);
+        negotiate_protocol_version(&mut out, 2, &["_pq_.x".into()]);
+        let expected: [&[u8]; 3] = [
+            b"R\0\0\0\x0b\0\0\0\x0aA\0\0",
+            b"K\0\0\0\x0c\0\0\0\x07\0\0\x01\x02",
+            b"v\0\0\0\x13\0\x03\0\x02\0\0\0\x01_pq_.x\0",
+        ];
+        assert_eq!(out, expected.concat());
+    }
+
+    #[test]
+    fn long_parameter_status_is_sent_whole() {
+        let mut out = Vec::new();
+        parameter_status(&mut out, "a", &"x".repeat(40_000));
+        assert_eq!(leading_messages(&out, 9), (40_008, 1));
     }
 
     #[test]
     fn small_messages_agree_with_another_implementation() {
         assert_same_encoding(parse_complete, &extendedquery::ParseComplete::new());
         assert_same_encoding(bind_complete, &extendedquery::BindComplete::new());
-        assert_same_encoding(close_complete, &extendedquery::CloseComplete::new());
-        assert_same_encoding(portal_suspended, &extendedquery::PortalSuspended::new());
         assert_same_encoding(no_data, &data::NoData::new());
-        assert_same_encoding(empty_query_response, &response::EmptyQueryResponse::new());
         let idle = response::TransactionStatus::Idle;
         assert_same_encoding(|out| ready_for_query(out, b'I'), &response::ReadyForQuery::new(idle));
         for rows in [0, 9, 10, u64::MAX] {
@@ -508,10 +473,6 @@ mod tests {
         assert_same_encoding(
             |out| row_description(out, [field].into_iter()).unwrap(),
             &data::RowDescription::new(vec![theirs]),
-        );
-        assert_same_encoding(
-            |out| parameter_description(out, [23, 25].into_iter()).unwrap(),
-            &data::ParameterDescription::new(vec![23, 25]),
         );
         let mut values = BytesMut::new();
         values.put_slice(b"\0\0\0\x02ab\xff\xff\xff\xff\0\0\0\0");

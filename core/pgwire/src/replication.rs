@@ -32,7 +32,7 @@ pub struct Feedback {
 
 /// Appends `CopyBothResponse`, which starts a stream.
 pub fn copy_both_response(out: &mut Vec<u8>) {
-    out.put_slice(b"W\0\0\0\x07\0\0\0");
+    crate::backend::append(out, &pgwire::messages::copy::CopyBothResponse::new(0, 0, Vec::new()));
 }
 
 /// Appends a `CopyData` message with the output plugin's message that `write` produces.
