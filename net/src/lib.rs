@@ -54,6 +54,7 @@ pub mod shared_port;
 pub mod slab;
 pub mod stall_detector;
 pub mod state_machine;
+pub mod tls_client;
 pub mod tokio_platform;
 pub mod wakeup;
 pub mod write_buffer;

@@ -10,20 +10,16 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use basalt_core::plugin::abi::protocol::{HttpFetch, HttpResponse};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::RootCertStore;
 use tokio::runtime::Handle;
 
 use super::message::{to_headers, to_pairs};
+use crate::tls_client::{self, Verification};
 
 /// The maximum number of requests in progress, per instance.
 const REQUESTS_MAX: usize = 64;
 /// The longest timeout of a request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
-/// The files in which operating systems keep their trusted certificates.
-pub const ROOT_FILES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The runtime of the background thread, which starts with the first request.
 static RUNTIME: LazyLock<io::Result<Handle>> = LazyLock::new(|| {
@@ -37,16 +33,9 @@ static RUNTIME: LazyLock<io::Result<Handle>> = LazyLock::new(|| {
 /// The client, which trusts the certificates in `SSL_CERT_FILE` or else the system's. It follows no
 /// redirect and uses no proxy.
 static CLIENT: LazyLock<io::Result<reqwest::Client>> = LazyLock::new(|| {
-    let chosen = std::env::var("SSL_CERT_FILE").ok();
-    let mut files = chosen.as_deref().into_iter().chain(ROOT_FILES);
-    let certificates = files.find_map(|file| CertificateDer::pem_file_iter(file).ok());
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates.into_iter().flatten().flatten());
-    let tls = ClientConfig::builder_with_provider(crate::tls_provider())
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    // Plain HTTP must work on a system without certificates.
+    let roots = tls_client::read_roots(None).unwrap_or_else(|_| RootCertStore::empty());
+    let tls = tls_client::config(Verification::Full, roots);
     let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy();
     builder.redirect(reqwest::redirect::Policy::none()).build().map_err(describe)
 });

@@ -28,7 +28,7 @@ use crate::metrics::render_certificate_expiry;
 use crate::platform::{Listener, Platform, Reader, TlsNegotiation, with_timeout};
 pub use access::HttpAuth;
 use access::{Decision, Policy};
-pub use client::{Client, ROOT_FILES};
+pub use client::Client;
 use message::{read_request, to_response};
 use stream::Stream;
 

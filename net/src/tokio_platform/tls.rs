@@ -30,6 +30,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::certificate;
 use crate::platform::{TlsNegotiation, TlsRequired};
+use crate::tls_client::{self, Verification};
 
 /// PostgreSQL's SSLRequest and GSSENCRequest messages.
 pub(super) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
@@ -62,11 +63,7 @@ pub struct PeerTls(Arc<ClientConfig>);
 impl PeerTls {
     /// Loads the CA certificates from PEM data.
     pub fn new(authorities: &[u8]) -> Result<PeerTls, TlsError> {
-        let client = ClientConfig::builder_with_provider(crate::tls_provider())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots(authorities)?)
-            .with_no_client_auth();
-        Ok(PeerTls(Arc::new(client)))
+        Ok(PeerTls(Arc::new(tls_client::config(Verification::Full, roots(authorities)?))))
     }
 
     /// Returns the state of a blocking client's connection to the peer at `host:port`.

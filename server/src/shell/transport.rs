@@ -8,15 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use basalt_core::pgwire::client;
+use basalt_net::tls_client::{self, Verification};
 use bytes::BytesMut;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    StreamOwned,
-};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::connection_settings::{Address, SslMode};
 
@@ -90,65 +85,9 @@ fn request_tls(stream: &mut TcpStream) -> Result<bool> {
 
 /// Returns the TLS configuration that verifies servers as `ssl_mode` demands.
 pub fn tls_config(ssl_mode: &SslMode) -> Result<ClientConfig> {
-    let provider = basalt_net::tls_provider();
-    let algorithms = provider.signature_verification_algorithms;
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let SslMode::VerifyFull(path) = ssl_mode else {
-        let verifier = Arc::new(AnyCertificate(algorithms));
-        return Ok(builder
-            .dangerous()
-            .with_custom_certificate_verifier(verifier)
-            .with_no_client_auth());
+        return Ok(tls_client::config(Verification::None, RootCertStore::empty()));
     };
-    let read_roots = || {
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(&std::fs::read(path)?) {
-            roots.add(certificate?)?;
-        }
-        ensure!(!roots.is_empty(), "the file contains no certificate");
-        Ok(roots)
-    };
-    let roots =
-        read_roots().with_context(|| format!("cannot use sslrootcert {}", path.display()))?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
-}
-
-/// A verifier for `prefer` and `require`, which encrypt without authenticating the server.
-#[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _certificate: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
+    let roots = tls_client::read_roots(Some(path)).context("cannot use sslrootcert")?;
+    Ok(tls_client::config(Verification::Full, roots))
 }
