@@ -89,8 +89,13 @@ impl Lane {
         tiers.extend(sharded.map(|table| (table.buckets().first(), table.buckets().last())));
         let mut by_owner: BTreeMap<Option<GroupId>, BucketRanges> = BTreeMap::new();
         by_owner.entry(None).or_default().push(BucketId::GLOBAL);
-        for bucket in tiers.into_iter().flat_map(|(first, last)| first.0..=last.0).map(BucketId) {
-            by_owner.entry(Some(map.owner(bucket))).or_default().push(bucket);
+        // The range of a home is part of that of its tier.
+        let mut next = 0;
+        for (first, last) in tiers {
+            for bucket in (first.0.max(next)..=last.0).map(BucketId) {
+                by_owner.entry(Some(map.owner(bucket))).or_default().push(bucket);
+                next = bucket.0 + 1;
+            }
         }
         by_owner.into_values().map(|buckets| Lane { buckets, ..Lane::default() }).collect()
     }

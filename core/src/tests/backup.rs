@@ -225,6 +225,7 @@ fn add_large_table(cluster: &mut Cluster) {
 #[test]
 fn restore_reproduces_a_cluster_in_another_topology() {
     let (mut source, mut store) = (source(3), Store::new());
+    source.run("alter system set default_placement = home");
     source.run("create database other");
     source.connect("admin", "other");
     source.run("create table t as select 7 as n");
