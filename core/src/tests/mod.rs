@@ -223,6 +223,8 @@ struct World {
     last_input_id: u64,
     /// The requests held back by [`Node::delay_requests_to`], each with its destination node.
     delayed: Vec<(usize, Event<Msg>)>,
+    /// The time that a message takes between two nodes, in nanoseconds.
+    latency: u64,
     /// The minimum delay between a turn and the wake-up that it requests, in nanoseconds, even if
     /// work is pending. A nonzero value makes time-sliced work take simulated time.
     turn_time: u64,
@@ -241,6 +243,7 @@ impl World {
             inputs: BTreeMap::new(),
             last_input_id: 0,
             delayed: Vec::new(),
+            latency: MS,
             turn_time: 0,
             archive: Archive::default(),
             operator_replies: Vec::new(),
@@ -423,7 +426,7 @@ impl World {
                 if is_delayed {
                     self.delayed.push((at, event));
                 } else {
-                    self.push(at, MS, NodeInput::Event(Box::new(event)));
+                    self.push(at, self.latency, NodeInput::Event(Box::new(event)));
                 }
             }
             Effect::Disk { op, operation: kind } => {

@@ -268,3 +268,35 @@ fn explain_predicts_the_round_trips_of_a_small_write() {
         assert!((1.9..2.5).contains(&cost.round_trips), "{sql}: {cost:?}");
     }
 }
+
+/// Runs TPC-B on one branch, with 16 clients in the data center of the leader.
+#[test]
+fn a_hot_row_commits_several_times_per_round_trip_between_data_centers() {
+    const ROUND_TRIP: u64 = 20 * MS;
+    const ROUND_TRIPS: u64 = 25;
+    let (mut world, _) = super::transactions::three_clients(true);
+    let leader = (0..3).find(|at| world.state(*at, State::is_shard_leader)).unwrap();
+    let mut clients: Vec<_> = (10..26).map(|id| (ConnId(id), Vec::new().into_iter())).collect();
+    clients.iter().for_each(|(conn, _)| world.connect(leader, *conn));
+    world.expect(leader, clients[0].0, &[(SCHEMA, "INSERT 0 3000")]);
+    world.latency = ROUND_TRIP / 2;
+    let (end, mut started, mut commits) = (world.now + ROUND_TRIPS * ROUND_TRIP, 0, 0);
+    while world.now < end {
+        for (conn, statements) in &mut clients {
+            if !world.is_ready(leader, *conn) {
+                continue;
+            }
+            commits += u64::from(world.received(leader, *conn, "COMMIT"));
+            if statements.len() == 0 {
+                started += 1;
+                // These transactions all use branch 0 and its ten tellers.
+                *statements = tpcb(30 * started).into_iter();
+            }
+            world.query(leader, *conn, &statements.next().unwrap());
+        }
+        // This is the round-trip time between a client and the leader.
+        world.run(Duration::from_micros(250));
+    }
+    println!("{commits} commits in {ROUND_TRIPS} round trips");
+    assert!(commits >= 4 * ROUND_TRIPS);
+}
