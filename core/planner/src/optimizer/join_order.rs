@@ -10,12 +10,12 @@
 //!
 //! For each connected set of inputs, the search keeps the cheapest plan for all rows, the cheapest
 //! with another [locus], and the cheapest that can stop at the goal's fraction of the rows. Each
-//! join is a hash join, a nested loop or a [lookup](super::lookup). With more than
-//! [`EXHAUSTIVE_INPUTS_MAX`] inputs or [`PAIRS_MAX`] possible joins, the pairs with the smallest
-//! results are joined first.
+//! join is a hash join, a nested loop or a [lookup](super::lookup). While there are more than
+//! [`PAIRS_MAX`] possible [joins](pairs), the two sets with the smallest result are joined first.
 
 mod equivalence;
 mod locus;
+mod pairs;
 
 use std::collections::BTreeMap;
 
@@ -33,9 +33,9 @@ use super::search::{Goal, Planned, Search, renumber};
 use equivalence::{Classes, InputSet, Member};
 use locus::{KeyedJoin, Locus, Placement};
 
-const EXHAUSTIVE_INPUTS_MAX: usize = 10;
-/// The number of joins of connected sets that are compared. A star of ten inputs has 4,608.
-const PAIRS_MAX: usize = 5_000;
+/// The number of pairs of connected sets that are compared. A star of ten inputs has 2,304, and a
+/// chain of 24 has 2,300.
+const PAIRS_MAX: usize = 2_500;
 /// The number of joins that are flattened together. Their inputs must fit in an [`InputSet`].
 const JOINS_MAX: usize = InputSet::BITS as usize - 1;
 /// The number of different sets of conditions for which lookups are planned, per input.
@@ -459,36 +459,20 @@ impl Graph {
         keys.any(|[a, b]| a != 0 && b != 0 && (is_split(a, b) || is_split(b, a)))
     }
 
-    /// Returns whether the connected sets of `parts` can be joined in over [`PAIRS_MAX`] ways.
-    fn has_too_many_pairs(&self, parts: &[Best]) -> bool {
-        if 3_usize.pow(parts.len() as u32) <= PAIRS_MAX {
-            return false;
+    /// Returns the positions of the `parts` that each of them can be joined with by a condition, or
+    /// by a join that is not inner.
+    fn edges(&self, parts: &[Best]) -> Vec<InputSet> {
+        let dependencies = self.inputs.iter().enumerate().filter_map(|(at, input)| match input.role {
+            Role::Dependent { after, .. } => Some(after | 1 << at),
+            _ => None,
+        });
+        let mut edges = vec![0; parts.len()];
+        for inputs in self.conditions.iter().map(|condition| condition.inputs).chain(dependencies) {
+            let linked = (0..parts.len()).filter(|at| parts[*at].inputs & inputs != 0);
+            let all: InputSet = linked.clone().map(|at| 1 << at).sum();
+            linked.for_each(|at| edges[at] |= all);
         }
-        let is_linked = |a: &Best, b: &Best| {
-            self.conditions.iter().any(|of| of.inputs & a.inputs != 0 && of.inputs & b.inputs != 0)
-        };
-        let neighbors_of = |part: &Best| -> usize {
-            (0..parts.len()).filter(|at| is_linked(part, &parts[*at])).map(|at| 1 << at).sum()
-        };
-        // The neighbors of each connected subset, and 0 for the other subsets.
-        let (mut neighbors, mut pairs) = (vec![0_usize; 1 << parts.len()], 0);
-        for subset in 1..neighbors.len() {
-            if subset.is_power_of_two() {
-                neighbors[subset] = neighbors_of(&parts[subset.trailing_zeros() as usize]);
-            }
-            let mut right = (subset - 1) & subset;
-            while right > 0 {
-                if neighbors[subset ^ right] & right != 0 && neighbors[right] != 0 {
-                    neighbors[subset] = neighbors[subset ^ right] | neighbors[right];
-                    pairs += 1;
-                }
-                right = (right - 1) & subset;
-            }
-            if pairs > PAIRS_MAX {
-                return true;
-            }
-        }
-        false
+        edges
     }
 
     /// Returns the number of the `inner` rows that have the key of one outer row in a hash join for
@@ -628,10 +612,7 @@ impl Enumerator<'_> {
             let (cheapest, fastest) = (add(leaf.all, false), leaf.driving.map(|of| add(of, true)));
             parts.push(Best { inputs, cheapest, placed: None, fastest });
         }
-        while parts.len() > EXHAUSTIVE_INPUTS_MAX || self.graph.has_too_many_pairs(&parts) {
-            self.join_smallest_pair(&mut parts);
-        }
-        let all = self.join_subsets(&parts, false).or_else(|| self.join_subsets(&parts, true));
+        let all = self.join_parts(&mut parts, false).or_else(|| self.join_parts(&mut parts, true));
         all.expect("the order as written is possible")
     }
 
@@ -655,23 +636,31 @@ impl Enumerator<'_> {
         parts.remove(a.max(b));
     }
 
-    /// Finds the best paths for every subset of `parts`, smaller ones first, and returns those for
-    /// all.
-    fn join_subsets(&mut self, parts: &[Best], allows_cross_joins: bool) -> Option<Best> {
-        let mut table: Vec<Option<Best>> = vec![None; 1 << parts.len()];
-        for subset in 1..table.len() {
-            let mut best =
-                subset.is_power_of_two().then(|| parts[subset.trailing_zeros() as usize]);
-            let mut right = (subset - 1) & subset;
-            while right > 0 {
-                if let (Some(outer), Some(inner)) = (table[subset ^ right], table[right]) {
-                    self.join(outer, inner, allows_cross_joins, &mut best);
-                }
-                right = (right - 1) & subset;
+    /// Finds the best paths for every connected set of `parts`, and returns those for all, if any.
+    fn join_parts(&mut self, parts: &mut Vec<Best>, allows_cross_joins: bool) -> Option<Best> {
+        let (all, pairs) = loop {
+            let all = InputSet::MAX >> (InputSet::BITS as usize - parts.len());
+            let edges = if allows_cross_joins { vec![all; parts.len()] } else { self.graph.edges(parts) };
+            match pairs::connected_pairs(&edges, PAIRS_MAX) {
+                Some(pairs) => break (all, pairs),
+                None => self.join_smallest_pair(parts),
             }
-            table[subset] = best;
+        };
+        // A set follows its subsets. Among joins of equal cost, the order as written comes first.
+        let mut joins: Vec<_> = pairs.into_iter().flat_map(|[a, b]| [(a | b, a), (a | b, b)]).collect();
+        joins.sort_unstable();
+        let mut table: BTreeMap<InputSet, Best> =
+            parts.iter().enumerate().map(|(at, part)| (1 << at, *part)).collect();
+        for joins in joins.chunk_by(|a, b| a.0 == b.0) {
+            let mut best = None;
+            for (set, left) in joins {
+                if let (Some(outer), Some(inner)) = (table.get(left), table.get(&(set ^ left))) {
+                    self.join(*outer, *inner, allows_cross_joins, &mut best);
+                }
+            }
+            table.extend(best.map(|best| (joins[0].0, best)));
         }
-        table.pop().flatten()
+        table.remove(&all)
     }
 
     fn connects(&self, step: &Step, left: Best, right: Best) -> bool {
