@@ -2,17 +2,16 @@
 
 use std::task::{Poll, ready};
 
-use basalt_base::{SqlError, SqlResult};
-use basalt_expr::{EvalContext, Expr};
+use basalt_base::SqlResult;
 use basalt_plan::Physical;
-use basalt_plan::logical::{CorrelatedParam, JoinKind, SortKey};
+use basalt_plan::logical::{JoinKind, SortKey};
 use basalt_plan::physical::DependentJoin;
 use basalt_types::Datum;
 
 use super::ExecContext;
 use super::operator::{BATCH_ROWS, DeferredError, ExecNode, Operator, Row, open};
-use crate::join::{HashJoinExec, KeptTables};
-use crate::prefetch::announce_subplan;
+use crate::join::HashJoinExec;
+use crate::subplan::{RowsWanted, Subplan, SubplanRun};
 
 /// The operator for a dependent join. It runs the right side once per left row, with that row's
 /// values as parameters.
@@ -22,12 +21,10 @@ pub struct ApplyExec<'p> {
     /// The left rows of the current batch that have not been joined yet.
     pending: std::vec::IntoIter<Row>,
     current: Option<OuterRow<'p>>,
-    /// The right side of the previous left row, which the next one reuses.
-    finished: Option<ExecNode<'p>>,
+    right: Subplan<'p>,
     /// The joined rows that have not been returned yet.
     ready: Vec<Row>,
     deferred_error: DeferredError,
-    kept_tables: KeptTables,
     /// The order of the left rows that the consumer relies on.
     order: Vec<SortKey>,
     lookups: u64,
@@ -39,12 +36,8 @@ pub struct ApplyExec<'p> {
 /// that row.
 struct OuterRow<'p> {
     row: Row,
-    /// The statement parameters, with the correlated ones set from `row`.
-    params: Vec<Datum>,
-    right: ExecNode<'p>,
+    right: SubplanRun<'p>,
     has_match: bool,
-    /// The bytes reserved by this execution of the right side.
-    reserved_bytes: usize,
 }
 
 /// Returns the number of rows of `left` that are expected to yield `count` rows of a join with
@@ -57,36 +50,23 @@ pub fn left_rows_for(count: usize, left: &Physical, joined_rows: f64) -> usize {
     (count as f64 * left_rows / joined_rows).ceil() as usize
 }
 
-/// Returns the parameter values for one run of a correlated subplan: a copy of the statement's
-/// parameters in which each of the `arguments` is set to its value for the outer `row`.
-pub fn bind_arguments(
-    arguments: &[CorrelatedParam],
-    row: &Row,
-    context: &ExecContext<'_>,
-) -> SqlResult<Vec<Datum>> {
-    let mut params = context.eval.params.to_vec();
-    for argument in arguments {
-        let Expr::Param { index, .. } = argument.param else {
-            return Err(SqlError::internal("correlated argument is not a parameter"));
-        };
-        params[index] = argument.value.eval(row, &context.eval)?;
-    }
-    Ok(params)
-}
-
 impl<'p> ApplyExec<'p> {
     pub fn new(plan: &'p DependentJoin) -> ApplyExec<'p> {
         let (left, pending) = (open(&plan.left), Vec::new().into_iter());
         let (ready, deferred_error) = (Vec::new(), DeferredError::default());
+        let wanted = match (plan.kind.is_left_only(), &plan.condition) {
+            (false, _) => RowsWanted::All,
+            (true, None) => RowsWanted::First,
+            (true, Some(_)) => RowsWanted::FirstMatch,
+        };
         ApplyExec {
             plan,
             left,
             pending,
             current: None,
-            finished: None,
+            right: Subplan::new(&plan.right, &plan.arguments, wanted, plan.is_volatile),
             ready,
             deferred_error,
-            kept_tables: KeptTables::default(),
             order: Vec::new(),
             lookups: 0,
             hash_join: None,
@@ -106,6 +86,7 @@ impl<'p> ApplyExec<'p> {
             || context.reader.is_remote()
             || !context.reader.spans_replica_sets();
         is_readable.then(|| {
+self.right.cancel(context);
             let left = std::mem::replace(&mut self.left, open(&join.left));
             let pending = std::mem::take(&mut self.pending).collect();
             Box::new(HashJoinExec::resume(join, left, pending, std::mem::take(&mut self.order)))
@@ -123,25 +104,13 @@ impl<'p> ApplyExec<'p> {
             }
         }
         self.hash_join = self.switch(context);
+        let Some(row) = self.pending.as_slice().first() else { return Poll::Ready(Ok(false)) };
         if is_new_batch {
-            let needs_one = self.plan.kind.is_left_only() && self.plan.condition.is_none();
-            let (rows, wanted) =
-                (self.pending.as_slice().iter(), if needs_one { 1 } else { usize::MAX });
-            announce_subplan(&self.plan.right, wanted, &self.plan.arguments, rows, context);
+            self.right.expect(self.pending.as_slice().iter(), context);
         }
+        let right = ready!(self.right.start(row, context))?;
         self.lookups += 1;
-        let Some(row) = self.pending.next() else { return Poll::Ready(Ok(false)) };
-        let mut right = self.finished.take().unwrap_or_else(|| open(&self.plan.right));
-        if self.plan.kind.is_left_only() {
-            right.start_small(1);
-        }
-        self.current = Some(OuterRow {
-            params: bind_arguments(&self.plan.arguments, &row, context)?,
-            row,
-            right,
-            has_match: false,
-            reserved_bytes: 0,
-        });
+        self.current = self.pending.next().map(|row| OuterRow { row, right, has_match: false });
         Poll::Ready(Ok(true))
     }
 
@@ -163,12 +132,9 @@ impl<'p> ApplyExec<'p> {
             if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            let eval = EvalContext { params: &current.params, ..context.eval };
-            let inner_context =
-                ExecContext { eval, kept_tables: Some(&self.kept_tables), ..*context };
-            let OuterRow { right, reserved_bytes, .. } = current;
-            let batch =
-                ready!(context.memory.track(reserved_bytes, || right.next(&inner_context)))?;
+            let SubplanRun { params, node, reserved_bytes } = &mut current.right;
+            let inner_context = self.right.context(params, context);
+            let batch = ready!(context.memory.track(reserved_bytes, || node.next(&inner_context)))?;
             context.slice.charge_rows(1);
             if let Some(batch) = batch {
                 for right in batch {
@@ -191,13 +157,12 @@ impl<'p> ApplyExec<'p> {
                     continue;
                 }
             }
-            context.memory.release(current.reserved_bytes);
-            let Some(OuterRow { mut row, has_match, mut right, .. }) = self.current.take() else {
+            context.memory.release(current.right.reserved_bytes);
+            let Some(OuterRow { mut row, has_match, right }) = self.current.take() else {
                 break;
             };
             if self.pending.len() > 0 {
-                right.rewind();
-                self.finished = Some(right);
+self.right.reuse(right.node);
             }
             match (self.plan.kind, has_match) {
                 (JoinKind::Semi, true) | (JoinKind::Anti, false) => self.ready.push(row),

@@ -135,7 +135,8 @@ impl Cte<'_> {
             return Poll::Ready(Err(SqlError::internal("WITH query has not run")));
         };
         // The scan may be in a subplan, whose memory is released after each execution.
-        let (memory, context) = (context.memory, &ExecContext { kept_tables: None, ..*context });
+        let memory = context.memory;
+let context = &ExecContext { kept_tables: None, interleaving: None, ..*context };
         ready!(self.rows.poll_flush(memory))?;
         match ready!(memory.detach(&mut self.operator_bytes, || next_batch(operator, context))) {
             Ok(Some(batch)) => {

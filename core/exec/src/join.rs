@@ -8,7 +8,7 @@ mod matcher;
 mod sort_merge;
 pub mod vectorized;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::task::{Poll, ready};
@@ -143,8 +143,10 @@ pub struct HashJoinExec<'p> {
     order: Vec<SortKey>,
     /// The sort that restores that order after the sort-merge fallback.
     resort: Option<Box<Resort>>,
-    /// The place where the finished table goes when the operator is dropped, and its memory.
-    kept: Option<(TableSlot, Memory)>,
+    /// The place of the finished table between calls, if other executions share it.
+    kept: Option<TableSlot>,
+    /// Whether the operator has started to build a table that it could share.
+    is_building: bool,
 }
 
 enum Resort {
@@ -152,35 +154,20 @@ enum Resort {
     Emit(SortedRows),
 }
 
-/// The [hash tables](HashJoin::keeps_table) that the executions of one subplan pass on to each
-/// other.
+/// The [hash tables](HashJoin::keeps_table) that the executions of one subplan share.
 #[derive(Default)]
 pub struct KeptTables {
     /// The tables by the address of their plan node. Nothing depends on the order of the addresses.
     slots: RefCell<BTreeMap<usize, TableSlot>>,
 }
 
-type TableSlot = Rc<Cell<Option<KeptTable>>>;
+type TableSlot = Rc<RefCell<Option<KeptTable>>>;
 
 struct KeptTable {
     table: KeyTable,
     rows: Vec<BuildRows>,
     right: Vec<Row>,
-    memory: Memory,
-}
-
-impl Drop for HashJoinExec<'_> {
-    fn drop(&mut self) {
-        if let Some((slot, memory)) = self.kept.take() {
-            let (table, rows) = (std::mem::take(&mut self.table), std::mem::take(&mut self.rows));
-            slot.set(Some(KeptTable {
-                table,
-                rows,
-                right: std::mem::take(&mut self.matcher.right),
-                memory,
-            }));
-        }
-    }
+    _memory: Memory,
 }
 
 /// The indexes of the build rows that share a key.
@@ -226,7 +213,7 @@ impl<'p> HashJoinExec<'p> {
             vectorized: None,
             order: Vec::new(),
             resort: None,
-            kept: None,
+            kept: None, is_building: false,
             plan,
         }
     }
@@ -245,6 +232,17 @@ impl<'p> HashJoinExec<'p> {
         join
     }
 
+    /// Borrows the shared hash table from its slot, or returns it there.
+    fn swap_kept_table(&mut self) {
+        if let Some(slot) = &self.kept
+            && let Some(kept) = &mut *slot.borrow_mut()
+        {
+            std::mem::swap(&mut self.table, &mut kept.table);
+            std::mem::swap(&mut self.rows, &mut kept.rows);
+            std::mem::swap(&mut self.matcher.right, &mut kept.right);
+        }
+    }
+
     /// Takes the table of an earlier execution of the subplan, or else builds it.
     fn take_or_build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         // The subplans of a hosted statement can see its writes.
@@ -258,17 +256,21 @@ impl<'p> HashJoinExec<'p> {
             .entry(std::ptr::from_ref(self.plan).addr())
             .or_default()
             .clone();
-        if let Some(KeptTable { table, rows, right, memory }) = slot.take() {
-            (self.table, self.rows, self.matcher.right) = (table, rows, right);
-            (self.right, self.kept) = (None, Some((slot, memory)));
+        if !self.is_building && slot.borrow().is_some() {
+            (self.right, self.kept) = (None, Some(slot));
+            self.swap_kept_table();
             return Poll::Ready(Ok(()));
         }
-        ready!(self.build(context))?;
-        if self.sort_merge.is_none() {
+        // The reads wait, because interleaved executions would otherwise all start to build.
+        self.is_building = true;
+        ready!(self.build(&ExecContext { interleaving: None, ..*context }))?;
+        if self.sort_merge.is_none() && slot.borrow().is_none() {
             // The statement's account is reset after each execution of the subplan.
             let memory = Memory::new(context.memory.limit(), context.memory.budget());
             memory.transfer_from(context.memory, std::mem::take(&mut self.bytes));
-            self.kept = Some((slot, memory));
+            let (table, rows, right) = Default::default();
+slot.replace(Some(KeptTable { table, rows, right, _memory: memory }));
+self.kept = Some(slot);
         }
         Poll::Ready(Ok(()))
     }
@@ -422,10 +424,9 @@ impl HashJoinExec<'_> {
         }
         Poll::Ready(Ok(()))
     }
-}
 
-impl Operator for HashJoinExec<'_> {
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+    /// Implements [`Operator::next`] while the operator holds its hash table.
+fn next_joined(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         if !std::mem::replace(&mut self.is_started, true) && context.hosted.is_none() {
             self.vectorized = self.vectorize().map(Box::new);
         }
@@ -455,6 +456,16 @@ impl Operator for HashJoinExec<'_> {
         }
         let joined = ready!(self.fill(context));
         Poll::Ready(self.matcher.take_batch(joined))
+    }
+
+}
+
+impl Operator for HashJoinExec<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        self.swap_kept_table();
+        let batch = self.next_joined(context);
+        self.swap_kept_table();
+        batch
     }
 
     fn disk_bytes(&self) -> u64 {

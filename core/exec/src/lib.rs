@@ -94,6 +94,7 @@ mod spill_file;
 pub mod spool;
 mod step;
 pub mod storage_reader;
+mod subplan;
 mod subquery;
 pub mod table_rewrite;
 pub mod time_slice;
@@ -162,6 +163,9 @@ pub struct ExecContext<'a> {
     pub instrumentation: Option<&'a Instrumentation>,
     /// The hash tables of the repeated subplan that is running, or `None` outside of one.
     pub kept_tables: Option<&'a KeptTables>,
+    /// The state of a subplan's execution that shares round trips with others, or `None` if reads
+    /// wait for their rows.
+    pub interleaving: Option<&'a subplan::Interleaving>,
     /// The rest of a statement that runs user code, or `None` for any other statement.
     pub hosted: Option<&'a dyn hosted::HostedContext>,
 }
@@ -480,6 +484,7 @@ impl<'p> Execution<'p> {
             virtual_cache: &self.virtual_cache,
             instrumentation: self.instrumentation.as_ref(),
             kept_tables: None,
+            interleaving: None,
             hosted: None,
         }
     }
@@ -526,6 +531,7 @@ impl<'p> Execution<'p> {
             virtual_cache,
             instrumentation,
             kept_tables: None,
+            interleaving: None,
             hosted: None,
         };
         ready!(self.final_stages.advance(writes, &context))?;
@@ -611,6 +617,7 @@ impl<'p> Execution<'p> {
             virtual_cache,
             instrumentation,
             kept_tables: None,
+            interleaving: None,
             hosted: None,
         };
         let tag = match work {
@@ -691,10 +698,10 @@ impl<'p> Execution<'p> {
             Some(running) => running,
             running => running.insert(match (&subquery.plan, subquery.kind) {
                 (Plan::Query(plan), SubqueryKind::Scalar) => {
-                    RunningSubquery::Query(SubqueryExec::scalar(plan))
+                    RunningSubquery::Query(SubqueryExec::scalar(open(plan)))
                 }
                 (Plan::Query(plan), SubqueryKind::Exists) => {
-                    RunningSubquery::Query(SubqueryExec::exists(plan))
+                    RunningSubquery::Query(SubqueryExec::exists(open(plan)))
                 }
                 (Plan::Query(_), SubqueryKind::Rows) => RunningSubquery::Cte,
                 (plan, _) => {
@@ -717,6 +724,7 @@ impl<'p> Execution<'p> {
             virtual_cache,
             instrumentation,
             kept_tables: None,
+            interleaving: None,
             hosted: None,
         };
         match running {

@@ -1,21 +1,20 @@
 //! Mark joins, which evaluate an `IN` subquery or a correlated subquery for each row.
 
+use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::{EvalContext, Expr};
+use basalt_expr::Expr;
 use basalt_plan::is_hashable;
 use basalt_plan::logical::{MarkKind, SortKey};
 use basalt_plan::physical::MarkJoin;
 use basalt_types::{Datum, SqlType, compare};
 
 use super::ExecContext;
-use super::apply::bind_arguments;
-use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, open};
+use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, BatchSize};
 use crate::hash_table::KeyTable;
-use crate::join::KeptTables;
 use crate::key_encoding::hash_key;
-use crate::prefetch::announce_subplan;
+use crate::subplan::{RowsWanted, Subplan, SubplanRun};
 use crate::subquery::SubqueryExec;
 
 /// The mark join operator. It appends the subquery's result to each input row as an extra column.
@@ -35,7 +34,12 @@ pub struct MarkJoinExec<'p> {
     /// Whether to return one row per call, so that a LIMIT above does not run a correlated subquery
     /// for extra rows.
     row_at_a_time: bool,
-    kept_tables: KeptTables,
+    subplan: Subplan<'p>,
+    /// For the first `pending` rows, whether they pass the guard. The subplan
+    /// [expects](Subplan::expect) the ones that do.
+    guards: VecDeque<bool>,
+    /// The number of rows to expect at once if the consumer may stop early.
+    window: BatchSize,
 }
 
 /// The result of one execution of the subquery.
@@ -47,11 +51,9 @@ enum MarkResult {
 /// One execution of the subquery.
 struct SubqueryRun<'p> {
     subquery: MarkSubquery<'p>,
-    /// The parameters with the outer row's values bound, or `None` if the subquery is uncorrelated.
-    params: Option<Vec<Datum>>,
-    /// The statement's reserved memory in bytes before the subquery started, so that the subquery's
-    /// reservations can be released afterward.
-    memory_before: usize,
+    /// The parameters, with the outer row's values bound.
+    params: Vec<Datum>,
+    reserved_bytes: usize,
 }
 
 enum MarkSubquery<'p> {
@@ -60,12 +62,12 @@ enum MarkSubquery<'p> {
 }
 
 impl<'p> MarkSubquery<'p> {
-    fn new(plan: &'p MarkJoin) -> MarkSubquery<'p> {
+    fn new(plan: &'p MarkJoin, node: ExecNode<'p>) -> MarkSubquery<'p> {
         match &plan.kind {
-            MarkKind::Scalar => MarkSubquery::Value(SubqueryExec::scalar(&plan.subquery)),
-            MarkKind::Exists => MarkSubquery::Value(SubqueryExec::exists(&plan.subquery)),
+            MarkKind::Scalar => MarkSubquery::Value(SubqueryExec::scalar(node)),
+            MarkKind::Exists => MarkSubquery::Value(SubqueryExec::exists(node)),
             MarkKind::In { keys, matches } => MarkSubquery::Set {
-                rows: RowInput::new(open(&plan.subquery)),
+                rows: RowInput::new(node),
                 set: MatchSet::new(keys, matches),
                 matches,
             },
@@ -87,6 +89,7 @@ impl<'p> MarkSubquery<'p> {
 impl<'p> MarkJoinExec<'p> {
     /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
     pub fn new(plan: &'p MarkJoin, input: ExecNode<'p>, is_limited: bool) -> MarkJoinExec<'p> {
+let wanted = if plan.kind == MarkKind::Exists { RowsWanted::First } else { RowsWanted::All };
         MarkJoinExec {
             plan,
             input,
@@ -95,7 +98,7 @@ impl<'p> MarkJoinExec<'p> {
             marked: Vec::new(),
             marked_bytes: 0,
             running: None,
-            kept_tables: KeptTables::default(),
+            subplan: Subplan::new(&plan.subquery, &plan.arguments, wanted, plan.is_volatile), guards: VecDeque::new(), window: BatchSize::FULL,
             deferred_error: DeferredError::default(),
             row_at_a_time: is_limited && !plan.arguments.is_empty(),
         }
@@ -103,7 +106,11 @@ impl<'p> MarkJoinExec<'p> {
 
     /// Computes the subquery's result (the mark) for the next input row.
     fn value(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Datum>> {
-        if self.running.is_none() && !self.passes_guard(self.next_row()?, context) {
+        let needs_subquery = match self.guards.front() {
+            Some(passes) => *passes,
+            None => self.running.is_some() || passes_guard(self.plan, self.next_row()?, context),
+        };
+        if !needs_subquery {
             return Poll::Ready(Ok(Datum::Null));
         }
         if !self.plan.arguments.is_empty() {
@@ -130,35 +137,32 @@ impl<'p> MarkJoinExec<'p> {
     /// and returns its result. After `Pending`, the next call resumes the same execution.
     fn run_subquery(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<MarkResult>> {
         if self.running.is_none() {
-            let arguments = &self.plan.arguments;
-            let params = match arguments.is_empty() {
-                true => None,
-                false => Some(bind_arguments(arguments, self.next_row()?, context)?),
-            };
-            let (subquery, memory_before) = (MarkSubquery::new(self.plan), context.memory.used());
-            self.running = Some(SubqueryRun { subquery, params, memory_before });
+            let row = self.pending.as_slice().first().expect("a row needs the subquery");
+            let SubplanRun { params, node, reserved_bytes } = ready!(self.subplan.start(row, context))?;
+            let subquery = MarkSubquery::new(self.plan, node);
+            self.running = Some(SubqueryRun { subquery, params, reserved_bytes });
         }
         let Some(running) = &mut self.running else {
             return Poll::Ready(Err(SqlError::internal("mark join subquery was not started")));
         };
-        let params = running.params.as_deref().unwrap_or(context.eval.params);
-        let eval = EvalContext { params, ..context.eval };
-        let inner_context = ExecContext { eval, kept_tables: Some(&self.kept_tables), ..*context };
-        let result = ready!(running.subquery.poll_result(&inner_context));
-        if running.params.is_some() {
-            context.memory.shrink_to(running.memory_before);
+        let SubqueryRun { subquery, params, reserved_bytes } = running;
+        let inner_context = self.subplan.context(params, context);
+        let result = ready!(context.memory.track(reserved_bytes, || subquery.poll_result(&inner_context)));
+        if !self.plan.arguments.is_empty() {
+            context.memory.release(*reserved_bytes);
         }
         self.running = None;
         Poll::Ready(result)
     }
 
-    /// Returns whether the subquery must run for the input `row`, according to the plan's guard:
-    /// the condition under which the enclosing expression uses the subquery's value. A guard that
-    /// raises an error counts as false, because the enclosing expression evaluates the same
-    /// condition first and reports the error.
-    fn passes_guard(&self, row: &Row, context: &ExecContext<'_>) -> bool {
-        let Some(guard) = &self.plan.guard else { return true };
-        !matches!(guard.eval(row, &context.eval), Ok(Datum::Bool(false)) | Err(_))
+    /// Lets the subquery's executions for the next input rows share round trips.
+    fn expect_window(&mut self, context: &ExecContext<'_>) {
+        let count = if self.row_at_a_time { self.window.rows() } else { usize::MAX };
+        self.window.advance(context);
+        let rows = self.pending.as_slice().iter().take(count);
+        self.guards.extend(rows.clone().map(|row| passes_guard(self.plan, row, context)));
+        let rows = rows.zip(&self.guards).filter_map(|(row, passes)| passes.then_some(row));
+        self.subplan.expect(rows, context);
     }
 
     fn mark(&self, result: &MarkResult, context: &ExecContext<'_>) -> SqlResult<Datum> {
@@ -172,6 +176,15 @@ impl<'p> MarkJoinExec<'p> {
     }
 }
 
+    /// Returns whether the subquery must run for the input `row`, according to the plan's guard:
+    /// the condition under which the enclosing expression uses the subquery's value. A guard that
+    /// raises an error counts as false, because the enclosing expression evaluates the same
+    /// condition first and reports the error.
+    fn passes_guard(plan: &MarkJoin, row: &Row, context: &ExecContext<'_>) -> bool {
+        let Some(guard) = &plan.guard else { return true };
+        !matches!(guard.eval(row, &context.eval), Ok(Datum::Bool(false)) | Err(_))
+    }
+
 impl Operator for MarkJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         self.deferred_error.raise()?;
@@ -180,16 +193,12 @@ impl Operator for MarkJoinExec<'_> {
                 Some(batch) => self.pending = batch.into_iter(),
                 None => return Poll::Ready(Ok(None)),
             }
-            if !self.row_at_a_time && !self.plan.arguments.is_empty() {
-                let rows = self.pending.as_slice().iter();
-                let rows = rows.filter(|row| self.passes_guard(row, context));
-                let wanted = if self.plan.kind == MarkKind::Exists { 1 } else { usize::MAX };
-                announce_subplan(&self.plan.subquery, wanted, &self.plan.arguments, rows, context);
-            }
         } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
+let is_batched = context.reader.is_remote() && !self.plan.arguments.is_empty() && !self.plan.guard.as_ref().is_some_and(Expr::is_volatile);
         while self.pending.len() > 0 && self.marked_bytes < BATCH_BYTES {
+if is_batched && self.guards.is_empty() { self.expect_window(context); }
             let value = match ready!(self.value(context)) {
                 Ok(value) => value,
                 Err(error) => {
@@ -197,6 +206,7 @@ impl Operator for MarkJoinExec<'_> {
                     break;
                 }
             };
+self.guards.pop_front();
             self.marked_bytes += value.memory_bytes();
             self.marked.extend(self.pending.next().map(|mut row| {
                 row.push(value);
@@ -212,6 +222,7 @@ impl Operator for MarkJoinExec<'_> {
     }
 
     fn start_small(&mut self, count: usize) {
+self.window = BatchSize::starting_at(count);
         self.input.start_small(count);
     }
 

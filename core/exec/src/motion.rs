@@ -20,10 +20,12 @@ use basalt_expr::{EvalContext, Expr};
 use basalt_plan::explain::{Carrier, Instrumentation, NodeStats, Traffic};
 use basalt_plan::fragment::{EncodedFragment, FragmentRef};
 use basalt_plan::physical::MotionKind;
+use basalt_types::schema::TableDef;
 use basalt_types::Datum;
 use basalt_types::bucket::BucketHasher;
 use bytes::Bytes;
 
+use crate::Prefetch;
 use crate::sink::RowSink;
 use crate::spool::{Spool, SpoolSpace};
 
@@ -37,6 +39,15 @@ pub trait Coordinator {
     /// # Errors
     /// The error of any replica set, or a retryable error if they do not cover all buckets.
     fn gather(&self, stage: Stage<'_>) -> SqlResult<Gathered>;
+
+    /// Queues `read` of `table` and returns true if it would have to wait for a round trip.
+    fn request(&self, table: &TableDef, read: Prefetch<'_>) -> bool;
+
+    /// Suspends the statement for one round trip, which serves the first of the queued reads.
+    ///
+    /// # Errors
+    /// The error of any replica set.
+    fn fetch_requested(&self) -> SqlResult<()>;
 
     /// Returns the stored rows that reads have returned since the last call.
     fn take_fetched(&self) -> Traffic;

@@ -202,6 +202,16 @@ pub struct ExecNode<'p> {
 }
 
 impl<'p> ExecNode<'p> {
+    /// Creates the node for an `operator` that returns the rows of `plan`.
+    pub fn new(plan: &'p Physical, operator: Box<dyn Operator + 'p>) -> ExecNode<'p> {
+        ExecNode { plan, operator, started: false }
+    }
+
+    /// Returns the operator, whose rows are then no longer counted.
+    pub fn into_operator(self) -> Box<dyn Operator + 'p> {
+        self.operator
+    }
+
     /// Returns the node's plan if it is a table scan.
     pub fn as_scan(&self) -> Option<&'p TableScan> {
         if let Physical::Scan(scan) = self.plan { Some(scan) } else { None }
@@ -352,7 +362,7 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
             Box::new(SetOpExec::new(*kind, *all, open(left), open(right), types))
         }
     };
-    ExecNode { plan, operator, started: false }
+    ExecNode::new(plan, operator)
 }
 
 /// An adapter that consumes an operator's output row by row and can yield in the middle of a batch.

@@ -18,7 +18,7 @@ use basalt_base::{BucketId, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::logical::{CorrelatedParam, SortKey};
+use basalt_plan::logical::SortKey;
 use basalt_plan::physical::TableScan;
 use basalt_plan::{Physical, Plan, RowLocking};
 use basalt_types::Datum;
@@ -26,7 +26,6 @@ use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
 use super::{ExecContext, Slice, next_batch};
-use crate::apply::bind_arguments;
 use crate::memory::row_bytes;
 use crate::operator::{
     BATCH_BYTES, BATCH_ROWS, ExecNode, Operator, Row, limit_value, offset_value,
@@ -65,36 +64,26 @@ pub fn announce_indexed_rows(context: &ExecContext<'_>, probe: impl FnOnce(&Exec
     }
 }
 
-/// Announces the key lookups that the correlated `subplan` will make for each of the outer `rows`,
-/// from which `arguments` are bound. At most `wanted` rows of each execution are read.
-pub fn announce_subplan<'r>(
+/// Announces the key lookups that the correlated `subplan` will make with each of the `bound` lists
+/// of parameters. At most `wanted` rows of each execution are read.
+pub fn announce_subplan(
     subplan: &Physical,
     wanted: usize,
-    arguments: &[CorrelatedParam],
-    rows: impl Iterator<Item = &'r Row>,
+    bound: &[Vec<Datum>],
     context: &ExecContext<'_>,
 ) {
-    if !context.reader.is_remote() || arguments.iter().any(|argument| argument.value.is_volatile())
-    {
-        return;
-    }
     let mut scans = Vec::new();
     collect_lookups(subplan, &[], wanted, &mut scans, context);
-    if scans.is_empty() {
-        return;
+    for (params, scan) in itertools::iproduct!(bound, &scans) {
+        announce(context, |context| read_scan(scan, params, context));
     }
-    let uses_global_index = scans.iter().any(|scan| scan.plan.access.uses_global_index());
-    let mut bound = Vec::new();
-    for row in rows {
-        let Ok(params) = bind_arguments(arguments, row, context) else { return };
-        scans
-            .iter()
-            .for_each(|scan| announce(context, |context| read_scan(scan, &params, context)));
-        bound.extend(uses_global_index.then_some(params));
+    // An interleaved execution must not wait for index entries by itself.
+    if context.interleaving.is_some() {
+        return;
     }
     scans.retain(|scan| scan.plan.access.uses_global_index());
     announce_indexed_rows(context, |context| {
-        for params in &bound {
+        for params in bound {
             scans.iter().for_each(|scan| drop(read_scan(scan, params, context)));
         }
     });

@@ -28,6 +28,7 @@ use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
 use crate::ordered::Merge;
+use crate::subplan::poll_read;
 use crate::storage_reader::{
     BATCH_BYTES, KeyRange, PageRows, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink,
     ScanSource,
@@ -87,6 +88,19 @@ impl ScanState<'_> {
             ScanState::Keys { keys, at } => *at >= keys.len(),
             ScanState::Range { position, others, .. } => position.done && others.len() == 0,
             ScanState::New | ScanState::Merge(_) => false,
+        }
+    }
+
+    /// Moves on to the next range, if there is one and the current one has ended.
+    #[inline]
+    fn leave_finished_range(&mut self) {
+        if let ScanState::Range { request, prefix, position, others } = self
+            && position.done
+            && let Some(next) = others.next()
+        {
+            (request.source, *prefix, request.range) = (next.source, next.prefix, next.range);
+            let ScanPosition { backwards, index_only, part, .. } = *position;
+            *position = ScanPosition { backwards, index_only, part, ..ScanPosition::default() };
         }
     }
 
@@ -151,6 +165,7 @@ impl<'p> TableScanExec<'p> {
             if self.state.is_done() {
                 return Poll::Ready(Ok(None));
             }
+if context.interleaving.is_some() { ready!(self.poll_next_read(context))?; }
             let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
             let is_cold = self.plan.table.is_cold();
             let mut read = |lender: Option<&dyn crate::Reader>| {
@@ -176,6 +191,31 @@ impl<'p> TableScanExec<'p> {
         Poll::Ready(self.process_rows(context).map(|rows| Some(BatchOutput::Rows(rows))))
     }
 
+    /// Requests the rows of the next batch of an [interleaved](crate::subplan) execution, and
+    /// returns `Pending` until they have arrived.
+    fn poll_next_read(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        if matches!(self.state, ScanState::New) {
+            // The other entries, like the other keys below, have been announced with the first.
+            if let Some((hidden, entries)) = global_entries(self.plan, context)?
+                && let Some((bucket, key)) = entries.first()
+            {
+                ready!(poll_read(hidden.definition(), Prefetch::Row(*bucket, key), context));
+            }
+            self.start(context)?;
+        }
+        self.state.leave_finished_range();
+        let page_rows = self.page_rows();
+        let read = match &mut self.state {
+            ScanState::Keys { keys, at } => keys.get(*at).map(|(bucket, key)| Prefetch::Row(*bucket, key)),
+            ScanState::Range { request, position, .. } if !position.done => {
+                position.page_rows = page_rows;
+                Some(Prefetch::Range(request, position))
+            }
+            _ => None,
+        };
+        read.map_or(Poll::Ready(()), |read| poll_read(&self.plan.table, read, context)).map(Ok)
+    }
+
     /// Reads the next batch, and passes it to `consume` if it can be vectorized. The rows may be
     /// borrowed from storage meanwhile, so no volatile function is called.
     fn read_batch<T>(
@@ -194,7 +234,9 @@ impl<'p> TableScanExec<'p> {
             let values = project(RowRef::new(&self.plan.layout, last)?, &self.plan.columns)?;
             self.marker.insert(values).push(Datum::Null);
         }
-        context.slice.charge_bytes(rows.iter().map(|row| row.len()).sum());
+        let bytes = rows.iter().map(|row| row.len()).sum();
+context.slice.charge_bytes(bytes);
+context.interleaving.inspect(|interleaving| interleaving.charge(bytes));
         let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
         if rows.len() >= BATCH_ROWS_MIN && !is_volatile {
             let output = vectorized::try_vectorized(context, |eval| {
@@ -224,6 +266,7 @@ impl<'p> TableScanExec<'p> {
         if context.slice.is_exhausted() {
             return Poll::Pending;
         }
+if context.interleaving.is_some() { ready!(self.poll_next_read(context))?; }
         let mut counter = RowCounter::default();
         let has_more = self.fetch(&mut counter, context)?;
         Poll::Ready(Ok(has_more.then_some(counter.0)))
@@ -338,6 +381,7 @@ impl<'p> TableScanExec<'p> {
         if matches!(self.state, ScanState::New) {
             self.start(context)?;
         }
+self.state.leave_finished_range();
         let table: &'p TableDef = &self.plan.table;
         let (rows, page_rows) = (self.next_rows(), self.page_rows());
         let record = |rows, buckets| {
@@ -369,14 +413,9 @@ impl<'p> TableScanExec<'p> {
                 }
                 Ok(true)
             }
-            ScanState::Range { request, prefix, position, others } => {
+            ScanState::Range { request, position, others, .. } => {
                 if position.done {
-                    let Some(next) = others.next() else { return Ok(false) };
-                    (request.source, *prefix, request.range) =
-                        (next.source, next.prefix, next.range);
-                    let ScanPosition { backwards, index_only, part, .. } = *position;
-                    *position =
-                        ScanPosition { backwards, index_only, part, ..ScanPosition::default() };
+                    return Ok(false);
                 }
                 if self.to_skip > 0 {
                     // The keys suffice to count the rows.
@@ -545,16 +584,8 @@ fn start<'p>(
         Access::Index { index, spans, buckets } => {
             let def = &table.indexes[*index];
             let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
-            if uses_global_index(plan, context)
-                && let Some(hidden) = IndexTable::of(table, def)
-            {
-                let keys = spans.iter().map(|span| key.prefixes(span, context));
-                let keys = keys.collect::<SqlResult<Vec<_>>>()?.concat();
-                let declared = keys.iter().map(|key| &key[usize::from(def.is_partial)..]);
-                return Ok(ScanState::Keys {
-                    keys: find_rows(table, hidden, declared, context)?,
-                    at: 0,
-                });
+            if let Some((hidden, entries)) = global_entries(plan, context)? {
+                return Ok(ScanState::Keys { keys: find_rows(table, hidden, &entries, context)?, at: 0 });
             }
             key.ranges(spans, buckets, skipped, context)?
         }
@@ -646,20 +677,39 @@ fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
         && context.reader.spans_replica_sets()
 }
 
-/// Returns the locations of the rows of `table` that have any of `keys` in the global index `hidden`.
-fn find_rows<'k>(
-    table: &TableDef,
-    hidden: IndexTable<'_>,
-    keys: impl Iterator<Item = &'k [Datum]>,
+/// Announces and returns the entries that `plan` reads in a global index, if it uses one.
+fn global_entries<'p>(
+    plan: &'p TableScan,
     context: &ExecContext<'_>,
-) -> SqlResult<Vec<RowLocation>> {
-    let entries = keys.map(|key| hidden.locate(key.iter())).collect::<SqlResult<BTreeSet<_>>>()?;
+) -> SqlResult<Option<(IndexTable<'p>, BTreeSet<RowLocation>)>> {
+    let (Access::Index { index, spans, .. }, true) = (&plan.access, uses_global_index(plan, context)) else {
+        return Ok(None);
+    };
+    let (table, def) = (&*plan.table, &plan.table.indexes[*index]);
+    let Some(hidden) = IndexTable::of(table, def) else { return Ok(None) };
+    let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
+    let mut entries = BTreeSet::new();
+    for span in spans {
+        for values in key.prefixes(span, context)? {
+            entries.insert(hidden.locate(values[usize::from(def.is_partial)..].iter())?);
+        }
+    }
     for (bucket, key) in &entries {
         context.reader.prefetch(hidden.definition(), Prefetch::Row(*bucket, key));
     }
+    Ok(Some((hidden, entries)))
+}
+
+/// Returns the locations of the rows of `table` that `entries` of the global index `hidden` point to.
+fn find_rows(
+    table: &TableDef,
+    hidden: IndexTable<'_>,
+    entries: &BTreeSet<RowLocation>,
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<RowLocation>> {
     context.slice.charge_rows(entries.len());
     let mut rows = BTreeSet::new();
-    for entry in &entries {
+    for entry in entries {
         rows.extend(hidden.find(entry, context)?);
     }
     rows.iter()

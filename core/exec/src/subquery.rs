@@ -3,11 +3,10 @@
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_plan::Physical;
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::operator::{ExecNode, Row, open};
+use super::operator::{ExecNode, Row};
 
 /// An executing subquery whose result is a single value.
 pub struct SubqueryExec<'p> {
@@ -24,16 +23,15 @@ enum SubqueryMode {
 
 impl<'p> SubqueryExec<'p> {
     /// Starts an EXISTS subquery.
-    pub fn exists(plan: &'p Physical) -> SubqueryExec<'p> {
-        let mut operator = open(plan);
+    pub fn exists(mut operator: ExecNode<'p>) -> SubqueryExec<'p> {
         operator.start_small(1);
         SubqueryExec { operator, mode: SubqueryMode::Exists }
     }
 
     /// Starts a single-column scalar subquery. It yields NULL if there is no row, and fails with
     /// 21000 if there are several.
-    pub fn scalar(plan: &'p Physical) -> SubqueryExec<'p> {
-        SubqueryExec { operator: open(plan), mode: SubqueryMode::Scalar(None) }
+    pub fn scalar(operator: ExecNode<'p>) -> SubqueryExec<'p> {
+        SubqueryExec { operator, mode: SubqueryMode::Scalar(None) }
     }
 
     /// Runs the subquery and returns its value, or `Pending` if the slice runs out first.

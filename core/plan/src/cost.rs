@@ -157,6 +157,12 @@ impl Estimate {
     }
 }
 
+/// Returns whether a coordinator fetches this many `rows` of a correlated key range, in a batch with
+/// those of other outer rows, more cheaply than it runs a fragment for them.
+pub fn is_batched_range(rows: f64) -> bool {
+    rows * MOTION_ROW <= ROUND_TRIP * REPLICA_SETS
+}
+
 /// Returns the cost per row of sorting this many `rows`.
 pub fn sort_row(rows: f64) -> f64 {
     f64::from((rows as u64).max(2).ilog2())

@@ -321,13 +321,14 @@ fn hash_fallback(join: &Join) -> Option<HashFallback> {
 
 fn lower_join(join: Join) -> Physical {
     let fallback = hash_fallback(&join);
-    let Join { kind, left, right, on, arguments, rows } = join;
+    let Join { kind, left, mut right, on, arguments, rows } = join;
     let rows = rows.unwrap_or(1.0);
     let (left_width, right_width) = (left.width(), right.width());
     if !arguments.is_empty() {
         return Physical::DependentJoin(DependentJoin {
             kind,
             left: Box::new(lower(*left)),
+is_volatile: right.is_volatile(),
             right: lower_repeated(*right, &arguments),
             arguments,
             fallback,

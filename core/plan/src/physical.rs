@@ -14,7 +14,7 @@ use super::logical::{
 };
 use super::window::Windows;
 use crate::catalog::VirtualTable;
-use crate::cost::Estimate;
+use crate::cost::{Estimate, is_batched_range};
 use crate::spans::{Span, fixed_columns};
 
 /// A node of a physical plan. Output rows have the same layout as in the logical plan.
@@ -286,6 +286,8 @@ pub struct DependentJoin {
     /// The estimated number of output rows.
     pub rows: f64,
     pub fallback: Option<HashFallback>,
+    /// Whether the right input may be volatile, so that the order of its executions is observable.
+    pub is_volatile: bool,
 }
 
 /// The hash join that takes over from a lookup join with more left rows than expected.
@@ -672,6 +674,13 @@ impl TableScan {
             Access::Full => Vec::new(),
         };
         of_access.into_iter().chain(&mut self.filter).collect()
+    }
+
+    /// Returns whether a coordinator that runs the scan once per outer row fetches its rows itself,
+    /// for many outer rows together.
+    pub fn is_batched(&self) -> bool {
+        self.access.is_lookup()
+            || !self.access.is_sequential() && (self.is_ordered || is_batched_range(self.estimate.rows))
     }
 
     /// Returns whether the scan reads a sharded table on every replica set.

@@ -331,6 +331,7 @@ async fn convert_rows(
                 virtual_cache,
                 instrumentation: None,
                 kept_tables: None,
+                interleaving: None,
                 hosted: None,
             };
             rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()

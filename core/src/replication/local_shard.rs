@@ -341,6 +341,7 @@ impl InternalContext {
             virtual_cache,
             instrumentation: None,
             kept_tables: None,
+            interleaving: None,
             hosted: None,
         })
     }

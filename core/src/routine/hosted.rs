@@ -231,6 +231,7 @@ impl SqlHost<'_> {
                     virtual_cache,
                     instrumentation: None,
                     kept_tables: None,
+                    interleaving: None,
                     hosted: None,
                 };
                 rewrite.convert(row, &context)

@@ -262,6 +262,7 @@ impl TestDb {
                 virtual_cache: &VirtualRows::default(),
                 instrumentation: None,
                 kept_tables: None,
+                interleaving: None,
                 hosted: None,
             };
             let mut operator = open(plan);

@@ -67,6 +67,7 @@ impl<'a> Runner<'a> {
             virtual_cache: &VirtualRows::default(),
             instrumentation: prepared.analyze.map(|_| &self.instrumentation),
             kept_tables: None,
+            interleaving: None,
             hosted: Some(self),
         };
         context.drive(advance)
@@ -149,8 +150,8 @@ impl CatalogFunctions for Runner<'_> {
         let Some(position) = position else { return Ok(Datum::Null) };
         let run = || {
             let mut query = match (&subqueries[position].plan, subqueries[position].kind) {
-                (Plan::Query(plan), SubqueryKind::Scalar) => SubqueryExec::scalar(plan),
-                (Plan::Query(plan), SubqueryKind::Exists) => SubqueryExec::exists(plan),
+                (Plan::Query(plan), SubqueryKind::Scalar) => SubqueryExec::scalar(open(plan)),
+                (Plan::Query(plan), SubqueryKind::Exists) => SubqueryExec::exists(open(plan)),
                 _ => return Ok(Datum::Null),
             };
             self.drive(|context| query.value(context))

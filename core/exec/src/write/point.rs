@@ -267,6 +267,7 @@ impl<'p> PointStatement<'p> {
             virtual_cache,
             instrumentation,
             kept_tables: None,
+            interleaving: None,
             hosted,
         };
         self.run(&context, sink)

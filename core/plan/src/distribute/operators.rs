@@ -136,7 +136,7 @@ impl Planner<'_> {
             }
             // The coordinator batches the lookups of many outer rows into one request, and keeps
             // the pages of a small table. Fragments would run again for each outer row.
-            _ if self.is_correlated && (scan.access.is_lookup() || self.is_small(scan)) => {
+            _ if self.is_correlated && (scan.is_batched() || self.is_small(scan)) => {
                 Locus::Coordinator
             }
             Mobility::Anywhere | Mobility::OncePerRow if scan.spans_replica_sets() => {

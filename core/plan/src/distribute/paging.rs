@@ -123,10 +123,9 @@ fn sizes(plan: &Physical, ctes: &BTreeMap<usize, Sizes>) -> Option<Sizes> {
 /// Returns whether the coordinator can fetch the rows of the correlated `subplan` for many outer
 /// rows together. It would otherwise need a round trip for each.
 fn is_batched(subplan: &Physical) -> bool {
-    match (subplan, &subplan.inputs()[..]) {
-        (Physical::Scan(scan), _) => scan.access.is_lookup(),
-        (_, [input]) => is_batched(input),
-        _ => false,
+    match subplan {
+        Physical::Scan(scan) => scan.is_batched(),
+        _ => subplan.inputs().into_iter().all(is_batched),
     }
 }
 

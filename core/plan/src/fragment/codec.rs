@@ -363,6 +363,7 @@ code_struct!(HashJoin {
 code_struct!(NestedLoop { kind, left, right, left_width, right_width, condition; rows = 0.0 });
 code_struct!(DependentJoin {
     kind, left, right, arguments, left_width, right_width, condition, fallback;
+    is_volatile = true,
     rows = 0.0
 });
 code_struct!(HashFallback { lookups, join });

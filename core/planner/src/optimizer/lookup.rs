@@ -119,7 +119,7 @@ pub fn plan_lookup(
     }
     let estimate = search.plan_subplan(&mut plan, &arguments, 1.0).estimate;
     let is_distributed = search.estimator.catalog.is_distributed();
-    let remote_cost = if is_distributed { remote_cost(&mut plan, inner) } else { 0.0 };
+    let remote_cost = if is_distributed { remote_cost(search, &mut plan, inner) } else { 0.0 };
     let cost = estimate.total + remote_cost;
     // A condition of the join may reject any row, and only a remote scan is told to stop.
     let stops_early = (!is_distributed || matches!(plan, Logical::Scan(_)))
@@ -152,7 +152,7 @@ fn seeks_by_key(plan: &Logical, arguments: &[CorrelatedParam]) -> bool {
 }
 
 /// Returns the cost of the messages for one execution of `plan`, the lookup form of `inner`.
-fn remote_cost(plan: &mut Logical, inner: &Logical) -> f64 {
+fn remote_cost(search: &Search<'_>, plan: &mut Logical, inner: &Logical) -> f64 {
     let table_of = |scan: &Scan| match &scan.relation {
         Relation::Table(table) if !table.is_global() => Some(table.clone()),
         _ => None,
@@ -164,15 +164,19 @@ fn remote_cost(plan: &mut Logical, inner: &Logical) -> f64 {
         return 0.0;
     }
     let Logical::Scan(scan) = plan else {
-        // The coordinator can batch only the reads whose keys come directly from the outer rows.
-        let is_chained = matches!(plan, Logical::Join(join) if !join.arguments.is_empty());
-        let below = plan.inputs_mut().into_iter().map(|input| remote_cost(input, inner));
-        return below.sum::<f64>() + if is_chained { cost::ROUND_TRIP } else { 0.0 };
+        let nested_runs = match plan {
+            Logical::Join(join) if !join.arguments.is_empty() => search.estimator.rows(&join.left),
+            _ => 1.0,
+        };
+        let inputs = plan.inputs_mut().into_iter().zip([1.0, nested_runs]);
+        return inputs.map(|(input, runs)| runs * remote_cost(search, input, inner)).sum();
     };
     let Some(table) = table_of(scan) else { return 0.0 };
     let conditions = substitute_index_exprs(&table, scan.conditions.clone());
     let path = scan.choice.and_then(|choice| path_through(&table, choice.key, &conditions));
-    match path.map(|path| path.access).filter(Access::is_lookup) {
+    let is_short = scan.choice.is_some_and(|choice| cost::is_batched_range(choice.estimate.rows));
+    let is_batched = |access: &Access| access.is_lookup() || is_short && !access.is_sequential();
+    match path.map(|path| path.access).filter(is_batched) {
         None => cost::ROUND_TRIP,
         Some(
             Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }

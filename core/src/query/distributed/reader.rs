@@ -243,6 +243,31 @@ impl Coordinator for DistributedReader<'_> {
         self.fiber.wait(runner.gather(stage))
     }
 
+    fn request(&self, table: &TableDef, read: Prefetch<'_>) -> bool {
+        let (cache, urgency) = (self.cache, Urgency::Awaited);
+        match read {
+            Prefetch::Row(bucket, key) => {
+                let key = RowKey::checked(table.id, bucket, key);
+                let is_missing = cache.row(&key).is_none();
+                if is_missing {
+                    cache.queue_row(table.version, key, urgency);
+                }
+                is_missing
+            }
+            Prefetch::Range(request, position) => {
+                let key = PageKey::new(request, position);
+                // The scan itself reports the error.
+                !cache.has_page(&key)
+                    && cache.queue_page(table.version, &key, urgency, position.page_rows).is_ok()
+            }
+            Prefetch::UnvalidatedRow(..) | Prefetch::OwnWrite(..) | Prefetch::Lock(..) => false,
+        }
+    }
+
+    fn fetch_requested(&self) -> SqlResult<()> {
+        self.fiber.wait(self.executor.fetch_queued(self.cache))
+    }
+
     fn take_fetched(&self) -> Traffic {
         self.cache.fetched.take()
     }

@@ -98,7 +98,9 @@ impl<V> Slot<V> {
     fn enqueue(&mut self, urgency: Urgency) -> bool {
         let needs_entry = match self {
             Slot::Absent => true,
-            Slot::Queued | Slot::Requested => urgency == Urgency::Needed,
+            Slot::Queued => urgency == Urgency::Needed,
+            // No request is in flight while the statement runs, so that one has failed.
+            Slot::Requested => urgency != Urgency::Announced,
             Slot::Fetched(_) => false,
         };
         if needs_entry {
@@ -155,6 +157,8 @@ impl ConsumedPages {
 pub enum Urgency {
     /// The statement cannot continue without the read, so it goes into the next request.
     Needed,
+    /// One of several interleaved executions needs the read, and asks until it has been fetched.
+    Awaited,
     Announced,
 }
 
@@ -245,6 +249,12 @@ impl RemoteRowCache {
         }
     }
 
+    /// Returns whether [`RemoteRowCache::take_page`] would find the page.
+    pub fn has_page(&self, key: &PageKey) -> bool {
+        matches!(self.pages.borrow().get(key), Some(PageSlot { slot: Slot::Fetched(_), .. }))
+            || self.consumed.borrow().pages.contains_key(key)
+    }
+
     /// Consumes a page. Returns `None` if it has not been fetched.
     pub fn take_page(&self, key: &PageKey) -> Option<Rc<LookupResult>> {
         let (pages, consumed) = (&mut *self.pages.borrow_mut(), &mut *self.consumed.borrow_mut());
@@ -317,7 +327,7 @@ impl RemoteRowCache {
         let reads = &mut queues.entry(queue).or_insert_with(empty).reads;
         match urgency {
             Urgency::Needed => reads.push_front(read),
-            Urgency::Announced => reads.push_back(read),
+            Urgency::Awaited | Urgency::Announced => reads.push_back(read),
         }
     }
 
