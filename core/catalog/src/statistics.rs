@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{TableId, Wire};
+use basalt_base::{CatalogVersion, TableId, Wire};
 use basalt_types::compare::compare;
-use basalt_types::schema::ColumnDef;
+use basalt_types::schema::{ColumnDef, TableDef};
 use basalt_types::{Datum, SqlType, memcomparable};
 
 const COMMON_VALUES_MAX: usize = 32;
@@ -132,17 +132,71 @@ pub struct Population {
     pub coverage: f64,
 }
 
+/// A sample of the rows in some of a table's buckets.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TableSample {
+    /// The version of the table's definition.
+    pub version: CatalogVersion,
+    /// The number of those buckets, and the estimated number of their rows.
+    pub buckets: u64,
+    pub rows: u64,
+    /// The number of rows from which the sample was drawn.
+    pub scanned_rows: u64,
+    pub columns: Vec<ColumnSample>,
+    /// The hashes of the sampled values of each key prefix.
+    pub prefixes: Vec<Vec<u64>>,
+}
+
+impl Eq for TableSample {}
+
+basalt_base::wire_struct!(TableSample { version, buckets, rows, scanned_rows, columns, prefixes });
+basalt_base::wire_struct!(ColumnSample { values, nulls, omitted, bytes });
+
+impl TableSample {
+    /// Returns the number of sampled rows.
+    pub fn size(&self) -> usize {
+        self.columns.first().map_or(0, ColumnSample::size)
+    }
+
+    /// Returns whether the sample has the same number of values for each column of `table`.
+    pub fn describes(&self, table: &TableDef) -> bool {
+        self.version == table.version
+            && self.columns.len() == table.columns.len()
+            && self.columns.iter().all(|column| column.size() == self.size())
+    }
+
+    /// Returns the union with a sample of the same fraction of the rows in `other` buckets.
+    #[must_use]
+    pub fn merge(mut self, other: TableSample) -> TableSample {
+        self.buckets = self.buckets.saturating_add(other.buckets);
+        self.rows = self.rows.saturating_add(other.rows);
+        self.scanned_rows = self.scanned_rows.saturating_add(other.scanned_rows);
+        for (column, other) in self.columns.iter_mut().zip(other.columns) {
+            column.values.extend(other.values);
+            column.nulls = column.nulls.saturating_add(other.nulls);
+            column.omitted = column.omitted.saturating_add(other.omitted);
+            column.bytes = column.bytes.saturating_add(other.bytes);
+        }
+        for (hashes, other) in self.prefixes.iter_mut().zip(other.prefixes) {
+            hashes.extend(other);
+        }
+        self
+    }
+}
+
 /// The sampled values of one column.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ColumnSample {
     values: Vec<Datum>,
-    nulls: usize,
+    nulls: u32,
     /// The number of values that are too large to keep, or have no sort order.
-    omitted: usize,
-    bytes: usize,
+    omitted: u32,
+    bytes: u64,
 }
 
 impl ColumnSample {
+fn size(&self) -> usize { self.values.len() + self.nulls as usize + self.omitted as usize }
+
     /// Adds one row's `value` of a column of type `ty`.
     pub fn add(&mut self, ty: SqlType, value: Datum) {
         if value.is_null() {
@@ -150,7 +204,7 @@ impl ColumnSample {
             return;
         }
         let bytes = usize::try_from(ty.info().len).unwrap_or_else(|_| value.data_bytes() + 1);
-        self.bytes += bytes;
+        self.bytes += bytes as u64;
         if bytes > VALUE_BYTES_MAX || !memcomparable::is_orderable(ty) {
             self.omitted += 1;
         } else {
@@ -160,15 +214,15 @@ impl ColumnSample {
 
     /// Computes the statistics of `column`. The sample must not be empty.
     pub fn summarize(mut self, column: &ColumnDef, population: Population) -> ColumnStatistics {
-        let (ty, not_null) = (column.ty, self.values.len() + self.omitted);
-        let size = (not_null + self.nulls) as f64;
+        let (ty, omitted) = (column.ty, self.omitted as usize);
+        let (size, not_null) = (self.size() as f64, self.values.len() + omitted);
         assert!(size > 0.0, "an empty sample has no statistics");
         self.values.sort_by(|a, b| compare(ty, a, b));
         let groups: Vec<&[Datum]> =
             self.values.chunk_by(|a, b| compare(ty, a, b).is_eq()).collect();
-        let null_fraction = self.nulls as f64 / size;
-        let seen = groups.len() + self.omitted;
-        let seen_once = groups.iter().filter(|group| group.len() == 1).count() + self.omitted;
+        let null_fraction = f64::from(self.nulls) / size;
+        let seen = groups.len() + omitted;
+        let seen_once = groups.iter().filter(|group| group.len() == 1).count() + omitted;
         let reachable = population.rows * population.coverage * (1.0 - null_fraction);
         let distinct = distinct_values(not_null, seen, seen_once, reachable) / population.coverage;
 
@@ -192,7 +246,7 @@ impl ColumnSample {
             name: column.name.clone(),
             ty,
             null_fraction,
-            width: self.bytes / not_null.max(1),
+            width: self.bytes as usize / not_null.max(1),
             distinct: if grows { -(distinct / population.rows).min(1.0) } else { distinct.round() },
             common: common.iter().map(with_fraction).collect(),
             histogram: histogram(&others, groups.len() - common.len()),

@@ -1,10 +1,13 @@
 //! The optimizer's statistics: `ANALYZE`, and the automatic refresh.
 //!
-//! Every instance samples the rows of its own replica. Buckets are assigned by hash, so a replica
-//! is itself a sample of a sharded table. Statistics therefore need no replication, and an instance
-//! rebuilds them after a restart. The instances that have no rows of a table, because they are
-//! outside its home or tier, are sent the statistics of one that does.
+//! Buckets are assigned by hash, so a replica is itself a sample of a table that is distributed by
+//! its primary key. Every instance then samples the rows of its own replica. For other sharded
+//! tables, one instance [collects](collect) a sample from all replica sets.
+//!
+//! Statistics are not durable. An instance that cannot compute them from its own rows is sent them
+//! by the leader of the table's first replica set, and asks for them again after a restart.
 
+pub mod collect;
 pub mod refresh;
 mod sample;
 pub mod state;

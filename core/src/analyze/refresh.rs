@@ -1,26 +1,29 @@
 //! The triggers of sampling: the `ANALYZE` command, and changes of a table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_base::{InstanceId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Access;
 use basalt_catalog::statistics::TableStatistics;
 use basalt_session::{Interrupt, Notice, SessionContext};
-use basalt_types::schema::TableRef;
+use basalt_types::schema::{TableDef, TableRef};
 
 use super::sample::analyze_table;
 use super::state::{SampleOrigin, StoredRelation};
 use crate::rpc::broadcast;
+use crate::rpc::client::call_leader;
 use crate::rpc::message::RequestKind;
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time after which an instance asks again for new statistics that have not arrived.
+const ASK_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which `ANALYZE` waits for other instances. A slower one finishes by itself.
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of columns whose statistics are sent to other instances. Each has at most about 13
 /// kB.
 const PUBLISHED_COLUMNS_MAX: usize = 128;
@@ -36,23 +39,91 @@ pub fn advance(instance: &InstanceHandle) {
     state.analyze.next_check = now + CHECK_INTERVAL;
     let Some(shard) = &state.shard else { return };
     state.analyze.remove_dropped(&shard.store);
-    let is_due = |table: &&TableRef| {
-        let scale = state.scale_of(table);
-        scale.is_some_and(|scale| state.analyze.is_due(&shard.store, table, scale, now))
-    };
-    let due: Vec<TableId> = shard.store.tables().filter(is_due).map(|table| table.id).collect();
+    let due = shard.store.tables().filter_map(|table| Some((table.id, next_action(state, table)?)));
+    let due: Vec<_> = due.collect();
     if due.is_empty() {
         return;
     }
     state.analyze.is_refreshing = true;
     let instance = instance.clone();
     state.spawner.spawn(async move {
-        analyze_locally(&instance, &due).await;
+        refresh(&instance, due).await;
         instance.borrow_mut().analyze.is_refreshing = false;
     });
 }
 
-/// Samples those of `tables` whose rows this instance stores.
+/// A step that brings the statistics of a table up to date.
+enum Action {
+    Sample,
+    /// Sends the existing statistics to the other instances again.
+    Publish,
+    /// Asks the leader of `group` for its statistics, or for new ones.
+    Ask { group: GroupId, is_outdated: bool },
+}
+
+fn next_action(state: &State, table: &TableDef) -> Option<Action> {
+    let (store, analyze, now) = (&state.shard.as_ref()?.store, &state.analyze, state.now.mono);
+    let is_outdated = state.scale_of(table).is_some_and(|scale| analyze.is_due(store, table, scale, now));
+    let has_statistics = analyze.tables.contains_key(&table.id);
+    match analyze.requested.get(&table.id) {
+        Some(true) => return Some(Action::Sample),
+        Some(false) if has_statistics => return Some(Action::Publish),
+        _ => {}
+    }
+    if samples_alone(state, table) || is_publisher(state, table) {
+        return is_outdated.then_some(Action::Sample);
+    }
+    let should_ask = match analyze.asked.get(&table.id) {
+        Some(time) => is_outdated && now.since(*time) >= ASK_INTERVAL,
+        None => is_outdated || !has_statistics && analyze.wanted.contains(&table.id),
+    };
+    let group = publishing_group(state, table).filter(|group| should_ask && !state.is_down(*group))?;
+    Some(Action::Ask { group, is_outdated })
+}
+
+/// Returns whether the local replica is a sample of `table`.
+fn samples_alone(state: &State, table: &TableDef) -> bool {
+    state.scale_of(table).is_some() && !state.may_be_skewed(table)
+}
+
+/// Returns the replica set whose leader provides the other instances with statistics of `table`.
+fn publishing_group(state: &State, table: &TableDef) -> Option<GroupId> {
+    (table.has_rows() && !table.is_global()).then_some(())?;
+    state.bucket_map.groups_in(table.buckets()).first().copied()
+}
+
+fn is_publisher(state: &State, table: &TableDef) -> bool {
+    state.leads_own_group() && publishing_group(state, table) == Some(state.own_group())
+}
+
+async fn refresh(instance: &InstanceHandle, due: Vec<(TableId, Action)>) {
+    let (mut unresponsive, mut requests) = (BTreeSet::new(), BTreeMap::<GroupId, Vec<_>>::new());
+    for (table, action) in due {
+        match action {
+            Action::Ask { group, is_outdated } => requests.entry(group).or_default().push((table, is_outdated)),
+            Action::Sample if analyze_table(instance, table).await.is_none() => {}
+            Action::Sample | Action::Publish => _ = publish(instance, table, &mut unresponsive).await,
+        }
+        // The requests that have arrived meanwhile need no further sample.
+        instance.borrow_mut().analyze.requested.remove(&table);
+    }
+    for (group, tables) in requests {
+        let (request, now) = (RequestKind::PublishStatistics(tables.clone()), instance.borrow().now.mono);
+        if let RpcOutcome::Response(_) = call_leader(instance, group, request, now + PEER_TIMEOUT).await {
+            instance.borrow_mut().analyze.asked.extend(tables.iter().map(|(table, _)| (*table, now)));
+        }
+    }
+}
+
+/// Serves a [`RequestKind::PublishStatistics`]. The next check serves all requests together.
+pub fn request_publication(state: &mut State, tables: Vec<(TableId, bool)>) {
+    for (table, is_outdated) in tables {
+        state.analyze.wanted.insert(table);
+        *state.analyze.requested.entry(table).or_default() |= is_outdated;
+    }
+}
+
+/// Samples those of `tables` whose rows this instance stores, or that need all replica sets.
 pub async fn analyze_locally(instance: &InstanceHandle, tables: &[TableId]) {
     let mut unresponsive = BTreeSet::new();
     for table in tables {
@@ -62,9 +133,8 @@ pub async fn analyze_locally(instance: &InstanceHandle, tables: &[TableId]) {
     }
 }
 
-/// Sends the statistics of `table` to the online instances that have none of its rows, if this
-/// instance leads the first replica set that does. Skips the `unresponsive` ones, and adds those
-/// that do not respond.
+/// Sends the statistics of `table` to the online instances that cannot compute them alone, unless
+/// another instance does. Skips the `unresponsive` ones, and adds those that do not respond.
 async fn publish(
     instance: &InstanceHandle,
     table: TableId,
@@ -76,14 +146,17 @@ async fn publish(
         let def = state.shard.as_ref()?.store.table(table).filter(|def| !def.is_global())?;
         let (owners, ring) =
             (state.bucket_map.groups_in(def.buckets()), &state.ring.as_ref()?.state);
-        (state.leads_own_group() && owners.first() == Some(&state.own_group())).then_some(())?;
-        peers.retain(|id| {
-            ring.instances.get(id).is_some_and(|peer| !owners.contains(&peer.replicaset))
-        });
+        if !state.may_be_skewed(def) {
+            let is_requested = state.analyze.requested.contains_key(&table);
+            (is_requested || is_publisher(&state, def)).then_some(())?;
+            peers.retain(|id| {
+                ring.instances.get(id).is_some_and(|peer| !owners.contains(&peer.replicaset))
+            });
+        }
         let tables = def.index_tables().chain([def]).map(|stored| (stored.id, None));
         let relations = tables.chain(def.indexes.iter().map(|index| (table, Some(index.id))));
         let sizes = relations
-            .map(|(table, index)| ((table, index), state.estimate_size(table, index)))
+.filter(|_| state.scale_of(def).is_some())            .map(|(table, index)| ((table, index), state.estimate_size(table, index)))
             .collect();
         (
             TableStatistics::clone(state.analyze.tables.get(&table)?),
@@ -111,7 +184,7 @@ pub fn receive(
 ) {
     if let Some(shard) = &state.shard
         && let Some(def) = shard.store.table(table)
-        && state.scale_of(def).is_none()
+        && !samples_alone(state, def)
     {
         state.analyze.sizes.extend(sizes);
         state.analyze.insert(
@@ -133,7 +206,7 @@ pub async fn analyze(
     tables: Option<&[TableId]>,
     interrupt: &Interrupt,
 ) -> SqlResult<Vec<Notice>> {
-    let (mut stored, mut warnings) = (Vec::new(), Vec::new());
+    let (mut stored, mut on_peers, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     {
         let state = instance.borrow();
         let catalog = &state.ring_for(context)?.catalog;
@@ -147,6 +220,7 @@ pub async fn analyze(
                 let partitions = table.partitioning.partitions.iter();
                 pending.extend(partitions.filter_map(|partition| catalog.by_id(partition.table)));
                 stored.push(table.id);
+on_peers.extend((!state.may_be_skewed(table)).then_some(table.id));
             } else if tables.is_some() {
                 let message =
                     format!("skipping \"{}\" --- only its owner can analyze it", table.name);
@@ -156,7 +230,7 @@ pub async fn analyze(
     }
     let deadline = instance.borrow().now.mono + PEER_TIMEOUT;
     let (peers, request) =
-        (broadcast::online_peers(instance), RequestKind::Analyze(stored.clone()));
+        (broadcast::online_peers(instance), RequestKind::Analyze(on_peers));
     let everywhere = wait::join([true, false].map(|is_local| {
         let (stored, peers, request) = (&stored, &peers, &request);
         async move {

@@ -1,15 +1,15 @@
-//! The sampling of one table on the local replica, in time slices.
+//! The sampling of one table on the local replica and its summary, in time slices.
 //!
 //! A row is in the sample if the hash of its key is below a threshold, so the same rows give the
 //! same statistics. The scan reads the newest versions and holds no snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, Timestamp, Wire};
-use basalt_catalog::statistics::{ColumnSample, Population, PrefixStatistics, TableStatistics};
+use basalt_catalog::statistics::{ColumnSample, Population, PrefixStatistics, TableSample, TableStatistics};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_plan::layout_of;
 use basalt_shard::ShardReplica;
@@ -26,6 +26,8 @@ use crate::wait;
 const SAMPLE_ROWS: u64 = 10_000;
 /// The number of values in a sample, which bounds its memory for a wide table.
 const SAMPLE_VALUES_MAX: u64 = 200_000;
+/// The same for a sample that is sent to another instance, which must fit in one message.
+const SENT_VALUES_MAX: u64 = 60_000;
 /// The number of rows above which only some buckets are read, but at least [`BUCKETS_MIN`].
 const SCANNED_ROWS_MAX: u64 = 500_000;
 const BUCKETS_MIN: u64 = 100;
@@ -41,6 +43,8 @@ struct Sampler {
     stride: u64,
     /// The highest hash of a sampled key.
     threshold: u64,
+    /// The intended limit for the number of sampled values.
+    values_max: u64,
     /// The bucket and key after which the scan continues. No key is empty.
     position: (BucketId, Vec<u8>),
     scanned_rows: u64,
@@ -57,16 +61,23 @@ enum Pause {
     Done,
 }
 
-/// Samples the table `id` and stores its statistics. Does nothing if this replica does not store
-/// its rows, if the table is altered meanwhile, or if a disk read fails.
-pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()> {
-    let (mut sampler, origin, scale) = {
+/// The part of a table's sample that a replica provides.
+#[derive(Clone, Copy)]
+pub enum SampleScope {
+    Whole,
+    /// Its share, if all replica sets together have this many keys.
+    Share { total_keys: u64 },
+}
+
+/// Samples the local rows of the table `id`. Returns `None` if this replica does not store any, if
+/// the table is altered meanwhile, or if a disk read fails.
+pub async fn sample_table(instance: &InstanceHandle, id: TableId, scope: SampleScope) -> Option<TableSample> {
+    let (mut sampler, buckets) = {
         let state = instance.borrow();
-        let store = &state.shard.as_ref()?.store;
-        let table = store.table(id)?.clone();
-        let (origin, scale) =
-            (SampleOrigin::new(store, &table, state.now.mono), state.scale_of(&table)?);
-        (Sampler::new(table, origin.keys, store.bucket_count(id) as u64), origin, scale)
+        let ShardReplica { store, ledger, .. } = state.shard.as_ref()?;
+        let table = store.table(id).filter(|table| state.scale_of(table).is_some())?;
+        let sampler = Sampler::new(table.clone(), store.table_keys(id), store.bucket_count(id) as u64, scope);
+        (sampler, if table.is_global() { 1 } else { ledger.owned_count(table.buckets()) as u64 })
     };
     let mut pins = Pins::default();
     loop {
@@ -84,12 +95,30 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
             Pause::Done => break,
         }
     }
-    let Sampler { table, stride, scanned_rows, sampled_rows, columns: samples, prefixes, .. } =
-        sampler;
-    let scale = scale * stride as f64;
-    let (rows, mut columns) = ((scanned_rows as f64 * scale).round(), Vec::new());
-    for (at, sample) in samples.into_iter().enumerate().filter(|_| sampled_rows > 0) {
-        if sampled_rows as usize > SLICE_ROWS / table.columns.len() {
+    let Sampler { table, stride, scanned_rows, columns, prefixes, .. } = sampler;
+    let (rows, prefixes) = (scanned_rows * stride, prefixes.into_values().collect());
+    Some(TableSample { version: table.version, buckets, rows, scanned_rows, columns, prefixes })
+}
+
+/// Samples the table `id` and stores its statistics. Returns `None` if there is no sample.
+pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()> {
+    let (table, origin, may_be_skewed) = {
+        let state = instance.borrow();
+        let store = &state.shard.as_ref()?.store;
+        let table = store.table(id)?;
+        (table.clone(), SampleOrigin::new(store, table, state.now.mono), state.may_be_skewed(table))
+    };
+    let sample = if may_be_skewed {
+        Box::pin(super::collect::collect(instance, &table)).await?
+    } else {
+        sample_table(instance, id, SampleScope::Whole).await?
+    };
+    let all_buckets = f64::from(table.buckets().count().max(1));
+    let rows = sample.rows as f64 * all_buckets / sample.buckets.max(1) as f64;
+    let scale = (rows / sample.scanned_rows.max(1) as f64).max(1.0);
+    let (rows, sampled_rows, mut columns) = (rows.round(), sample.size(), Vec::new());
+    for (at, sample) in sample.columns.into_iter().enumerate().filter(|_| sampled_rows > 0) {
+        if sampled_rows > SLICE_ROWS / table.columns.len() {
             wait::next_turn(instance).await;
         }
         // All rows with one value of the distribution key are in one bucket.
@@ -98,7 +127,8 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
         columns.push(Arc::new(sample.summarize(&table.columns[at], population)));
     }
     let mut statistics = TableStatistics { rows, columns, prefixes: Vec::new() };
-    for (key, hashes) in prefixes.into_iter().filter(|_| sampled_rows > 0) {
+let keys: BTreeSet<_> = key_prefixes(&table).collect();
+    for (key, hashes) in keys.into_iter().zip(sample.prefixes).filter(|_| sampled_rows > 0) {
         if hashes.len() > SLICE_ROWS {
             wait::next_turn(instance).await;
         }
@@ -139,13 +169,17 @@ fn key_prefixes(table: &TableRef) -> impl Iterator<Item = Vec<ColumnIndex>> {
 
 impl Sampler {
     /// Creates a sampler for `table`, which has `keys` rows in `buckets` buckets of this replica.
-    fn new(table: TableRef, keys: u64, buckets: u64) -> Sampler {
+    fn new(table: TableRef, keys: u64, buckets: u64, scope: SampleScope) -> Sampler {
+        let (total_keys, values_max) = match scope {
+            SampleScope::Whole => (keys, SAMPLE_VALUES_MAX),
+            SampleScope::Share { total_keys } => (total_keys.max(keys), SENT_VALUES_MAX),
+        };
         let stride = keys.div_ceil(SCANNED_ROWS_MAX).min(buckets / BUCKETS_MIN).max(1);
-        let wanted = SAMPLE_ROWS.min(SAMPLE_VALUES_MAX / table.columns.len().max(1) as u64);
+        let wanted = SAMPLE_ROWS.min(values_max / table.columns.len().max(1) as u64);
         Sampler {
             layout: layout_of(&table),
-            stride,
-            threshold: (u64::MAX / (keys / stride).max(1)).saturating_mul(wanted + 1),
+stride, values_max,
+            threshold: (u64::MAX / (total_keys / stride).max(1)).saturating_mul(wanted + 1),
             position: (BucketId(0), Vec::new()),
             scanned_rows: 0,
             sampled_rows: 0,
@@ -210,7 +244,7 @@ impl Sampler {
         self.scanned_rows += u64::from(row.is_some());
         let mut cost = 1;
         // The table can grow during the scan.
-        let has_room = self.sampled_rows * self.columns.len() as u64 <= 2 * SAMPLE_VALUES_MAX;
+        let has_room = self.sampled_rows * self.columns.len() as u64 <= 2 * self.values_max;
         if let Some(row) = row.filter(|_| has_room && xxh3_64(key) <= self.threshold)
             && let Ok(values) = RowRef::new(&self.layout, row).and_then(|row| row.datums())
         {

@@ -54,6 +54,10 @@ pub struct AnalyzeState {
     pub sizes: BTreeMap<StoredRelation, u64>,
     /// The tables whose estimates have decided between plans.
     pub wanted: BTreeSet<TableId>,
+    /// The tables whose statistics this instance has asked another for, and when.
+    pub asked: BTreeMap<TableId, Mono>,
+    /// The tables whose statistics other instances have asked for, and whether they need new ones.
+    pub requested: BTreeMap<TableId, bool>,
     pub next_check: Mono,
     /// Whether the task that refreshes statistics is running.
     pub is_refreshing: bool,
@@ -66,6 +70,7 @@ impl AnalyzeState {
         origin: SampleOrigin,
         statistics: Arc<TableStatistics>,
     ) {
+self.asked.remove(&table);
         self.sample_count += 1;
         self.origins.insert(table, (origin, self.sample_count));
         self.tables.insert(table, statistics);
@@ -76,6 +81,8 @@ impl AnalyzeState {
         self.tables.retain(|id, _| store.table(*id).is_some());
         self.origins.retain(|id, _| store.table(*id).is_some());
         self.sizes.retain(|(id, _), _| store.table(*id).is_some());
+self.asked.retain(|id, _| store.table(*id).is_some());
+self.requested.retain(|id, _| store.table(*id).is_some());
         self.wanted.retain(|id| store.table(*id).is_some());
     }
 
@@ -96,6 +103,13 @@ impl AnalyzeState {
             store.table_writes(table).abs_diff(origin.writes) as f64 / origin.keys.max(1) as f64;
         (rows >= LARGE_TABLE_ROWS && (0.5..2.0).contains(&growth))
             .then(|| rows * growth.clamp(1.0 - written, 1.0 + written))
+    }
+
+    /// Returns the number of rows of `table` in its last sample of all replica sets, adjusted as if
+    /// the cluster had since changed `scale` times as much as `store`.
+    pub fn adjusted_rows(&self, store: &Store, table: TableId, scale: f64) -> Option<f64> {
+        let ((origin, _), keys) = (self.origins.get(&table)?, store.table_keys(table) as f64);
+        Some((self.tables.get(&table)?.rows + (keys - origin.keys as f64) * scale).max(keys))
     }
 
     /// Returns whether `table` should be sampled at `now`. The cluster has `scale` times as many of

@@ -461,6 +461,15 @@ mod tests {
         ReadReport { position, unchanged_since: Some(Timestamp(60)) }
     }
 
+    fn table_sample() -> ResponseKind {
+        use basalt_catalog::statistics::{ColumnSample, TableSample};
+        let mut column = ColumnSample::default();
+        column.add(basalt_types::SqlType::Int4, basalt_types::Datum::Int4(7));
+        let (columns, prefixes) = (vec![column], vec![vec![5]]);
+        let sample = TableSample { buckets: 3, rows: 2, columns, prefixes, ..Default::default() };
+        ResponseKind::Sample(Some(Box::new(sample)))
+    }
+
     fn table_statistics() -> RequestKind {
         use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
         use basalt_types::{Datum, SqlType};
@@ -693,6 +702,8 @@ mod tests {
             RequestKind::Statistics { statements: 50 },
             filter,
             analyze,
+RequestKind::Sample { table: basalt_base::TableId(16_384), total_keys: Some(9) },
+RequestKind::PublishStatistics(vec![(basalt_base::TableId(16_384), true)]),
             RequestKind::Checkpoint,
             table_statistics(),
         ] {
@@ -745,6 +756,7 @@ mod tests {
         round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Response(Response { id: 6, kind: activity() }));
         round_trip(Body::Response(Response { id: 6, kind: ResponseKind::Locked(true) }));
+round_trip(Body::Response(Response { id: 6, kind: table_sample() }));
         let kind = ResponseKind::SequenceValues(vec![7, -1]);
         round_trip(Body::Response(Response { id: 6, kind }));
         let kind = ResponseKind::RowsLocked(vec![true, false]);
