@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use basalt_base::TableId;
 use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::operator::OperatorAction;
@@ -57,6 +58,8 @@ pub struct ColumnProfile {
     /// The fraction of the rows by which the table has grown since it was sampled.
     pub added_fraction: f64,
     pub statistics: Option<Arc<ColumnStatistics>>,
+    /// The table and the column's position in it, or `None` for a computed column.
+    pub source: Option<(TableId, ColumnIndex)>,
 }
 
 impl ColumnProfile {
@@ -66,7 +69,7 @@ impl ColumnProfile {
         distinct: DEFAULT_DISTINCT,
         null_fraction: DEFAULT_NULL_FRACTION,
         added_fraction: 0.0,
-        statistics: None,
+        statistics: None, source: None,
     };
 
     /// Returns the profile of this column on the nullable side of an outer join.
@@ -100,7 +103,7 @@ impl TableProfile {
             rows,
             distinct: distinct.min(rows).max(1.0),
             null_fraction,
-            added_fraction,
+added_fraction, source: Some((table.id, at as ColumnIndex)),
             statistics,
         }
     }

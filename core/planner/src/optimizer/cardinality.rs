@@ -19,7 +19,7 @@ use basalt_plan::logical::{Join, JoinKind, Scan, SetKind, WORKING_TABLE};
 use basalt_plan::selectivity::{ColumnProfile, SMALL_TABLE_ROWS, Selectivity, TableProfile};
 use basalt_plan::spans::{Restriction, is_key_compatible};
 use basalt_types::Datum;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{ColumnIndex, TableDef};
 
 /// The assumed number of rows that one iteration of a recursive CTE adds.
 const WORKING_TABLE_ROWS: f64 = 10.0;
@@ -375,10 +375,27 @@ impl<'a> Estimator<'a> {
         }
         let mut values = distinct[0].min(rows[0]).max(distinct[1].min(rows[1]));
         if on.len() - others.len() > 1 {
-            // The larger table refers to the key of the smaller one.
-            values = values.min(rows[0].min(rows[1]));
+            let pairs = on.iter().filter_map(equated_columns).filter(|[a, b]| is_left(*a) != is_left(*b));
+            let pairs: Vec<_> = pairs.flat_map(|[a, b]| [[a, b], [b, a]]).map(|pair| pair.map(column)).collect();
+            // Without a foreign key, the larger table is assumed to refer to the smaller one.
+            values = values.min(self.referenced_rows(&pairs).unwrap_or(rows[0].min(rows[1])));
         }
         self.selectivity(&others, column) / values
+    }
+
+    /// Returns the number of rows of a table that a foreign key refers to, if `equated` has all its
+    /// pairs of a referencing and a referenced column.
+    fn referenced_rows(&self, equated: &[[ColumnProfile; 2]]) -> Option<f64> {
+        equated.iter().find_map(|[child, parent]| {
+            let (table, (referenced, _)) = (self.catalog.table(child.source?.0)?, parent.source?);
+            let is_equated = |(from, to): (&ColumnIndex, &ColumnIndex)| {
+                let sources = [Some((table.id, *from)), Some((referenced, *to))];
+                equated.iter().any(|[a, b]| [a.source, b.source] == sources)
+            };
+            let mut keys = table.constraints.foreign_keys.iter();
+            keys.any(|key| key.references == referenced && key.columns.iter().zip(&key.referenced).all(is_equated))
+                .then_some(parent.rows.max(1.0))
+        })
     }
 
     /// Returns `column`, the profile of the table column `at`, with only as many distinct values as
