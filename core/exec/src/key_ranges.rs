@@ -5,7 +5,7 @@ use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_plan::loose_bounds::{needs_rounding, rounded};
 use basalt_plan::physical::Buckets;
-use basalt_plan::spans::{BoundExpr, KeyValues, Span};
+use basalt_plan::spans::{BoundExpr, KeyValues, Refinement, Span};
 use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
 use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
 
@@ -15,6 +15,9 @@ use crate::storage_reader::{KeyRange, ScanSource};
 
 /// The size in bytes that most encoded keys do not exceed.
 const KEY_BYTES: usize = 32;
+
+/// The number of ranges up to which a scan refines its spans. All are built and sorted in one turn.
+const REFINED_RANGES_MAX: usize = 1 << 15;
 
 /// A key range to scan.
 #[derive(Clone)]
@@ -101,6 +104,10 @@ impl ScannedKey<'_> {
         };
         let mut ranges = Vec::with_capacity(spans.len());
         for span in spans {
+            let span = match &span.refinement {
+                Some(refinement) if self.should_refine(span, refinement, ranges.len(), context)? => &refinement.span,
+                _ => span,
+            };
             let prefixes = self.prefixes(span, context)?;
             let limits = if prefixes.is_empty() || !span.has_bounds() {
                 Vec::new()
@@ -139,6 +146,26 @@ impl ScannedKey<'_> {
             overlaps
         });
         Ok(ranges)
+    }
+
+    /// Returns whether reading the `refinement` is cheaper than reading all of `span`, in a scan that
+    /// already has this many `ranges`.
+    fn should_refine(&self, span: &Span, refinement: &Refinement, ranges: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
+        let (mut total, mut per_range) = (1_usize, 1_usize);
+        for (at, allowed) in refinement.span.prefix.iter().enumerate() {
+            let (KeyValues::AnyOf(exprs), mut values) = (allowed, Vec::new()) else { continue };
+            for expr in exprs {
+                add_candidate_values(expr, self.column(at)?.0, context, &mut values)?;
+            }
+            // The combinations before an empty list are built too.
+            total = total.saturating_mul(values.len().max(1));
+            if at >= span.prefix.len() {
+                per_range = per_range.saturating_mul(values.len());
+            }
+        }
+        let is_cheaper = per_range <= refinement.ranges_max as usize
+            || basalt_runtime::buggify!("exec: a span is refined at any cost");
+        Ok(is_cheaper && total.saturating_add(ranges) <= REFINED_RANGES_MAX)
     }
 
     /// Returns the bucket of the rows whose leading key columns have `values`.

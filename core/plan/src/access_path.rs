@@ -56,6 +56,8 @@ pub struct ScanChoice {
     /// The number of executions, as the inner side of a lookup join, that cost as much as hashing
     /// the table. `None` if the join must not become a hash join.
     pub lookups_max: Option<u32>,
+    /// See [`CostedPath::refined_ranges_max`].
+    pub refined_ranges_max: u32,
 }
 
 /// An access path and the conditions that it enforces.
@@ -170,7 +172,10 @@ fn index_path(table: &TableDef, index: usize, conditions: &[Expr]) -> Option<Acc
         key_spans(table, &indexed_columns(table, def), conditions);
     enforced.extend(implied);
     for span in spans.iter_mut().filter(|_| def.is_partial) {
-        span.prefix.insert(0, KeyValues::AnyOf(vec![Expr::bool(true)]));
+        let refined = span.refinement.as_mut().map(|refinement| &mut refinement.span.prefix);
+        for prefix in refined.into_iter().chain([&mut span.prefix]) {
+            prefix.insert(0, KeyValues::AnyOf(vec![Expr::bool(true)]));
+        }
     }
     let columns = key_columns(def);
     let is_global_key = table.global_index(def.id).is_some()
@@ -316,6 +321,8 @@ pub struct CostedPath {
     pub rank: f64,
     /// Whether other statistics or settings could lead to another path.
     pub has_alternatives: bool,
+    /// The [limit](crate::spans::Refinement::ranges_max) for the refinements of the path's spans.
+    pub refined_ranges_max: u32,
 }
 
 impl<'a> PathChooser<'a> {
@@ -385,6 +392,7 @@ impl<'a> PathChooser<'a> {
             if best.as_ref().is_none_or(|best| rank < best.rank) {
                 let has_alternatives = false;
                 best = Some(CostedPath {
+refined_ranges_max: costing.refined_ranges_max(&path.access, is_index_only),
                     key,
                     path,
                     estimate,
@@ -487,6 +495,33 @@ impl<'a> Costing<'a> {
 
     /// Returns the estimate of a scan through `access`, and whether it provides the wanted order.
     fn estimate(&self, access: &Access, is_index_only: bool) -> (Estimate, bool) {
+        let (wide, is_ordered) = self.unrefined_estimate(access, is_index_only);
+        if !access.has_refinement() {
+            return (wide, is_ordered);
+        }
+        let mut refined = access.clone();
+        for span in refined.spans_mut() {
+            if let Some(refinement) = span.refinement.take() {
+                *span = refinement.span;
+            }
+        }
+        let (narrow, _) = self.unrefined_estimate(&refined, is_index_only);
+        (if narrow.total < wide.total { narrow } else { wide }, is_ordered)
+    }
+
+    /// Returns the number of searches that cost as much as reading one range of `access`.
+    fn refined_ranges_max(&self, access: &Access, is_index_only: bool) -> u32 {
+        if !access.has_refinement() {
+            return 1;
+        }
+        let scan = PathChooser { order: &[], settings: PlannerSettings::default(), ..self.scan };
+        let (estimate, _) = Costing { scan, ..*self }.unrefined_estimate(access, is_index_only);
+        // The searches are the whole startup cost of such a scan.
+        (estimate.total / estimate.startup.max(1.0)) as u32
+    }
+
+    /// Like [`Costing::estimate`], but ignores the refinements of spans.
+    fn unrefined_estimate(&self, access: &Access, is_index_only: bool) -> (Estimate, bool) {
         let PathChooser { table, order, settings, .. } = self.scan;
         let (ranges, examined) = (self.ranges(access), self.rows_examined(access));
         let block = if table.is_cold() { cost::BLOCK_READ } else { 0.0 };

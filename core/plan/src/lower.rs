@@ -124,12 +124,15 @@ fn lower_scan(scan: Scan) -> Physical {
     let conditions = access_path::substitute_index_exprs(&table, conditions);
     // The conditions can have changed since the choice, for example by the removal of user code.
     let chosen = choice.and_then(|choice| {
-        Some((access_path::path_through(&table, choice.key, &conditions)?, choice.estimate))
+        Some((access_path::path_through(&table, choice.key, &conditions)?, choice.estimate, choice.refined_ranges_max))
     });
-    let (path, estimate) = chosen.unwrap_or_else(|| {
+    let (mut path, estimate, ranges_max) = chosen.unwrap_or_else(|| {
         let best = PathChooser::without_statistics(&table, &conditions).choose();
-        (best.path, best.estimate)
+        (best.path, best.estimate, best.refined_ranges_max)
     });
+    for refinement in path.access.spans_mut().iter_mut().flat_map(|span| &mut span.refinement) {
+        refinement.ranges_max = ranges_max;
+    }
     let is_index_only = choice.is_some_and(|choice| choice.is_index_only)
         && path.covers(&table, &conditions, &columns);
     let mut enforced = Vec::new();

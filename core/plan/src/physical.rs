@@ -198,6 +198,20 @@ impl Access {
         }
     }
 
+    /// Returns the spans of a key range or an index scan, and none for other paths.
+    pub fn spans_mut(&mut self) -> &mut [Span] {
+        match self {
+            Access::KeyRange { spans, .. } | Access::Index { spans, .. } => spans,
+            _ => &mut [],
+        }
+    }
+
+    /// Returns whether any span has a [refinement](crate::spans::Refinement).
+    pub fn has_refinement(&self) -> bool {
+        matches!(self, Access::KeyRange { spans, .. } | Access::Index { spans, .. }
+            if spans.iter().any(|span| span.refinement.is_some()))
+    }
+
     /// Returns whether the rows can be found through a global unique index.
     pub fn uses_global_index(&self) -> bool {
         matches!(self, Access::Index { buckets: Buckets::FromGlobalIndex, .. })

@@ -21,9 +21,9 @@ use basalt_types::{Datum, SqlType, memcomparable};
 
 use crate::loose_bounds::{PatternSyntax, needs_rounding};
 
-/// The largest number of key prefixes that the lists of several columns may multiply to. Further
-/// lists are left to the filter.
-const COMBINATIONS_MAX: usize = 4_096;
+/// The number of combinations up to which the lists of several columns are multiplied when planning.
+/// Further lists form a [`Refinement`].
+const PLANNED_COMBINATIONS_MAX: usize = 4_096;
 
 static TRUE: Expr = Expr::Constant { value: Datum::Bool(true), ty: SqlType::Bool };
 static FALSE: Expr = Expr::Constant { value: Datum::Bool(false), ty: SqlType::Bool };
@@ -44,6 +44,17 @@ pub struct Span {
     pub syntax: PatternSyntax,
     /// Whether the next column is not NULL. A bound or a pattern implies that too.
     pub is_not_null: bool,
+    pub refinement: Option<Box<Refinement>>,
+}
+
+/// A part of a span that further lists select, whose combinations may be too many. The executor
+/// counts them, and reads whichever of the two is cheaper, so those lists remain in the filter.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Refinement {
+    /// A span with a longer prefix, and without a refinement.
+    pub span: Span,
+    /// The number of its ranges that cost as much as reading one range of the wider span.
+    pub ranges_max: u32,
 }
 
 /// The values that a span allows in one key column.
@@ -112,13 +123,14 @@ impl Span {
         true
     }
 
-    pub fn exprs_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+    pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let prefix = self.prefix.iter_mut().flat_map(|values| match values {
             KeyValues::AnyOf(values) => values.as_mut_slice(),
             KeyValues::NotDistinct(value) => std::slice::from_mut(value),
         });
         let bounds = self.lower.iter_mut().chain(&mut self.upper).map(|bound| &mut bound.value);
-        prefix.chain(bounds).chain(&mut self.pattern)
+        let refined = self.refinement.iter_mut().flat_map(|refinement| refinement.span.exprs_mut());
+        prefix.chain(bounds).chain(&mut self.pattern).chain(refined).collect()
     }
 }
 
@@ -414,6 +426,23 @@ impl Key<'_> {
 
     /// Returns the span of a conjunction of `restrictions`, and the positions of those it enforces.
     fn span(self, restrictions: &[KeyRestriction<'_>]) -> (Span, Vec<usize>) {
+        let (mut span, held) = self.span_within(restrictions, PLANNED_COMBINATIONS_MAX);
+        let is_next_list = |next: &KeyRestriction<'_>| {
+            next.position == span.prefix.len() && matches!(next.restriction, Restriction::List(_))
+        };
+        if restrictions.iter().any(is_next_list) {
+            let (refined, _) = self.span_within(restrictions, usize::MAX);
+            // The refined span ignores the bounds of the list's column.
+            let held = held.into_iter().filter(|at| restrictions[*at].position < span.prefix.len());
+            let held = held.collect();
+            span.refinement = Some(Box::new(Refinement { span: refined, ranges_max: 1 }));
+            return (span, held);
+        }
+        (span, held)
+    }
+
+    /// Like [`Key::span`], but ends the prefix at a list that exceeds `combinations_max`.
+    fn span_within(self, restrictions: &[KeyRestriction<'_>], combinations_max: usize) -> (Span, Vec<usize>) {
         let (mut span, mut held) = (Span::default(), Vec::new());
         let mut combinations: usize = 1;
         for position in 0..self.columns.len() {
@@ -430,7 +459,7 @@ impl Key<'_> {
                 };
                 let fits = count == 1
                     || combinations == 1
-                    || combinations.saturating_mul(count) <= COMBINATIONS_MAX;
+                    || combinations.saturating_mul(count) <= combinations_max;
                 fits.then_some((count, at, restriction))
             });
             // NULL is often far more common than any value.

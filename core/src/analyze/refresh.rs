@@ -123,8 +123,18 @@ pub fn request_publication(state: &mut State, tables: Vec<(TableId, bool)>) {
     }
 }
 
-/// Samples those of `tables` whose rows this instance stores, or that need all replica sets.
-pub async fn analyze_locally(instance: &InstanceHandle, tables: &[TableId]) {
+/// Serves a [`RequestKind::Analyze`].
+pub async fn analyze_for_peer(instance: &InstanceHandle, mut tables: Vec<TableId>) {
+    tables.retain(|id| {
+        let state = instance.borrow();
+        let table = state.shard.as_ref().and_then(|shard| shard.store.table(*id));
+        table.is_some_and(|table| samples_alone(&state, table) || is_publisher(&state, table))
+    });
+    analyze_locally(instance, &tables).await;
+}
+
+/// Samples those of `tables` whose rows this instance stores.
+async fn analyze_locally(instance: &InstanceHandle, tables: &[TableId]) {
     let mut unresponsive = BTreeSet::new();
     for table in tables {
         if analyze_table(instance, *table).await.is_some() {
@@ -156,7 +166,7 @@ async fn publish(
         let tables = def.index_tables().chain([def]).map(|stored| (stored.id, None));
         let relations = tables.chain(def.indexes.iter().map(|index| (table, Some(index.id))));
         let sizes = relations
-.filter(|_| state.scale_of(def).is_some())            .map(|(table, index)| ((table, index), state.estimate_size(table, index)))
+            .map(|(table, index)| ((table, index), state.estimate_size(table, index)))
             .collect();
         (
             TableStatistics::clone(state.analyze.tables.get(&table)?),
@@ -220,7 +230,9 @@ pub async fn analyze(
                 let partitions = table.partitioning.partitions.iter();
                 pending.extend(partitions.filter_map(|partition| catalog.by_id(partition.table)));
                 stored.push(table.id);
-on_peers.extend((!state.may_be_skewed(table)).then_some(table.id));
+// One instance collects such a sample for all others.
+let is_collected = state.may_be_skewed(table) && state.scale_of(table).is_some();
+on_peers.extend((!is_collected).then_some(table.id));
             } else if tables.is_some() {
                 let message =
                     format!("skipping \"{}\" --- only its owner can analyze it", table.name);

@@ -105,7 +105,7 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
     let (table, origin, may_be_skewed) = {
         let state = instance.borrow();
         let store = &state.shard.as_ref()?.store;
-        let table = store.table(id)?;
+        let table = store.table(id).filter(|table| state.scale_of(table).is_some())?;
         (table.clone(), SampleOrigin::new(store, table, state.now.mono), state.may_be_skewed(table))
     };
     let sample = if may_be_skewed {

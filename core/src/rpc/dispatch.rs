@@ -195,7 +195,7 @@ pub async fn dispatch(
             ResponseKind::Activity(Box::new(activity))
         }
         RequestKind::Analyze(tables) => {
-            Box::pin(crate::analyze::refresh::analyze_locally(instance, &tables)).await;
+            Box::pin(crate::analyze::refresh::analyze_for_peer(instance, tables)).await;
             ResponseKind::Done
         }
 RequestKind::Sample { table, total_keys } => {

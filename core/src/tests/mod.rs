@@ -27,6 +27,7 @@ mod condition_forms;
 mod constraints;
 mod controls;
 mod copy_header;
+mod correlated_lookups;
 mod databases;
 mod definition_reads;
 mod delegation;

@@ -66,7 +66,7 @@ impl Session {
     }
 }
 
-fn shop(set_count: usize) -> Session {
+pub(super) fn shop(set_count: usize) -> Session {
     let mut session = Session::in_world(replica_sets(set_count));
     session.expect(SCHEMA, "CREATE INDEX");
     session.add_customers(1, CUSTOMERS);
@@ -702,6 +702,69 @@ fn lookups_through_a_global_index_count_as_its_scans() {
         session.examine(&format!("select * from customer where email = 'c{id}'"));
     }
     assert!(index_usage(&mut session, "customer_email_key")[0] > before);
+}
+
+#[test]
+fn lists_on_several_columns_bound_a_key_if_that_is_cheaper() {
+    for set_count in [1, 3] {
+        let mut session = Session::in_world(replica_sets(set_count));
+        session.examine(
+            "create table t (id int primary key, a int, b int);
+            create index on t (a, b desc) where id > 0;
+            insert into t select g, g % 20, g / 20 from generate_series(1, 4000) g",
+        );
+        session.examine("analyze");
+        let list = |last: u32| format!("any (array(select generate_series(1, {last})))");
+        for (second, bound, count, rows_max) in [(3, 0, 6, 20), (3, 2, 2, 20), (50_000, 0, 398, 420)] {
+            let (a, b) = (list(2), list(second));
+            let (result, examined) = session.examine(&format!(
+                "select count(*) from t where id > 0 and a = {a} and b = {b} and b > {bound}"
+            ));
+            assert_eq!(result, format!("count\n{count}\nSELECT 1"));
+            assert!(examined <= rows_max, "{examined} rows");
+        }
+    }
+}
+
+#[test]
+fn join_on_a_composite_foreign_key_has_one_match_per_referencing_row() {
+    let mut session = Session::new();
+    session.examine(
+        "create table parent (a int, b int, primary key (a, b));
+        create table child (id int primary key, a int, b int, foreign key (a, b) references parent);
+        insert into parent select g / 2, g % 2 from generate_series(1, 2000) g;
+        insert into child select g, g, 1 from generate_series(1, 30) g",
+    );
+    session.examine("analyze");
+    let plan = session.run("explain select * from child join parent using (a, b)");
+    assert!(plan.lines().nth(1).unwrap().contains("rows=30 "), "{plan}");
+}
+
+#[test]
+fn every_instance_knows_a_tenant_that_one_replica_set_stores() {
+    let mut session = Session::in_world(replica_sets(3));
+    session.examine(
+        "create table t (tenant int, id int, primary key (tenant, id)) distributed by (tenant)",
+    );
+    let expect_rows = |world: &mut World, tenant: u32, rows: &str| {
+        let query = format!("explain select * from t where tenant in ({tenant}, null)");
+        (0..3).for_each(|at| world.expect(at, A, &[(&query, rows)]));
+    };
+    session.examine("insert into t select 1, generate_series(1, 1500)");
+    session.examine("analyze");
+    expect_rows(&mut session.world, 1, "rows=1500 ");
+    session.examine("insert into t select 2, generate_series(1, 4500)");
+    session.world.run(Duration::from_secs(4));
+    expect_rows(&mut session.world, 2, "rows=4500 ");
+    for at in 0..3 {
+        session.world.kill(at);
+session.world.start(at);
+        session.world.run(Duration::from_secs(5));
+        session.world.connect(at, A);
+        expect_rows(&mut session.world, 1, "rows=");
+        session.world.run(Duration::from_secs(4));
+        expect_rows(&mut session.world, 1, "rows=1500 ");
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use basalt_plan::RowQuery;
 use basalt_types::Datum;
 
 use crate::ExecContext;
-use crate::apply::bind_arguments;
+use crate::subplan::bind_arguments;
 use crate::operator::{ExecNode, Row, open};
 
 /// One execution of a [`RowQuery`].

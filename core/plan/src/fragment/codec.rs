@@ -25,7 +25,7 @@ use crate::physical::{
     TopN,
 };
 use crate::row_security::{CheckedRow, PolicyCheck, PolicyTest};
-use crate::spans::{BoundExpr, KeyValues, Span};
+use crate::spans::{BoundExpr, KeyValues, Refinement, Span};
 use crate::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind, Windows};
 use crate::{
     Arbiter, CheckKind, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep, Update,
@@ -233,17 +233,17 @@ impl Code for &'static Aggregate {
     }
 }
 
-impl Code for Box<Physical> {
+impl<T: Code> Code for Box<T> {
     fn put(&self, e: &mut Encoder<'_>) {
-        Physical::put(self, e);
+        T::put(self, e);
     }
 
-    fn get(d: &mut Decoder<'_>) -> CodecResult<Box<Physical>> {
+    fn get(d: &mut Decoder<'_>) -> CodecResult<Box<T>> {
         if d.depth == PLAN_DEPTH_MAX {
             return d.r.invalid("plan is too deep");
         }
         d.depth += 1;
-        let plan = Physical::get(d)?;
+        let plan = T::get(d)?;
         d.depth -= 1;
         Ok(Box::new(plan))
     }
@@ -339,7 +339,8 @@ code_enum!(Access {
     110 = Inverted { index, conditions, buckets },
 });
 code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), 6 = InKeyOrder, });
-code_struct!(Span { prefix, lower, upper, pattern, syntax, is_not_null });
+code_struct!(Span { prefix, lower, upper, pattern, syntax, is_not_null, refinement });
+code_struct!(Refinement { span, ranges_max });
 code_enum!(PatternSyntax { 0 = Like, 1 = ILike, 2 = Regex, 3 = Literal, 4 = Subnet, });
 code_enum!(KeyValues { 1 = AnyOf(values), 2 = NotDistinct(value), });
 code_struct!(BoundExpr { value, inclusive });

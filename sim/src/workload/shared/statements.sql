@@ -33,6 +33,12 @@ select [[id, v from item where [[$i $COMPARE id;;id $COMPARE $i;;$a $COMPARE v]]
 select a.id, i.id from account a [[left;;right;;full]] join item i on i.v = a.id
     where [[i.id is null;;a.zone $COMPARE $f;;i.folder = $f or a.id = $a;;coalesce(i.v, 0) < $a]]
 
+--: any-level
+select a.id, (select [[sum((select n from folder where id = i.folder));;max((select v from account
+    where id > i.folder order by id limit 1))]] from item i where [[folder = a.zone;;id > a.id + $i;;
+    folder = any (array(select zone from account)) and v = any (array(select a.id + $b))]])
+    from account a [[;;order by a.id limit $a]]
+
 -- The reference computes the next results without the operator that the cluster uses.
 --: any-level
 [[<<select folder from item except all select zone from account~~select folder from item i where
