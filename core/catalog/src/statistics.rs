@@ -195,7 +195,9 @@ pub struct ColumnSample {
 }
 
 impl ColumnSample {
-fn size(&self) -> usize { self.values.len() + self.nulls as usize + self.omitted as usize }
+    fn size(&self) -> usize {
+        self.values.len() + self.nulls as usize + self.omitted as usize
+    }
 
     /// Adds one row's `value` of a column of type `ty`.
     pub fn add(&mut self, ty: SqlType, value: Datum) {

@@ -86,7 +86,7 @@ impl<'p> ApplyExec<'p> {
             || context.reader.is_remote()
             || !context.reader.spans_replica_sets();
         is_readable.then(|| {
-self.right.cancel(context);
+            self.right.cancel(context);
             let left = std::mem::replace(&mut self.left, open(&join.left));
             let pending = std::mem::take(&mut self.pending).collect();
             Box::new(HashJoinExec::resume(join, left, pending, std::mem::take(&mut self.order)))
@@ -162,7 +162,7 @@ self.right.cancel(context);
                 break;
             };
             if self.pending.len() > 0 {
-self.right.reuse(right.node);
+                self.right.reuse(right.node);
             }
             match (self.plan.kind, has_match) {
                 (JoinKind::Semi, true) | (JoinKind::Anti, false) => self.ready.push(row),

@@ -136,7 +136,7 @@ impl Cte<'_> {
         };
         // The scan may be in a subplan, whose memory is released after each execution.
         let memory = context.memory;
-let context = &ExecContext { kept_tables: None, interleaving: None, ..*context };
+        let context = &ExecContext { kept_tables: None, interleaving: None, ..*context };
         ready!(self.rows.poll_flush(memory))?;
         match ready!(memory.detach(&mut self.operator_bytes, || next_batch(operator, context))) {
             Ok(Some(batch)) => {

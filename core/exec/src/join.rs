@@ -213,7 +213,8 @@ impl<'p> HashJoinExec<'p> {
             vectorized: None,
             order: Vec::new(),
             resort: None,
-            kept: None, is_building: false,
+            kept: None,
+            is_building: false,
             plan,
         }
     }
@@ -269,8 +270,8 @@ impl<'p> HashJoinExec<'p> {
             let memory = Memory::new(context.memory.limit(), context.memory.budget());
             memory.transfer_from(context.memory, std::mem::take(&mut self.bytes));
             let (table, rows, right) = Default::default();
-slot.replace(Some(KeptTable { table, rows, right, _memory: memory }));
-self.kept = Some(slot);
+            slot.replace(Some(KeptTable { table, rows, right, _memory: memory }));
+            self.kept = Some(slot);
         }
         Poll::Ready(Ok(()))
     }
@@ -426,7 +427,7 @@ impl HashJoinExec<'_> {
     }
 
     /// Implements [`Operator::next`] while the operator holds its hash table.
-fn next_joined(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+    fn next_joined(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         if !std::mem::replace(&mut self.is_started, true) && context.hosted.is_none() {
             self.vectorized = self.vectorize().map(Box::new);
         }
@@ -457,7 +458,6 @@ fn next_joined(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Ve
         let joined = ready!(self.fill(context));
         Poll::Ready(self.matcher.take_batch(joined))
     }
-
 }
 
 impl Operator for HashJoinExec<'_> {

@@ -105,7 +105,11 @@ impl ScannedKey<'_> {
         let mut ranges = Vec::with_capacity(spans.len());
         for span in spans {
             let span = match &span.refinement {
-                Some(refinement) if self.should_refine(span, refinement, ranges.len(), context)? => &refinement.span,
+                Some(refinement)
+                    if self.should_refine(span, refinement, ranges.len(), context)? =>
+                {
+                    &refinement.span
+                }
                 _ => span,
             };
             let prefixes = self.prefixes(span, context)?;
@@ -150,7 +154,13 @@ impl ScannedKey<'_> {
 
     /// Returns whether reading the `refinement` is cheaper than reading all of `span`, in a scan that
     /// already has this many `ranges`.
-    fn should_refine(&self, span: &Span, refinement: &Refinement, ranges: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
+    fn should_refine(
+        &self,
+        span: &Span,
+        refinement: &Refinement,
+        ranges: usize,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
         let (mut total, mut per_range) = (1_usize, 1_usize);
         for (at, allowed) in refinement.span.prefix.iter().enumerate() {
             let (KeyValues::AnyOf(exprs), mut values) = (allowed, Vec::new()) else { continue };

@@ -11,7 +11,7 @@ use basalt_plan::physical::MarkJoin;
 use basalt_types::{Datum, SqlType, compare};
 
 use super::ExecContext;
-use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, BatchSize};
+use super::operator::{BATCH_BYTES, BatchSize, DeferredError, ExecNode, Operator, Row, RowInput};
 use crate::hash_table::KeyTable;
 use crate::key_encoding::hash_key;
 use crate::subplan::{RowsWanted, Subplan, SubplanRun};
@@ -89,7 +89,8 @@ impl<'p> MarkSubquery<'p> {
 impl<'p> MarkJoinExec<'p> {
     /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
     pub fn new(plan: &'p MarkJoin, input: ExecNode<'p>, is_limited: bool) -> MarkJoinExec<'p> {
-let wanted = if plan.kind == MarkKind::Exists { RowsWanted::First } else { RowsWanted::All };
+        let wanted =
+            if plan.kind == MarkKind::Exists { RowsWanted::First } else { RowsWanted::All };
         MarkJoinExec {
             plan,
             input,
@@ -98,7 +99,9 @@ let wanted = if plan.kind == MarkKind::Exists { RowsWanted::First } else { RowsW
             marked: Vec::new(),
             marked_bytes: 0,
             running: None,
-            subplan: Subplan::new(&plan.subquery, &plan.arguments, wanted, plan.is_volatile), guards: VecDeque::new(), window: BatchSize::FULL,
+            subplan: Subplan::new(&plan.subquery, &plan.arguments, wanted, plan.is_volatile),
+            guards: VecDeque::new(),
+            window: BatchSize::FULL,
             deferred_error: DeferredError::default(),
             row_at_a_time: is_limited && !plan.arguments.is_empty(),
         }
@@ -138,7 +141,8 @@ let wanted = if plan.kind == MarkKind::Exists { RowsWanted::First } else { RowsW
     fn run_subquery(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<MarkResult>> {
         if self.running.is_none() {
             let row = self.pending.as_slice().first().expect("a row needs the subquery");
-            let SubplanRun { params, node, reserved_bytes } = ready!(self.subplan.start(row, context))?;
+            let SubplanRun { params, node, reserved_bytes } =
+                ready!(self.subplan.start(row, context))?;
             let subquery = MarkSubquery::new(self.plan, node);
             self.running = Some(SubqueryRun { subquery, params, reserved_bytes });
         }
@@ -147,7 +151,8 @@ let wanted = if plan.kind == MarkKind::Exists { RowsWanted::First } else { RowsW
         };
         let SubqueryRun { subquery, params, reserved_bytes } = running;
         let inner_context = self.subplan.context(params, context);
-        let result = ready!(context.memory.track(reserved_bytes, || subquery.poll_result(&inner_context)));
+        let result =
+            ready!(context.memory.track(reserved_bytes, || subquery.poll_result(&inner_context)));
         if !self.plan.arguments.is_empty() {
             context.memory.release(*reserved_bytes);
         }
@@ -176,14 +181,14 @@ let wanted = if plan.kind == MarkKind::Exists { RowsWanted::First } else { RowsW
     }
 }
 
-    /// Returns whether the subquery must run for the input `row`, according to the plan's guard:
-    /// the condition under which the enclosing expression uses the subquery's value. A guard that
-    /// raises an error counts as false, because the enclosing expression evaluates the same
-    /// condition first and reports the error.
-    fn passes_guard(plan: &MarkJoin, row: &Row, context: &ExecContext<'_>) -> bool {
-        let Some(guard) = &plan.guard else { return true };
-        !matches!(guard.eval(row, &context.eval), Ok(Datum::Bool(false)) | Err(_))
-    }
+/// Returns whether the subquery must run for the input `row`, according to the plan's guard:
+/// the condition under which the enclosing expression uses the subquery's value. A guard that
+/// raises an error counts as false, because the enclosing expression evaluates the same
+/// condition first and reports the error.
+fn passes_guard(plan: &MarkJoin, row: &Row, context: &ExecContext<'_>) -> bool {
+    let Some(guard) = &plan.guard else { return true };
+    !matches!(guard.eval(row, &context.eval), Ok(Datum::Bool(false)) | Err(_))
+}
 
 impl Operator for MarkJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
@@ -196,9 +201,13 @@ impl Operator for MarkJoinExec<'_> {
         } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-let is_batched = context.reader.is_remote() && !self.plan.arguments.is_empty() && !self.plan.guard.as_ref().is_some_and(Expr::is_volatile);
+        let is_batched = context.reader.is_remote()
+            && !self.plan.arguments.is_empty()
+            && !self.plan.guard.as_ref().is_some_and(Expr::is_volatile);
         while self.pending.len() > 0 && self.marked_bytes < BATCH_BYTES {
-if is_batched && self.guards.is_empty() { self.expect_window(context); }
+            if is_batched && self.guards.is_empty() {
+                self.expect_window(context);
+            }
             let value = match ready!(self.value(context)) {
                 Ok(value) => value,
                 Err(error) => {
@@ -206,7 +215,7 @@ if is_batched && self.guards.is_empty() { self.expect_window(context); }
                     break;
                 }
             };
-self.guards.pop_front();
+            self.guards.pop_front();
             self.marked_bytes += value.memory_bytes();
             self.marked.extend(self.pending.next().map(|mut row| {
                 row.push(value);
@@ -222,7 +231,7 @@ self.guards.pop_front();
     }
 
     fn start_small(&mut self, count: usize) {
-self.window = BatchSize::starting_at(count);
+        self.window = BatchSize::starting_at(count);
         self.input.start_small(count);
     }
 

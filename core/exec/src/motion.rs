@@ -20,9 +20,9 @@ use basalt_expr::{EvalContext, Expr};
 use basalt_plan::explain::{Carrier, Instrumentation, NodeStats, Traffic};
 use basalt_plan::fragment::{EncodedFragment, FragmentRef};
 use basalt_plan::physical::MotionKind;
-use basalt_types::schema::TableDef;
 use basalt_types::Datum;
 use basalt_types::bucket::BucketHasher;
+use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
 use crate::Prefetch;

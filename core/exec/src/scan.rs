@@ -28,11 +28,11 @@ use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
 use crate::ordered::Merge;
-use crate::subplan::poll_read;
 use crate::storage_reader::{
     BATCH_BYTES, KeyRange, PageRows, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink,
     ScanSource,
 };
+use crate::subplan::poll_read;
 use crate::vectorized::{self, BATCH_ROWS_MIN, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
 use crate::write::row_rules::RowLocation;
@@ -165,7 +165,9 @@ impl<'p> TableScanExec<'p> {
             if self.state.is_done() {
                 return Poll::Ready(Ok(None));
             }
-if context.interleaving.is_some() { ready!(self.poll_next_read(context))?; }
+            if context.interleaving.is_some() {
+                ready!(self.poll_next_read(context))?;
+            }
             let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
             let is_cold = self.plan.table.is_cold();
             let mut read = |lender: Option<&dyn crate::Reader>| {
@@ -206,7 +208,9 @@ if context.interleaving.is_some() { ready!(self.poll_next_read(context))?; }
         self.state.leave_finished_range();
         let page_rows = self.page_rows();
         let read = match &mut self.state {
-            ScanState::Keys { keys, at } => keys.get(*at).map(|(bucket, key)| Prefetch::Row(*bucket, key)),
+            ScanState::Keys { keys, at } => {
+                keys.get(*at).map(|(bucket, key)| Prefetch::Row(*bucket, key))
+            }
             ScanState::Range { request, position, .. } if !position.done => {
                 position.page_rows = page_rows;
                 Some(Prefetch::Range(request, position))
@@ -235,8 +239,8 @@ if context.interleaving.is_some() { ready!(self.poll_next_read(context))?; }
             self.marker.insert(values).push(Datum::Null);
         }
         let bytes = rows.iter().map(|row| row.len()).sum();
-context.slice.charge_bytes(bytes);
-context.interleaving.inspect(|interleaving| interleaving.charge(bytes));
+        context.slice.charge_bytes(bytes);
+        context.interleaving.inspect(|interleaving| interleaving.charge(bytes));
         let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
         if rows.len() >= BATCH_ROWS_MIN && !is_volatile {
             let output = vectorized::try_vectorized(context, |eval| {
@@ -266,7 +270,9 @@ context.interleaving.inspect(|interleaving| interleaving.charge(bytes));
         if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-if context.interleaving.is_some() { ready!(self.poll_next_read(context))?; }
+        if context.interleaving.is_some() {
+            ready!(self.poll_next_read(context))?;
+        }
         let mut counter = RowCounter::default();
         let has_more = self.fetch(&mut counter, context)?;
         Poll::Ready(Ok(has_more.then_some(counter.0)))
@@ -381,7 +387,7 @@ if context.interleaving.is_some() { ready!(self.poll_next_read(context))?; }
         if matches!(self.state, ScanState::New) {
             self.start(context)?;
         }
-self.state.leave_finished_range();
+        self.state.leave_finished_range();
         let table: &'p TableDef = &self.plan.table;
         let (rows, page_rows) = (self.next_rows(), self.page_rows());
         let record = |rows, buckets| {
@@ -585,7 +591,10 @@ fn start<'p>(
             let def = &table.indexes[*index];
             let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
             if let Some((hidden, entries)) = global_entries(plan, context)? {
-                return Ok(ScanState::Keys { keys: find_rows(table, hidden, &entries, context)?, at: 0 });
+                return Ok(ScanState::Keys {
+                    keys: find_rows(table, hidden, &entries, context)?,
+                    at: 0,
+                });
             }
             key.ranges(spans, buckets, skipped, context)?
         }
@@ -682,7 +691,9 @@ fn global_entries<'p>(
     plan: &'p TableScan,
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<(IndexTable<'p>, BTreeSet<RowLocation>)>> {
-    let (Access::Index { index, spans, .. }, true) = (&plan.access, uses_global_index(plan, context)) else {
+    let (Access::Index { index, spans, .. }, true) =
+        (&plan.access, uses_global_index(plan, context))
+    else {
         return Ok(None);
     };
     let (table, def) = (&*plan.table, &plan.table.indexes[*index]);

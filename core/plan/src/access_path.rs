@@ -392,7 +392,7 @@ impl<'a> PathChooser<'a> {
             if best.as_ref().is_none_or(|best| rank < best.rank) {
                 let has_alternatives = false;
                 best = Some(CostedPath {
-refined_ranges_max: costing.refined_ranges_max(&path.access, is_index_only),
+                    refined_ranges_max: costing.refined_ranges_max(&path.access, is_index_only),
                     key,
                     path,
                     estimate,

@@ -124,7 +124,11 @@ fn lower_scan(scan: Scan) -> Physical {
     let conditions = access_path::substitute_index_exprs(&table, conditions);
     // The conditions can have changed since the choice, for example by the removal of user code.
     let chosen = choice.and_then(|choice| {
-        Some((access_path::path_through(&table, choice.key, &conditions)?, choice.estimate, choice.refined_ranges_max))
+        Some((
+            access_path::path_through(&table, choice.key, &conditions)?,
+            choice.estimate,
+            choice.refined_ranges_max,
+        ))
     });
     let (mut path, estimate, ranges_max) = chosen.unwrap_or_else(|| {
         let best = PathChooser::without_statistics(&table, &conditions).choose();
@@ -331,7 +335,7 @@ fn lower_join(join: Join) -> Physical {
         return Physical::DependentJoin(DependentJoin {
             kind,
             left: Box::new(lower(*left)),
-is_volatile: right.is_volatile(),
+            is_volatile: right.is_volatile(),
             right: lower_repeated(*right, &arguments),
             arguments,
             fallback,

@@ -694,7 +694,8 @@ impl TableScan {
     /// for many outer rows together.
     pub fn is_batched(&self) -> bool {
         self.access.is_lookup()
-            || !self.access.is_sequential() && (self.is_ordered || is_batched_range(self.estimate.rows))
+            || !self.access.is_sequential()
+                && (self.is_ordered || is_batched_range(self.estimate.rows))
     }
 
     /// Returns whether the scan reads a sharded table on every replica set.

@@ -69,7 +69,8 @@ impl ColumnProfile {
         distinct: DEFAULT_DISTINCT,
         null_fraction: DEFAULT_NULL_FRACTION,
         added_fraction: 0.0,
-        statistics: None, source: None,
+        statistics: None,
+        source: None,
     };
 
     /// Returns the profile of this column on the nullable side of an outer join.
@@ -103,7 +104,8 @@ impl TableProfile {
             rows,
             distinct: distinct.min(rows).max(1.0),
             null_fraction,
-added_fraction, source: Some((table.id, at as ColumnIndex)),
+            added_fraction,
+            source: Some((table.id, at as ColumnIndex)),
             statistics,
         }
     }

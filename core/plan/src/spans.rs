@@ -442,7 +442,11 @@ impl Key<'_> {
     }
 
     /// Like [`Key::span`], but ends the prefix at a list that exceeds `combinations_max`.
-    fn span_within(self, restrictions: &[KeyRestriction<'_>], combinations_max: usize) -> (Span, Vec<usize>) {
+    fn span_within(
+        self,
+        restrictions: &[KeyRestriction<'_>],
+        combinations_max: usize,
+    ) -> (Span, Vec<usize>) {
         let (mut span, mut held) = (Span::default(), Vec::new());
         let mut combinations: usize = 1;
         for position in 0..self.columns.len() {

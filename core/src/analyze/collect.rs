@@ -39,8 +39,10 @@ pub async fn collect(instance: &InstanceHandle, table: &TableDef) -> Option<Tabl
         owners.filter(|group| !state.is_down(*group)).collect()
     };
     let ask = async |group, total_keys, timeout| {
-        let (request, deadline) =
-            (RequestKind::Sample { table: table.id, total_keys }, instance.borrow().now.mono + timeout);
+        let (request, deadline) = (
+            RequestKind::Sample { table: table.id, total_keys },
+            instance.borrow().now.mono + timeout,
+        );
         match call_leader(instance, group, request, deadline).await {
             RpcOutcome::Response(ResponseKind::Sample(sample)) => Some((group, *sample?)),
             _ => None,
@@ -49,7 +51,8 @@ pub async fn collect(instance: &InstanceHandle, table: &TableDef) -> Option<Tabl
     let counts = wait::join(groups.into_iter().map(|group| ask(group, None, PEER_TIMEOUT))).await;
     let counts = counts.iter().flatten();
     let total_keys = counts.clone().map(|(_, count)| count.rows).fold(0, u64::saturating_add);
-    let samples = wait::join(counts.map(|(group, _)| ask(*group, Some(total_keys), SAMPLE_TIMEOUT)));
+    let samples =
+        wait::join(counts.map(|(group, _)| ask(*group, Some(total_keys), SAMPLE_TIMEOUT)));
     let samples = samples.await.into_iter().flatten().map(|(_, sample)| sample);
     basalt_runtime::sometimes!("analyze: samples of several replica sets are merged");
     samples.filter(|sample| sample.describes(table)).reduce(TableSample::merge)

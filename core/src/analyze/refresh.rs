@@ -58,12 +58,16 @@ enum Action {
     /// Sends the existing statistics to the other instances again.
     Publish,
     /// Asks the leader of `group` for its statistics, or for new ones.
-    Ask { group: GroupId, is_outdated: bool },
+    Ask {
+        group: GroupId,
+        is_outdated: bool,
+    },
 }
 
 fn next_action(state: &State, table: &TableDef) -> Option<Action> {
     let (store, analyze, now) = (&state.shard.as_ref()?.store, &state.analyze, state.now.mono);
-    let is_outdated = state.scale_of(table).is_some_and(|scale| analyze.is_due(store, table, scale, now));
+    let is_outdated =
+        state.scale_of(table).is_some_and(|scale| analyze.is_due(store, table, scale, now));
     let has_statistics = analyze.tables.contains_key(&table.id);
     match analyze.requested.get(&table.id) {
         Some(true) => return Some(Action::Sample),
@@ -77,7 +81,8 @@ fn next_action(state: &State, table: &TableDef) -> Option<Action> {
         Some(time) => is_outdated && now.since(*time) >= ASK_INTERVAL,
         None => is_outdated || !has_statistics && analyze.wanted.contains(&table.id),
     };
-    let group = publishing_group(state, table).filter(|group| should_ask && !state.is_down(*group))?;
+    let group =
+        publishing_group(state, table).filter(|group| should_ask && !state.is_down(*group))?;
     Some(Action::Ask { group, is_outdated })
 }
 
@@ -100,17 +105,28 @@ async fn refresh(instance: &InstanceHandle, due: Vec<(TableId, Action)>) {
     let (mut unresponsive, mut requests) = (BTreeSet::new(), BTreeMap::<GroupId, Vec<_>>::new());
     for (table, action) in due {
         match action {
-            Action::Ask { group, is_outdated } => requests.entry(group).or_default().push((table, is_outdated)),
+            Action::Ask { group, is_outdated } => {
+                requests.entry(group).or_default().push((table, is_outdated))
+            }
             Action::Sample if analyze_table(instance, table).await.is_none() => {}
-            Action::Sample | Action::Publish => _ = publish(instance, table, &mut unresponsive).await,
+            Action::Sample | Action::Publish => {
+                _ = publish(instance, table, &mut unresponsive).await
+            }
         }
         // The requests that have arrived meanwhile need no further sample.
         instance.borrow_mut().analyze.requested.remove(&table);
     }
     for (group, tables) in requests {
-        let (request, now) = (RequestKind::PublishStatistics(tables.clone()), instance.borrow().now.mono);
-        if let RpcOutcome::Response(_) = call_leader(instance, group, request, now + PEER_TIMEOUT).await {
-            instance.borrow_mut().analyze.asked.extend(tables.iter().map(|(table, _)| (*table, now)));
+        let (request, now) =
+            (RequestKind::PublishStatistics(tables.clone()), instance.borrow().now.mono);
+        if let RpcOutcome::Response(_) =
+            call_leader(instance, group, request, now + PEER_TIMEOUT).await
+        {
+            instance
+                .borrow_mut()
+                .analyze
+                .asked
+                .extend(tables.iter().map(|(table, _)| (*table, now)));
         }
     }
 }
@@ -230,9 +246,9 @@ pub async fn analyze(
                 let partitions = table.partitioning.partitions.iter();
                 pending.extend(partitions.filter_map(|partition| catalog.by_id(partition.table)));
                 stored.push(table.id);
-// One instance collects such a sample for all others.
-let is_collected = state.may_be_skewed(table) && state.scale_of(table).is_some();
-on_peers.extend((!is_collected).then_some(table.id));
+                // One instance collects such a sample for all others.
+                let is_collected = state.may_be_skewed(table) && state.scale_of(table).is_some();
+                on_peers.extend((!is_collected).then_some(table.id));
             } else if tables.is_some() {
                 let message =
                     format!("skipping \"{}\" --- only its owner can analyze it", table.name);
@@ -241,8 +257,7 @@ on_peers.extend((!is_collected).then_some(table.id));
         }
     }
     let deadline = instance.borrow().now.mono + PEER_TIMEOUT;
-    let (peers, request) =
-        (broadcast::online_peers(instance), RequestKind::Analyze(on_peers));
+    let (peers, request) = (broadcast::online_peers(instance), RequestKind::Analyze(on_peers));
     let everywhere = wait::join([true, false].map(|is_local| {
         let (stored, peers, request) = (&stored, &peers, &request);
         async move {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, Timestamp, Wire};
-use basalt_catalog::statistics::{ColumnSample, Population, PrefixStatistics, TableSample, TableStatistics};
+use basalt_catalog::statistics::{
+    ColumnSample, Population, PrefixStatistics, TableSample, TableStatistics,
+};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_plan::layout_of;
 use basalt_shard::ShardReplica;
@@ -66,17 +68,24 @@ enum Pause {
 pub enum SampleScope {
     Whole,
     /// Its share, if all replica sets together have this many keys.
-    Share { total_keys: u64 },
+    Share {
+        total_keys: u64,
+    },
 }
 
 /// Samples the local rows of the table `id`. Returns `None` if this replica does not store any, if
 /// the table is altered meanwhile, or if a disk read fails.
-pub async fn sample_table(instance: &InstanceHandle, id: TableId, scope: SampleScope) -> Option<TableSample> {
+pub async fn sample_table(
+    instance: &InstanceHandle,
+    id: TableId,
+    scope: SampleScope,
+) -> Option<TableSample> {
     let (mut sampler, buckets) = {
         let state = instance.borrow();
         let ShardReplica { store, ledger, .. } = state.shard.as_ref()?;
         let table = store.table(id).filter(|table| state.scale_of(table).is_some())?;
-        let sampler = Sampler::new(table.clone(), store.table_keys(id), store.bucket_count(id) as u64, scope);
+        let sampler =
+            Sampler::new(table.clone(), store.table_keys(id), store.bucket_count(id) as u64, scope);
         (sampler, if table.is_global() { 1 } else { ledger.owned_count(table.buckets()) as u64 })
     };
     let mut pins = Pins::default();
@@ -127,7 +136,7 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
         columns.push(Arc::new(sample.summarize(&table.columns[at], population)));
     }
     let mut statistics = TableStatistics { rows, columns, prefixes: Vec::new() };
-let keys: BTreeSet<_> = key_prefixes(&table).collect();
+    let keys: BTreeSet<_> = key_prefixes(&table).collect();
     for (key, hashes) in keys.into_iter().zip(sample.prefixes).filter(|_| sampled_rows > 0) {
         if hashes.len() > SLICE_ROWS {
             wait::next_turn(instance).await;
@@ -178,7 +187,8 @@ impl Sampler {
         let wanted = SAMPLE_ROWS.min(values_max / table.columns.len().max(1) as u64);
         Sampler {
             layout: layout_of(&table),
-stride, values_max,
+            stride,
+            values_max,
             threshold: (u64::MAX / (total_keys / stride).max(1)).saturating_mul(wanted + 1),
             position: (BucketId(0), Vec::new()),
             scanned_rows: 0,

@@ -70,7 +70,7 @@ impl AnalyzeState {
         origin: SampleOrigin,
         statistics: Arc<TableStatistics>,
     ) {
-self.asked.remove(&table);
+        self.asked.remove(&table);
         self.sample_count += 1;
         self.origins.insert(table, (origin, self.sample_count));
         self.tables.insert(table, statistics);
@@ -81,8 +81,8 @@ self.asked.remove(&table);
         self.tables.retain(|id, _| store.table(*id).is_some());
         self.origins.retain(|id, _| store.table(*id).is_some());
         self.sizes.retain(|(id, _), _| store.table(*id).is_some());
-self.asked.retain(|id, _| store.table(*id).is_some());
-self.requested.retain(|id, _| store.table(*id).is_some());
+        self.asked.retain(|id, _| store.table(*id).is_some());
+        self.requested.retain(|id, _| store.table(*id).is_some());
         self.wanted.retain(|id| store.table(*id).is_some());
     }
 

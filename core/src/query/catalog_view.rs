@@ -219,13 +219,14 @@ impl Catalog for CatalogView<'_> {
         };
         let (store, analyze) = (&state.shard.as_ref()?.store, &state.analyze);
         let statistics = analyze.tables.get(&id).cloned();
-let table = self.ring.catalog.by_id(id)?;
+        let table = self.ring.catalog.by_id(id)?;
         let Some(scale) = state.scale_of(table) else {
             return Some(TableProfile { rows: statistics.as_ref()?.rows, statistics });
         };
         let counted = || store.table_keys(id) as f64 * scale;
-        let adjusted = || state.may_be_skewed(table).then(|| analyze.adjusted_rows(store, id, scale))?;
-let mut rows = analyze.sampled_rows(store, id).or_else(adjusted).unwrap_or_else(counted);
+        let adjusted =
+            || state.may_be_skewed(table).then(|| analyze.adjusted_rows(store, id, scale))?;
+        let mut rows = analyze.sampled_rows(store, id).or_else(adjusted).unwrap_or_else(counted);
         if statistics.is_none() && basalt_runtime::buggify!("analyze: a wrong number of rows") {
             rows = 1_000.0 * rows + 1.0;
         }

@@ -198,10 +198,15 @@ pub async fn dispatch(
             Box::pin(crate::analyze::refresh::analyze_for_peer(instance, tables)).await;
             ResponseKind::Done
         }
-RequestKind::Sample { table, total_keys } => {
-let sample = Box::pin(crate::analyze::collect::serve(instance, table, total_keys)).await;
-ResponseKind::Sample(sample.map(Box::new)) }
-RequestKind::PublishStatistics(tables) => { crate::analyze::refresh::request_publication(&mut instance.borrow_mut(), tables); ResponseKind::Done }
+        RequestKind::Sample { table, total_keys } => {
+            let sample =
+                Box::pin(crate::analyze::collect::serve(instance, table, total_keys)).await;
+            ResponseKind::Sample(sample.map(Box::new))
+        }
+        RequestKind::PublishStatistics(tables) => {
+            crate::analyze::refresh::request_publication(&mut instance.borrow_mut(), tables);
+            ResponseKind::Done
+        }
         RequestKind::TableStatistics(table, statistics, sizes) => {
             crate::analyze::refresh::receive(&mut instance.borrow_mut(), table, statistics, sizes);
             ResponseKind::Done

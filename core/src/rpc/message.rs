@@ -702,8 +702,8 @@ mod tests {
             RequestKind::Statistics { statements: 50 },
             filter,
             analyze,
-RequestKind::Sample { table: basalt_base::TableId(16_384), total_keys: Some(9) },
-RequestKind::PublishStatistics(vec![(basalt_base::TableId(16_384), true)]),
+            RequestKind::Sample { table: basalt_base::TableId(16_384), total_keys: Some(9) },
+            RequestKind::PublishStatistics(vec![(basalt_base::TableId(16_384), true)]),
             RequestKind::Checkpoint,
             table_statistics(),
         ] {
@@ -756,7 +756,7 @@ RequestKind::PublishStatistics(vec![(basalt_base::TableId(16_384), true)]),
         round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Response(Response { id: 6, kind: activity() }));
         round_trip(Body::Response(Response { id: 6, kind: ResponseKind::Locked(true) }));
-round_trip(Body::Response(Response { id: 6, kind: table_sample() }));
+        round_trip(Body::Response(Response { id: 6, kind: table_sample() }));
         let kind = ResponseKind::SequenceValues(vec![7, -1]);
         round_trip(Body::Response(Response { id: 6, kind }));
         let kind = ResponseKind::RowsLocked(vec![true, false]);

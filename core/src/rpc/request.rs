@@ -171,7 +171,10 @@ pub enum RequestKind {
     Analyze(Vec<basalt_base::TableId>),
     /// Requests the recipient's share of a sample of `table`, which has `total_keys` keys in the
     /// cluster. Without that number, the response only counts the recipient's keys.
-    Sample { table: basalt_base::TableId, total_keys: Option<u64> },
+    Sample {
+        table: basalt_base::TableId,
+        total_keys: Option<u64>,
+    },
     /// Has the recipient send its statistics of these tables soon, after a new sample for `true`.
     PublishStatistics(Vec<(basalt_base::TableId, bool)>),
     /// Gives the recipient the optimizer's statistics of a table that it cannot sample alone.
@@ -338,8 +341,15 @@ impl RequestKind {
                 statistics.write(w);
                 sizes.write(w);
             }
-RequestKind::Sample { table, total_keys } => { w.u8(171); table.write(w); total_keys.write(w); }
-RequestKind::PublishStatistics(tables) => { w.u8(172); tables.write(w); }
+            RequestKind::Sample { table, total_keys } => {
+                w.u8(171);
+                table.write(w);
+                total_keys.write(w);
+            }
+            RequestKind::PublishStatistics(tables) => {
+                w.u8(172);
+                tables.write(w);
+            }
             RequestKind::Checkpoint => w.u8(154),
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Call { group, statement, arguments } => {
@@ -417,8 +427,8 @@ RequestKind::PublishStatistics(tables) => { w.u8(172); tables.write(w); }
             152 => RequestKind::Analyze(Wire::read(r)?),
             162 => RequestKind::TableStatistics(Wire::read(r)?, Wire::read(r)?, Wire::read(r)?),
             163 => RequestKind::Batch { group: Wire::read(r)?, batch: Wire::read(r)? },
-171 => RequestKind::Sample { table: Wire::read(r)?, total_keys: Wire::read(r)? },
-172 => RequestKind::PublishStatistics(Wire::read(r)?),
+            171 => RequestKind::Sample { table: Wire::read(r)?, total_keys: Wire::read(r)? },
+            172 => RequestKind::PublishStatistics(Wire::read(r)?),
             154 => RequestKind::Checkpoint,
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {
@@ -861,7 +871,10 @@ impl ResponseKind {
                 w.u8(17);
                 registration.write(w);
             }
-ResponseKind::Sample(sample) => { w.u8(171); sample.write(w); }
+            ResponseKind::Sample(sample) => {
+                w.u8(171);
+                sample.write(w);
+            }
             ResponseKind::SequenceValues(values) => {
                 w.u8(29);
                 values.write(w);
@@ -923,7 +936,7 @@ ResponseKind::Sample(sample) => { w.u8(171); sample.write(w); }
             16 => ResponseKind::Claims(Wire::read(r)?),
             17 => ResponseKind::Registered(Wire::read(r)?),
             18 => ResponseKind::RowsLocked(Wire::read(r)?),
-171 => ResponseKind::Sample(Wire::read(r)?),
+            171 => ResponseKind::Sample(Wire::read(r)?),
             29 => ResponseKind::SequenceValues(Wire::read(r)?),
             31 => ResponseKind::UnknownHandle,
             19 => ResponseKind::WrongBootId(BootId(r.u64()?)),

@@ -715,7 +715,9 @@ fn lists_on_several_columns_bound_a_key_if_that_is_cheaper() {
         );
         session.examine("analyze");
         let list = |last: u32| format!("any (array(select generate_series(1, {last})))");
-        for (second, bound, count, rows_max) in [(3, 0, 6, 20), (3, 2, 2, 20), (50_000, 0, 398, 420)] {
+        for (second, bound, count, rows_max) in
+            [(3, 0, 6, 20), (3, 2, 2, 20), (50_000, 0, 398, 420)]
+        {
             let (a, b) = (list(2), list(second));
             let (result, examined) = session.examine(&format!(
                 "select count(*) from t where id > 0 and a = {a} and b = {b} and b > {bound}"
@@ -758,7 +760,7 @@ fn every_instance_knows_a_tenant_that_one_replica_set_stores() {
     expect_rows(&mut session.world, 2, "rows=4500 ");
     for at in 0..3 {
         session.world.kill(at);
-session.world.start(at);
+        session.world.start(at);
         session.world.run(Duration::from_secs(5));
         session.world.connect(at, A);
         expect_rows(&mut session.world, 1, "rows=");

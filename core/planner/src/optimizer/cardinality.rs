@@ -375,8 +375,10 @@ impl<'a> Estimator<'a> {
         }
         let mut values = distinct[0].min(rows[0]).max(distinct[1].min(rows[1]));
         if on.len() - others.len() > 1 {
-            let pairs = on.iter().filter_map(equated_columns).filter(|[a, b]| is_left(*a) != is_left(*b));
-            let pairs: Vec<_> = pairs.flat_map(|[a, b]| [[a, b], [b, a]]).map(|pair| pair.map(column)).collect();
+            let pairs =
+                on.iter().filter_map(equated_columns).filter(|[a, b]| is_left(*a) != is_left(*b));
+            let pairs: Vec<_> =
+                pairs.flat_map(|[a, b]| [[a, b], [b, a]]).map(|pair| pair.map(column)).collect();
             // Without a foreign key, the larger table is assumed to refer to the smaller one.
             values = values.min(self.referenced_rows(&pairs).unwrap_or(rows[0].min(rows[1])));
         }
@@ -393,8 +395,11 @@ impl<'a> Estimator<'a> {
                 equated.iter().any(|[a, b]| [a.source, b.source] == sources)
             };
             let mut keys = table.constraints.foreign_keys.iter();
-            keys.any(|key| key.references == referenced && key.columns.iter().zip(&key.referenced).all(is_equated))
-                .then_some(parent.rows.max(1.0))
+            keys.any(|key| {
+                key.references == referenced
+                    && key.columns.iter().zip(&key.referenced).all(is_equated)
+            })
+            .then_some(parent.rows.max(1.0))
         })
     }
 

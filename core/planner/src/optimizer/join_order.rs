@@ -462,10 +462,11 @@ impl Graph {
     /// Returns the positions of the `parts` that each of them can be joined with by a condition, or
     /// by a join that is not inner.
     fn edges(&self, parts: &[Best]) -> Vec<InputSet> {
-        let dependencies = self.inputs.iter().enumerate().filter_map(|(at, input)| match input.role {
-            Role::Dependent { after, .. } => Some(after | 1 << at),
-            _ => None,
-        });
+        let dependencies =
+            self.inputs.iter().enumerate().filter_map(|(at, input)| match input.role {
+                Role::Dependent { after, .. } => Some(after | 1 << at),
+                _ => None,
+            });
         let mut edges = vec![0; parts.len()];
         for inputs in self.conditions.iter().map(|condition| condition.inputs).chain(dependencies) {
             let linked = (0..parts.len()).filter(|at| parts[*at].inputs & inputs != 0);
@@ -640,14 +641,16 @@ impl Enumerator<'_> {
     fn join_parts(&mut self, parts: &mut Vec<Best>, allows_cross_joins: bool) -> Option<Best> {
         let (all, pairs) = loop {
             let all = InputSet::MAX >> (InputSet::BITS as usize - parts.len());
-            let edges = if allows_cross_joins { vec![all; parts.len()] } else { self.graph.edges(parts) };
+            let edges =
+                if allows_cross_joins { vec![all; parts.len()] } else { self.graph.edges(parts) };
             match pairs::connected_pairs(&edges, PAIRS_MAX) {
                 Some(pairs) => break (all, pairs),
                 None => self.join_smallest_pair(parts),
             }
         };
         // A set follows its subsets. Among joins of equal cost, the order as written comes first.
-        let mut joins: Vec<_> = pairs.into_iter().flat_map(|[a, b]| [(a | b, a), (a | b, b)]).collect();
+        let mut joins: Vec<_> =
+            pairs.into_iter().flat_map(|[a, b]| [(a | b, a), (a | b, b)]).collect();
         joins.sort_unstable();
         let mut table: BTreeMap<InputSet, Best> =
             parts.iter().enumerate().map(|(at, part)| (1 << at, *part)).collect();

@@ -433,7 +433,8 @@ impl Search<'_> {
             is_index_only: best.is_index_only,
             estimate,
             table_rows: profile.rows,
-            lookups_max: None, refined_ranges_max: best.refined_ranges_max,
+            lookups_max: None,
+            refined_ranges_max: best.refined_ranges_max,
         });
         (Planned { estimate, is_ordered }, best.rank)
     }
