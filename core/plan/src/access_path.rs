@@ -53,9 +53,6 @@ pub struct ScanChoice {
     pub estimate: Estimate,
     /// The estimated number of rows in the whole table.
     pub table_rows: f64,
-    /// The number of executions, as the inner side of a lookup join, that cost as much as hashing
-    /// the table. `None` if the join must not become a hash join.
-    pub lookups_max: Option<u32>,
     /// See [`CostedPath::refined_ranges_max`].
     pub refined_ranges_max: u32,
 }

@@ -225,6 +225,19 @@ pub struct Join {
     pub arguments: Vec<CorrelatedParam>,
     /// The estimated number of output rows, once the optimizer has placed the join.
     pub rows: Option<f64>,
+    /// The alternative to a lookup join that the search has chosen. `None` before the search.
+    pub fallback: Option<Box<JoinFallback>>,
+}
+
+/// The hash join that takes over from a lookup join with more left rows than expected.
+#[derive(Clone, Debug, PartialEq)]
+pub struct JoinFallback {
+    /// The number of lookups that cost as much as the hash join.
+    pub lookups: u32,
+    /// The plan for all right rows. It reads the same tables as the lookups, and binds no parameters.
+    pub right: Logical,
+    /// The join conditions, including those that the lookups enforce.
+    pub on: Vec<Expr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -402,7 +415,7 @@ impl Join {
     /// Creates a join without correlated parameters.
     pub fn new(kind: JoinKind, left: Logical, right: Logical, on: Vec<Expr>) -> Join {
         let (left, right) = (Box::new(left), Box::new(right));
-        Join { kind, left, right, on, arguments: Vec::new(), rows: None }
+        Join { kind, left, right, on, arguments: Vec::new(), rows: None, fallback: None }
     }
 }
 
@@ -586,6 +599,10 @@ impl Logical {
     pub fn rewrite_exprs(&mut self, change: &mut dyn FnMut(&mut Expr)) {
         for input in self.inputs_mut() {
             input.rewrite_exprs(change);
+        }
+        if let Logical::Join(Join { fallback: Some(fallback), .. }) = self {
+            fallback.right.rewrite_exprs(change);
+            fallback.on.iter_mut().for_each(&mut *change);
         }
         for expr in self.exprs_mut() {
             change(expr);

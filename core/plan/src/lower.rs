@@ -8,14 +8,14 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{SqlType, memcomparable};
 
 use super::logical::{
-    CorrelatedParam, Join, JoinKind, LockedTable, Logical, Mark, Scan, SetKind, WORKING_TABLE,
+    CorrelatedParam, Join, JoinFallback, JoinKind, LockedTable, Logical, Mark, Scan, SetKind, WORKING_TABLE,
 };
 use super::physical::{
     AggregatePhase, DependentJoin, HashAggregate, HashFallback, HashJoin, LockPhase, MarkJoin,
     NestedLoop, Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
-use crate::access_path::{PathChooser, ScanChoice, ScanKey};
+use crate::access_path::PathChooser;
 use crate::catalog::Relation;
 use crate::selectivity::SMALL_TABLE_ROWS;
 use crate::{RowLocking, access_path};
@@ -296,39 +296,17 @@ pub fn reads_arguments(expr: &Expr, arguments: &[CorrelatedParam]) -> bool {
     is_found
 }
 
-/// Returns the hash join that is equivalent to `join`, if that looks up rows of one table by
-/// equality.
-fn hash_fallback(join: &Join) -> Option<HashFallback> {
-    let Logical::Scan(scan @ Scan { choice: Some(choice), .. }) = &*join.right else { return None };
-    let (lookups, width) = (choice.lookups_max?, join.left.width());
-    let is_correlated = |condition: &Expr| reads_arguments(condition, &join.arguments);
-    let (mut on, conditions): (Vec<_>, _) =
-        scan.conditions.iter().cloned().partition(is_correlated);
-    let mut has_columns = true;
-    for condition in &mut on {
-        condition.rewrite(&mut |part| {
-            if let Expr::Column { index, .. } = part {
-                let position = scan.columns.iter().position(|column| column == index);
-                has_columns &= position.is_some();
-                *index = width + position.unwrap_or(0);
-            } else if let Some(argument) = argument_of(part, &join.arguments) {
-                *part = argument.value.clone();
-            }
-        });
-    }
-    on.extend(join.on.iter().cloned());
-    let (key, is_index_only) = (ScanKey::Sequential, false);
-    let choice = Some(ScanChoice { key, is_index_only, lookups_max: None, ..*choice });
-    let right = Logical::Scan(Scan { conditions, choice, ..scan.clone() });
+/// Lowers the `fallback` of a join of this `kind`, whose left rows have `width` columns. Returns
+/// `None` if it has no equality to hash.
+fn lower_fallback(fallback: JoinFallback, kind: JoinKind, width: usize) -> Option<HashFallback> {
+    let JoinFallback { lookups, right, on } = fallback;
     let left = Logical::Values { width, rows: Vec::new() };
-    let join = Box::new(lower_join(Join::new(join.kind, left, right, on)));
-    (has_columns && matches!(*join, Physical::HashJoin(_)))
-        .then_some(HashFallback { lookups, join })
+    let join = Box::new(lower_join(Join::new(kind, left, right, on)));
+    matches!(*join, Physical::HashJoin(_)).then_some(HashFallback { lookups, join })
 }
 
 fn lower_join(join: Join) -> Physical {
-    let fallback = hash_fallback(&join);
-    let Join { kind, left, mut right, on, arguments, rows } = join;
+    let Join { kind, left, mut right, on, arguments, rows, fallback } = join;
     let rows = rows.unwrap_or(1.0);
     let (left_width, right_width) = (left.width(), right.width());
     if !arguments.is_empty() {
@@ -338,7 +316,7 @@ fn lower_join(join: Join) -> Physical {
             is_volatile: right.is_volatile(),
             right: lower_repeated(*right, &arguments),
             arguments,
-            fallback,
+fallback: fallback.and_then(|fallback| lower_fallback(*fallback, kind, left_width)),
             left_width,
             right_width,
             condition: conjunction(on),

@@ -198,6 +198,18 @@ impl Access {
         }
     }
 
+    /// Returns whether the path does not select certain buckets.
+    #[inline]
+    pub fn reads_all_buckets(&self) -> bool {
+        matches!(
+            self,
+            Access::Full
+                | Access::Index { buckets: Buckets::All, .. }
+                | Access::Inverted { buckets: Buckets::All, .. }
+                | Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }
+        )
+    }
+
     /// Returns the spans of a key range or an index scan, and none for other paths.
     pub fn spans_mut(&mut self) -> &mut [Span] {
         match self {
@@ -309,7 +321,7 @@ pub struct DependentJoin {
 pub struct HashFallback {
     /// The number of lookups after which it takes over.
     pub lookups: u32,
-    /// A [`Physical::HashJoin`] whose left input is empty, and whose right input is a scan.
+    /// A [`Physical::HashJoin`] whose left input is empty.
     pub join: Box<Physical>,
 }
 
@@ -700,13 +712,6 @@ impl TableScan {
 
     /// Returns whether the scan reads a sharded table on every replica set.
     pub fn spans_replica_sets(&self) -> bool {
-        let reads_all_buckets = matches!(
-            self.access,
-            Access::Full
-                | Access::Index { buckets: Buckets::All, .. }
-                | Access::Inverted { buckets: Buckets::All, .. }
-                | Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }
-        );
-        reads_all_buckets && !self.table.distribution_columns().is_empty()
+self.access.reads_all_buckets() && !self.table.distribution_columns().is_empty()
     }
 }

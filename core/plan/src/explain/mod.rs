@@ -281,11 +281,12 @@ impl<'p> Node<'p> {
         self.actual = self.plan.map(|plan| actual.stats(plan));
         if let Some(Physical::DependentJoin(DependentJoin { fallback: Some(fallback), .. })) =
             self.plan
-            && let Some(scan) = fallback.join.inputs().pop().map(|scan| actual.stats(scan))
-            && scan.loops > 0
-        {
+            && let Some(right) = fallback.join.inputs().pop()
+&& actual.stats(right).loops > 0 {
+let nodes = crate::fragment::nodes_of(right).into_iter();
+let examined: u64 = nodes.map(|node| actual.stats(node).examined).sum();
             self.notes
-                .push(("Switched To", format!("hash join, which examined {} rows", scan.examined)));
+                .push(("Switched To", format!("hash join, which examined {examined} rows")));
         }
         self.moved = self.carrier.map(|carrier| actual.traffic(carrier));
         self.children.iter_mut().for_each(|child| child.add_actual(actual));

@@ -155,7 +155,7 @@ fn prune_join(join: Join, needed: &[bool]) -> (Logical, ColumnMap) {
         moves.resize(needed.len(), None);
         return (left, moves);
     }
-    let Join { kind, left, right, mut on, mut arguments, rows } = join;
+    let Join { kind, left, right, mut on, mut arguments, rows, fallback } = join;
     let mut below = needed.to_vec();
     below.resize(left.width() + right.width(), false);
     on.iter().for_each(|e| mark_columns(e, &mut below));
@@ -169,7 +169,7 @@ fn prune_join(join: Join, needed: &[bool]) -> (Logical, ColumnMap) {
     arguments.iter_mut().for_each(|argument| relocate(&mut argument.value, &moves));
     moves.truncate(needed.len());
     let (left, right) = (Box::new(left), Box::new(right));
-    (Logical::Join(Join { kind, left, right, on, arguments, rows }), moves)
+    (Logical::Join(Join { kind, left, right, on, arguments, rows, fallback }), moves)
 }
 
 /// Drops unused columns below a mark join, and the join itself if its subquery is unused and

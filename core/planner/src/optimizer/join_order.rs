@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::cost::{self, Estimate};
-use basalt_plan::logical::{Join, JoinKind};
+use basalt_plan::logical::{Join, JoinFallback, JoinKind};
 use basalt_plan::selectivity::ColumnProfile;
 use basalt_plan::spans::is_key_compatible;
 use basalt_plan::{Logical, is_hashable, plain_columns};
@@ -852,6 +852,15 @@ impl Builder<'_> {
         (*first..first + plan.width()).collect()
     }
 
+    /// Returns the [fallback](Lookup::fallback) of a `lookup` of `input` by the conditions `on`.
+    fn fallback(&mut self, lookup: &Lookup, input: usize, kind: JoinKind, on: &[usize]) -> Option<Box<JoinFallback>> {
+        let on = on.iter().map(|at| self.graph.conditions[*at].expr.clone()).collect();
+        // The first path of an input is the one for all its rows.
+        let estimate = self.paths.iter().find(|path| path.inputs == 1 << input)?.estimate;
+        let whole = self.graph.inputs[input].chosen[0].take()?;
+        lookup.fallback(kind, on, whole, estimate, self.search).map(Box::new)
+    }
+
     fn build_with_duplicates(&mut self, path: usize) -> (Logical, Vec<usize>) {
         let Path { inputs, estimate, method, .. } = self.paths[path];
         let left_path = match method {
@@ -866,15 +875,15 @@ impl Builder<'_> {
         let step = self.graph.step(inputs & !right_inputs, right_inputs);
         let Step { kind, mut on, filter } = step.expect("the path is possible");
         let (left, mut columns) = self.build(left_path);
-        let (width, mut arguments) = (columns.len(), Vec::new());
+        let (width, mut arguments, mut fallback) = (columns.len(), Vec::new(), None);
         let (right, right_columns) = match method {
             Method::Join { right, .. } if kind == JoinKind::Inner => self.build(right),
             Method::Join { right, .. } => self.build_with_duplicates(right),
             _ => {
                 let at = right_inputs.trailing_zeros() as usize;
                 let lookup = self.lookups.remove(&(at, on.clone())).flatten();
-                let mut lookup = lookup.expect("the lookup was planned");
-                lookup.limit_lookups(kind, self.search);
+                let lookup = lookup.expect("the lookup was planned");
+                fallback = self.fallback(&lookup, at, kind, &on);
                 let mut is_enforced = lookup.is_enforced.into_iter();
                 on.retain(|_| is_enforced.next() != Some(true));
                 arguments = lookup.arguments;
@@ -884,6 +893,7 @@ impl Builder<'_> {
         columns.extend(right_columns);
         let relocate = |expr: &mut Expr| renumber(expr, |id| position_of(&columns, id));
         arguments.iter_mut().for_each(|argument| relocate(&mut argument.value));
+fallback.iter_mut().flat_map(|fallback| &mut fallback.on).for_each(relocate);
         let [on, conditions] = [on, filter].map(|all| {
             let mut exprs: Vec<Expr> =
                 all.into_iter().map(|at| self.graph.conditions[at].expr.clone()).collect();
@@ -891,7 +901,7 @@ impl Builder<'_> {
             exprs
         });
         let rows = Some(estimate.rows);
-        let mut plan = Logical::Join(Join { arguments, rows, ..Join::new(kind, left, right, on) });
+        let mut plan = Logical::Join(Join { arguments, rows, fallback, ..Join::new(kind, left, right, on) });
         if !conditions.is_empty() {
             plan = Logical::Filter { input: Box::new(plan), conditions };
         }

@@ -127,7 +127,7 @@ fn push_barrier(input: Logical, conditions: Vec<Expr>) -> Logical {
 }
 
 fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
-    let Join { kind, left, right, on, arguments, rows } = join;
+    let Join { kind, left, right, on, arguments, rows, fallback } = join;
     let left_width = left.width();
     let width = left_width + right.width();
     let (mut to_left, mut to_right, mut retained, mut above) = (vec![], vec![], vec![], vec![]);
@@ -169,7 +169,7 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     }
     let left = Box::new(push(*left, to_left));
     let right = Box::new(push(*right, to_right));
-    filter(Logical::Join(Join { kind, left, right, on: retained, arguments, rows }), above)
+    filter(Logical::Join(Join { kind, left, right, on: retained, arguments, rows, fallback }), above)
 }
 
 fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {
