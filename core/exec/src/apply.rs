@@ -80,10 +80,11 @@ impl<'p> ApplyExec<'p> {
         let is_due = self.lookups >= u64::from(fallback.lookups)
             || self.lookups == 1 && basalt_runtime::buggify!("exec: a lookup join switches early");
         let (true, Physical::HashJoin(join)) = (is_due, &*fallback.join) else { return None };
-let needs_others = |node: &Physical| matches!(node, Physical::Scan(scan) if scan.spans_replica_sets() && !scan.table.is_at_home());
+        let needs_others = |node: &Physical| matches!(node, Physical::Scan(scan) if scan.spans_replica_sets() && !scan.table.is_at_home());
         // A statement that was routed to one replica set by its keys cannot read the others.
         let is_readable = context.reader.is_remote()
-            || !context.reader.spans_replica_sets() || !nodes_of(&join.right).into_iter().any(needs_others);
+            || !context.reader.spans_replica_sets()
+            || !nodes_of(&join.right).into_iter().any(needs_others);
         is_readable.then(|| {
             self.right.cancel(context);
             let left = std::mem::replace(&mut self.left, open(&join.left));

@@ -8,7 +8,8 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{SqlType, memcomparable};
 
 use super::logical::{
-    CorrelatedParam, Join, JoinFallback, JoinKind, LockedTable, Logical, Mark, Scan, SetKind, WORKING_TABLE,
+    CorrelatedParam, Join, JoinFallback, JoinKind, LockedTable, Logical, Mark, Scan, SetKind,
+    WORKING_TABLE,
 };
 use super::physical::{
     AggregatePhase, DependentJoin, HashAggregate, HashFallback, HashJoin, LockPhase, MarkJoin,
@@ -316,7 +317,7 @@ fn lower_join(join: Join) -> Physical {
             is_volatile: right.is_volatile(),
             right: lower_repeated(*right, &arguments),
             arguments,
-fallback: fallback.and_then(|fallback| lower_fallback(*fallback, kind, left_width)),
+            fallback: fallback.and_then(|fallback| lower_fallback(*fallback, kind, left_width)),
             left_width,
             right_width,
             condition: conjunction(on),

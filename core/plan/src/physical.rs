@@ -712,6 +712,6 @@ impl TableScan {
 
     /// Returns whether the scan reads a sharded table on every replica set.
     pub fn spans_replica_sets(&self) -> bool {
-self.access.reads_all_buckets() && !self.table.distribution_columns().is_empty()
+        self.access.reads_all_buckets() && !self.table.distribution_columns().is_empty()
     }
 }

@@ -14,6 +14,10 @@ use basalt_plan::Prepared;
 use basalt_plan::cost::PlannerSettings;
 use basalt_types::{FormatSettings, SqlType};
 
+/// The number of plans of one statement, which keeps it from evicting all others. It suffices for
+/// the generic plan and every combination of six optional filters.
+const VARIANTS_MAX: usize = 65;
+
 /// A statement text with all the context that affects its plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CacheKey {
@@ -30,6 +34,7 @@ pub struct CacheKey {
     pub is_replica_session: bool,
     pub settings: PlannerSettings,
     /// The [class](basalt_plan::basis) of parameter values, or empty for the plan for any values.
+    /// It is the last field, so that the plans of one statement are adjacent.
     pub class: Vec<u8>,
 }
 
@@ -101,6 +106,9 @@ impl PlanCache {
         if key.text.len() > longest || self.limits.entries == 0 {
             return;
         }
+        if !key.class.is_empty() {
+            self.make_room_for_variant(&key);
+        }
         self.clock += 1;
         self.text_bytes += key.text.len();
         self.lru.insert(self.clock, key.clone());
@@ -110,6 +118,19 @@ impl PlanCache {
         }
         while self.entries.len() > self.limits.entries || self.text_bytes > self.limits.text_bytes {
             let Some((_, oldest)) = self.lru.pop_first() else { break };
+            self.entries.remove(&oldest);
+            self.text_bytes -= oldest.text.len();
+        }
+    }
+
+    /// Evicts the least recently used plan of the statement of `key` if it has too many.
+    fn make_room_for_variant(&mut self, key: &CacheKey) {
+        let [first, last] = [Vec::new(), vec![u8::MAX; key.class.len()]]
+            .map(|class| CacheKey { class, ..key.clone() });
+        let uses = self.entries.range(first..=last).map(|(_, entry)| entry.last_used);
+        if uses.clone().count() >= VARIANTS_MAX
+            && let Some(oldest) = uses.min().and_then(|time| self.lru.remove(&time))
+        {
             self.entries.remove(&oldest);
             self.text_bytes -= oldest.text.len();
         }
@@ -175,6 +196,17 @@ mod tests {
             oversized: None,
             routings: Vec::new(),
         })
+    }
+
+    #[test]
+    fn classes_of_one_statement_do_not_evict_other_statements() {
+        let mut cache = PlanCache::new(CacheLimits { entries: 100, ..CacheLimits::default() });
+        cache.insert(key("a"), plan());
+        for class in 0..=u8::MAX {
+            cache.insert(CacheKey { class: vec![class], ..key("b") }, plan());
+        }
+        assert!(cache.get(&key("a")).is_some());
+        assert_eq!((cache.len(), cache.text_bytes), (VARIANTS_MAX + 1, VARIANTS_MAX + 1));
     }
 
     #[test]

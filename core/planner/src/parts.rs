@@ -97,9 +97,10 @@ impl Parts {
         if plan.calls_user_code() || self.outputs_call(plan) || keeps_locks {
             self.calls.update(|calls| calls + 1);
             lift_calls(plan);
-if let Logical::Join(join) = plan {
-// Only parts can read tables.
-join.fallback = None; }
+            if let Logical::Join(join) = plan {
+                // Only parts can read tables.
+                join.fallback = None;
+            }
             let mut may_stop = plan.streamed_input().is_some()
                 && (may_stop || matches!(plan, Logical::Limit { limit: Some(_), .. }));
             // The streamed input is the first.

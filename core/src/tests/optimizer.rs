@@ -585,8 +585,11 @@ fn lookup_join_with_unexpectedly_many_rows_becomes_a_hash_join() {
             ("join item i on i.product = o.customer and i.line < o.id", "9594"),
             ("left join product p on p.id = o.id and price < 50 where p.id is null", "1800"),
             ("where not exists (select from product p where p.id = o.id)", "1200"),
-("left join (product p join customer c using (id)) on p.id = o.id where c.id is null", "1200"),
-("join (select product, count(*) from item group by 1) i on product = o.id", "1201"),
+            (
+                "left join (product p join customer c using (id)) on p.id = o.id where c.id is null",
+                "1200",
+            ),
+            ("join (select product, count(*) from item group by 1) i on product = o.id", "1201"),
         ] {
             let query = format!("select count(*) from {outer} {join}");
             session.expect(&query, result);

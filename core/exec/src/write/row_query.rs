@@ -9,8 +9,8 @@ use basalt_plan::RowQuery;
 use basalt_types::Datum;
 
 use crate::ExecContext;
-use crate::subplan::bind_arguments;
 use crate::operator::{ExecNode, Row, open};
+use crate::subplan::bind_arguments;
 
 /// One execution of a [`RowQuery`].
 pub struct RowQueryExec<'p> {

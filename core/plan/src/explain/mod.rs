@@ -282,11 +282,11 @@ impl<'p> Node<'p> {
         if let Some(Physical::DependentJoin(DependentJoin { fallback: Some(fallback), .. })) =
             self.plan
             && let Some(right) = fallback.join.inputs().pop()
-&& actual.stats(right).loops > 0 {
-let nodes = crate::fragment::nodes_of(right).into_iter();
-let examined: u64 = nodes.map(|node| actual.stats(node).examined).sum();
-            self.notes
-                .push(("Switched To", format!("hash join, which examined {examined} rows")));
+            && actual.stats(right).loops > 0
+        {
+            let nodes = crate::fragment::nodes_of(right).into_iter();
+            let examined: u64 = nodes.map(|node| actual.stats(node).examined).sum();
+            self.notes.push(("Switched To", format!("hash join, which examined {examined} rows")));
         }
         self.moved = self.carrier.map(|carrier| actual.traffic(carrier));
         self.children.iter_mut().for_each(|child| child.add_actual(actual));

@@ -853,7 +853,13 @@ impl Builder<'_> {
     }
 
     /// Returns the [fallback](Lookup::fallback) of a `lookup` of `input` by the conditions `on`.
-    fn fallback(&mut self, lookup: &Lookup, input: usize, kind: JoinKind, on: &[usize]) -> Option<Box<JoinFallback>> {
+    fn fallback(
+        &mut self,
+        lookup: &Lookup,
+        input: usize,
+        kind: JoinKind,
+        on: &[usize],
+    ) -> Option<Box<JoinFallback>> {
         let on = on.iter().map(|at| self.graph.conditions[*at].expr.clone()).collect();
         // The first path of an input is the one for all its rows.
         let estimate = self.paths.iter().find(|path| path.inputs == 1 << input)?.estimate;
@@ -893,7 +899,7 @@ impl Builder<'_> {
         columns.extend(right_columns);
         let relocate = |expr: &mut Expr| renumber(expr, |id| position_of(&columns, id));
         arguments.iter_mut().for_each(|argument| relocate(&mut argument.value));
-fallback.iter_mut().flat_map(|fallback| &mut fallback.on).for_each(relocate);
+        fallback.iter_mut().flat_map(|fallback| &mut fallback.on).for_each(relocate);
         let [on, conditions] = [on, filter].map(|all| {
             let mut exprs: Vec<Expr> =
                 all.into_iter().map(|at| self.graph.conditions[at].expr.clone()).collect();
@@ -901,7 +907,8 @@ fallback.iter_mut().flat_map(|fallback| &mut fallback.on).for_each(relocate);
             exprs
         });
         let rows = Some(estimate.rows);
-        let mut plan = Logical::Join(Join { arguments, rows, fallback, ..Join::new(kind, left, right, on) });
+        let mut plan =
+            Logical::Join(Join { arguments, rows, fallback, ..Join::new(kind, left, right, on) });
         if !conditions.is_empty() {
             plan = Logical::Filter { input: Box::new(plan), conditions };
         }

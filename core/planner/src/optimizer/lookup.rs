@@ -11,14 +11,14 @@
 
 use basalt_expr::Expr;
 use basalt_plan::access_path::{
-ScanChoice, ScanKey, is_in_one_bucket, is_searchable, path_through, substitute_index_exprs,
+    ScanChoice, ScanKey, is_in_one_bucket, is_searchable, path_through, substitute_index_exprs,
 };
 use basalt_plan::catalog::Relation;
+use basalt_plan::cost::{self, Estimate};
 use basalt_plan::logical::{CorrelatedParam, JoinFallback, JoinKind, Scan, SetKind};
 use basalt_plan::physical::{Access, Buckets};
 use basalt_plan::selectivity::SMALL_TABLE_ROWS;
 use basalt_plan::{Logical, reads_arguments};
-use basalt_plan::cost::{self, Estimate};
 
 use super::leakproof::is_leakproof;
 use super::search::{Search, renumber};
@@ -47,7 +47,14 @@ impl Lookup {
     /// Returns the hash join on the conditions `on` to which a join of this `kind` switches once its
     /// lookups have cost as much. That bounds the harm of too low an estimate of its outer rows.
     /// `whole` is the plan for all inner rows, and has this `estimate`.
-    pub fn fallback(&self, kind: JoinKind, on: Vec<Expr>, mut whole: Logical, estimate: Estimate, search: &Search<'_>) -> Option<JoinFallback> {
+    pub fn fallback(
+        &self,
+        kind: JoinKind,
+        on: Vec<Expr>,
+        mut whole: Logical,
+        estimate: Estimate,
+        search: &Search<'_>,
+    ) -> Option<JoinFallback> {
         let settings = search.estimator.catalog.planner_settings();
         let mut hashing = estimate.total + estimate.rows * cost::HASH_ROW;
         if let Logical::Scan(scan @ Scan { choice: Some(choice), .. }) = &self.plan {
@@ -62,7 +69,11 @@ impl Lookup {
         let scanned = hashed_rows(&mut whole, is_one_scan, search)?;
         let motion = if self.remote_cost > 0.0 { scanned * cost::MOTION_ROW } else { 0.0 };
         let lookups = ((hashing + motion) / (cost::RESTART + self.cost_in(kind))).ceil() as u32;
-        (settings.enable_hashjoin && settings.enable_seqscan).then_some(JoinFallback { lookups, right: whole, on })
+        (settings.enable_hashjoin && settings.enable_seqscan).then_some(JoinFallback {
+            lookups,
+            right: whole,
+            on,
+        })
     }
 }
 
@@ -70,16 +81,25 @@ impl Lookup {
 /// of lookups. It `is_known` if the lookups read the same partition and buckets.
 fn hashed_rows(plan: &mut Logical, is_known: bool, search: &Search<'_>) -> Option<f64> {
     match plan {
-        Logical::Scan(Scan { relation: Relation::Table(table), locking: None, conditions, choice, .. }) => {
+        Logical::Scan(Scan {
+            relation: Relation::Table(table),
+            locking: None,
+            conditions,
+            choice,
+            ..
+        }) => {
             let profile = search.estimator.table_profile(table);
             if !is_known {
                 let conditions = substitute_index_exprs(table, conditions.clone());
                 let access = path_through(table, choice.as_ref()?.key, &conditions)?.access;
-                (!table.is_partition() && (table.is_global() || access.reads_all_buckets())).then_some(())?;
+                (!table.is_partition() && (table.is_global() || access.reads_all_buckets()))
+                    .then_some(())?;
             }
             profile.statistics.map(|_| profile.rows.max(SMALL_TABLE_ROWS))
         }
-        Logical::Scan(_) | Logical::CteScan(_) | Logical::RecursiveCte(_) | Logical::Mark(_) => None,
+        Logical::Scan(_) | Logical::CteScan(_) | Logical::RecursiveCte(_) | Logical::Mark(_) => {
+            None
+        }
         Logical::Join(join) if !join.arguments.is_empty() => None,
         _ => plan.inputs_mut().into_iter().map(|input| hashed_rows(input, is_known, search)).sum(),
     }

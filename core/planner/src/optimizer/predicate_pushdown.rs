@@ -169,7 +169,10 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     }
     let left = Box::new(push(*left, to_left));
     let right = Box::new(push(*right, to_right));
-    filter(Logical::Join(Join { kind, left, right, on: retained, arguments, rows, fallback }), above)
+    filter(
+        Logical::Join(Join { kind, left, right, on: retained, arguments, rows, fallback }),
+        above,
+    )
 }
 
 fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {

@@ -433,7 +433,7 @@ impl Search<'_> {
             is_index_only: best.is_index_only,
             estimate,
             table_rows: profile.rows,
-            
+
             refined_ranges_max: best.refined_ranges_max,
         });
         (Planned { estimate, is_ordered }, best.rank)
