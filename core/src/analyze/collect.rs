@@ -31,29 +31,46 @@ impl State {
     }
 }
 
-/// Returns the union of the samples of `table` from the replica sets that respond, if any do.
-pub async fn collect(instance: &InstanceHandle, table: &TableDef) -> Option<TableSample> {
-    let groups: Vec<GroupId> = {
+/// Sends a [`RequestKind::Sample`] to each of `groups`, and returns the samples that arrive.
+async fn request_samples(
+    instance: &InstanceHandle,
+    groups: Vec<GroupId>,
+    table: TableId,
+    total_keys: Option<u64>,
+) -> Vec<(GroupId, TableSample)> {
+    let timeout = if total_keys.is_some() { SAMPLE_TIMEOUT } else { PEER_TIMEOUT };
+    let deadline = instance.borrow().now.mono + timeout;
+    let request = async |group| match call_leader(
+        instance,
+        group,
+        RequestKind::Sample { table, total_keys },
+        deadline,
+    )
+    .await
+    {
+        RpcOutcome::Response(ResponseKind::Sample(sample)) => Some((group, *sample?)),
+        _ => None,
+    };
+    wait::join(groups.into_iter().map(request)).await.into_iter().flatten().collect()
+}
+
+/// Returns the replica sets of `table` that respond, and the number of keys that they have together.
+pub async fn count_keys(instance: &InstanceHandle, table: &TableDef) -> (Vec<GroupId>, u64) {
+    let groups = {
         let state = instance.borrow();
         let owners = state.bucket_map.groups_in(table.buckets()).iter().copied();
         owners.filter(|group| !state.is_down(*group)).collect()
     };
-    let ask = async |group, total_keys, timeout| {
-        let (request, deadline) = (
-            RequestKind::Sample { table: table.id, total_keys },
-            instance.borrow().now.mono + timeout,
-        );
-        match call_leader(instance, group, request, deadline).await {
-            RpcOutcome::Response(ResponseKind::Sample(sample)) => Some((group, *sample?)),
-            _ => None,
-        }
-    };
-    let counts = wait::join(groups.into_iter().map(|group| ask(group, None, PEER_TIMEOUT))).await;
-    let counts = counts.iter().flatten();
-    let total_keys = counts.clone().map(|(_, count)| count.rows).fold(0, u64::saturating_add);
-    let samples =
-        wait::join(counts.map(|(group, _)| ask(*group, Some(total_keys), SAMPLE_TIMEOUT)));
-    let samples = samples.await.into_iter().flatten().map(|(_, sample)| sample);
+    let counts = request_samples(instance, groups, table.id, None).await;
+    let total = counts.iter().map(|(_, count)| count.rows).fold(0, u64::saturating_add);
+    (counts.into_iter().map(|(group, _)| group).collect(), total)
+}
+
+/// Returns the union of the samples of `table` from the replica sets that respond, if any do.
+pub async fn collect(instance: &InstanceHandle, table: &TableDef) -> Option<TableSample> {
+    let (groups, total_keys) = count_keys(instance, table).await;
+    let samples = request_samples(instance, groups, table.id, Some(total_keys)).await;
+    let samples = samples.into_iter().map(|(_, sample)| sample);
     basalt_runtime::sometimes!("analyze: samples of several replica sets are merged");
     samples.filter(|sample| sample.describes(table)).reduce(TableSample::merge)
 }

@@ -7,9 +7,11 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Access;
 use basalt_catalog::statistics::TableStatistics;
+use basalt_plan::selectivity::SMALL_TABLE_ROWS;
 use basalt_session::{Interrupt, Notice, SessionContext};
 use basalt_types::schema::{TableDef, TableRef};
 
+use super::collect::count_keys;
 use super::sample::analyze_table;
 use super::state::{SampleOrigin, StoredRelation};
 use crate::rpc::broadcast;
@@ -55,6 +57,8 @@ pub fn advance(instance: &InstanceHandle) {
 /// A step that brings the statistics of a table up to date.
 enum Action {
     Sample,
+    /// Samples a table of which this replica has few rows, if the other replica sets have enough.
+    SampleIfLarge(TableRef),
     /// Sends the existing statistics to the other instances again.
     Publish,
     /// Asks the leader of `group` for its statistics, or for new ones.
@@ -64,7 +68,7 @@ enum Action {
     },
 }
 
-fn next_action(state: &State, table: &TableDef) -> Option<Action> {
+fn next_action(state: &State, table: &TableRef) -> Option<Action> {
     let (store, analyze, now) = (&state.shard.as_ref()?.store, &state.analyze, state.now.mono);
     let is_outdated =
         state.scale_of(table).is_some_and(|scale| analyze.is_due(store, table, scale, now));
@@ -72,14 +76,19 @@ fn next_action(state: &State, table: &TableDef) -> Option<Action> {
     match analyze.requested.get(&table.id) {
         Some(true) => return Some(Action::Sample),
         Some(false) if has_statistics => return Some(Action::Publish),
+        Some(false) if state.may_be_skewed(table) => {
+            return Some(Action::SampleIfLarge(table.clone()));
+        }
         _ => {}
     }
-    if samples_alone(state, table) || is_publisher(state, table) {
+    let is_missing = !has_statistics && analyze.wanted.contains(&table.id);
+    (is_outdated || is_missing).then_some(())?;
+    if samples_alone(state, table) || is_outdated && is_publisher(state, table) {
         return is_outdated.then_some(Action::Sample);
     }
     let should_ask = match analyze.asked.get(&table.id) {
         Some(time) => is_outdated && now.since(*time) >= ASK_INTERVAL,
-        None => is_outdated || !has_statistics && analyze.wanted.contains(&table.id),
+        None => true,
     };
     let group =
         publishing_group(state, table).filter(|group| should_ask && !state.is_down(*group))?;
@@ -108,8 +117,11 @@ async fn refresh(instance: &InstanceHandle, due: Vec<(TableId, Action)>) {
             Action::Ask { group, is_outdated } => {
                 requests.entry(group).or_default().push((table, is_outdated))
             }
-            Action::Sample if analyze_table(instance, table).await.is_none() => {}
-            Action::Sample | Action::Publish => {
+            Action::SampleIfLarge(def)
+                if (count_keys(instance, &def).await.1 as f64) < SMALL_TABLE_ROWS => {}
+            Action::Sample | Action::SampleIfLarge(_)
+                if analyze_table(instance, table).await.is_none() => {}
+            Action::Sample | Action::SampleIfLarge(_) | Action::Publish => {
                 _ = publish(instance, table, &mut unresponsive).await
             }
         }
