@@ -15,7 +15,11 @@ use basalt_types::{Datum, SqlType, binary_format};
 use super::operator::{ExecNode, Operator, Row, open};
 use super::{ExecContext, is_deferrable_error, next_batch};
 use crate::Spool;
+use crate::memory::row_bytes;
 use crate::motion::{Coordinator, MotionReceiver, MotionSender, Stage, StageInput};
+
+/// The size in bytes up to which a batch of gathered rows is extended.
+const COMBINED_BYTES_MAX: usize = 128 << 10;
 
 /// The operator that runs a fragment on all replica sets, after the fragments that feed it, and
 /// returns its rows.
@@ -29,6 +33,8 @@ pub struct GatherExec<'p> {
     /// The fragment's rows, once it has run.
     rows: Option<MotionReceiver>,
     count: u64,
+    /// The end of the rows or their error, if it was reached while a batch was being filled.
+    end: Option<SqlResult<()>>,
 }
 
 /// A motion whose input the coordinator is executing.
@@ -45,12 +51,47 @@ impl<'p> GatherExec<'p> {
         let mut unsent = Vec::new();
         collect_local_motions(fragment, &mut unsent);
         unsent.reverse();
-        GatherExec { fragment, unsent, sending: None, sent: Vec::new(), rows: None, count: 0 }
+        GatherExec {
+            fragment,
+            unsent,
+            sending: None,
+            sent: Vec::new(),
+            rows: None,
+            count: 0,
+            end: None,
+        }
     }
 
     /// Returns the number of rows that a DML fragment has affected on all replica sets.
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    /// Returns the next batch of a fragment that has run. The small shares of several replica sets
+    /// form one batch, because the lookups for each batch cost round trips.
+    fn next_gathered(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if let Some(end) = &self.end {
+            return Poll::Ready(end.clone().map(|()| None));
+        }
+        let rows = self.rows.as_mut().expect("the fragment has run");
+        let Some(mut batch) = ready!(receive(rows, context))? else { return Poll::Ready(Ok(None)) };
+        let (rows_max, mut measured, mut bytes) = (context.slice.batch_rows(), 0, 0);
+        while self.end.is_none() && batch.len() < rows_max / 2 {
+            bytes += batch[measured..].iter().map(|row| row_bytes(row)).sum::<usize>();
+            measured = batch.len();
+            if bytes >= COMBINED_BYTES_MAX {
+                break;
+            }
+            match rows.poll_rows(rows_max - batch.len()) {
+                Poll::Pending => break,
+                Poll::Ready(Ok(more)) if !more.is_empty() => {
+                    context.slice.charge_rows(more.len());
+                    batch.extend(more);
+                }
+                Poll::Ready(end) => self.end = Some(end.map(drop)),
+            }
+        }
+        Poll::Ready(Ok(Some(batch)))
     }
 
     /// Computes the rows that the coordinator sends to the fragments.
@@ -140,8 +181,8 @@ fn build_stage<'a>(
 
 impl Operator for GatherExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if let Some(rows) = &mut self.rows {
-            return receive(rows, context);
+        if self.rows.is_some() {
+            return self.next_gathered(context);
         }
         let Some(coordinator) = context.reader.coordinator() else {
             return Poll::Ready(Err(SqlError::internal("motion outside a distributed statement")));
@@ -150,7 +191,8 @@ impl Operator for GatherExec<'_> {
         let stage = build_stage(self.fragment, &mut self.sent.drain(..), context);
         let gathered = coordinator.gather(stage)?;
         self.count = gathered.count;
-        receive(self.rows.insert(MotionReceiver::new(gathered.rows)), context)
+        self.rows = Some(MotionReceiver::new(gathered.rows));
+        self.next_gathered(context)
     }
 }
 

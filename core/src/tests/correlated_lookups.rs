@@ -34,7 +34,7 @@ fn outer_rows_share_their_round_trips() {
     let mut failures = String::new();
     for subquery in SUBQUERIES {
         for sql in [
-            format!("select id, ({subquery}) from customer c order by id limit 100"),
+            format!("select id, ({subquery}) v from customer c order by id limit 100"),
             format!(
                 "select id, v from customer c, lateral (select ({subquery}) v offset 0) s
                 where id <= 100 order by id"

@@ -40,7 +40,8 @@ alter table item add foreign key (folder) references folder
     [[;;on update cascade;;on update set null]]
     [[on delete cascade;;on delete set null;;on delete restrict;;deferrable initially deferred]];
 <<[[create index on item (v);;create index on item (folder, v desc) where v > 3;;create index
-    on item (v) include (folder);;create index on item ((v + id));;]]~~>>;
+    on item (v) include (folder);;create index on item ((v + id));;create index
+    on item (folder, v);;]]~~>>;
 insert into account select g, 1 + g % 3, 100, 0 from generate_series(1, 6) g;
 insert into folder values (1, 0), (2, 0);
 insert into seat select g, g, int4range(4 * g, 4 * g + 2) from generate_series(1, 3) g;
