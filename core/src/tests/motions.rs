@@ -68,6 +68,10 @@ const ORDERS: &str = "create table orders (account int8, n int, amount int, note
 #[test]
 fn colocated_statements_move_no_rows() {
     let mut world = replica_sets(3);
+    // A sample for the optimizer would add to the traffic.
+    for node in &world.nodes {
+        node.instance.as_ref().unwrap().state.borrow_mut().analyze.is_refreshing = true;
+    }
     world.expect(0, A, &[(ORDERS, "INSERT 0 3000")]);
     let join = "select owner, sum(amount) from account join orders on account = id group by 1";
     // Each of the two other replica sets gets the fragment, a validation and the end.
