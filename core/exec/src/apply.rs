@@ -80,7 +80,10 @@ impl<'p> ApplyExec<'p> {
         let is_due = self.lookups >= u64::from(fallback.lookups)
             || self.lookups == 1 && basalt_runtime::buggify!("exec: a lookup join switches early");
         let (true, Physical::HashJoin(join)) = (is_due, &*fallback.join) else { return None };
-        let needs_others = |node: &Physical| matches!(node, Physical::Scan(scan) if scan.spans_replica_sets() && !scan.table.is_at_home());
+        let needs_others = |node: &Physical| match node {
+            Physical::Scan(scan) => scan.spans_replica_sets() && !scan.table.is_at_home(),
+            _ => false,
+        };
         // A statement that was routed to one replica set by its keys cannot read the others.
         let is_readable = context.reader.is_remote()
             || !context.reader.spans_replica_sets()

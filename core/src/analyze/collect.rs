@@ -31,48 +31,44 @@ impl State {
     }
 }
 
-/// Sends a [`RequestKind::Sample`] to each of `groups`, and returns the samples that arrive.
+/// Sends a [`RequestKind::Sample`] to each replica set of `table`. Returns `None` unless all
+/// respond, because the others say nothing about the rows of a missing one.
 async fn request_samples(
     instance: &InstanceHandle,
-    groups: Vec<GroupId>,
-    table: TableId,
+    table: &TableDef,
     total_keys: Option<u64>,
-) -> Vec<(GroupId, TableSample)> {
+) -> Option<Vec<TableSample>> {
     let timeout = if total_keys.is_some() { SAMPLE_TIMEOUT } else { PEER_TIMEOUT };
-    let deadline = instance.borrow().now.mono + timeout;
-    let request = async |group| match call_leader(
-        instance,
-        group,
-        RequestKind::Sample { table, total_keys },
-        deadline,
-    )
-    .await
-    {
-        RpcOutcome::Response(ResponseKind::Sample(sample)) => Some((group, *sample?)),
-        _ => None,
-    };
-    wait::join(groups.into_iter().map(request)).await.into_iter().flatten().collect()
-}
-
-/// Returns the replica sets of `table` that respond, and the number of keys that they have together.
-pub async fn count_keys(instance: &InstanceHandle, table: &TableDef) -> (Vec<GroupId>, u64) {
-    let groups = {
+    let (groups, deadline) = {
         let state = instance.borrow();
-        let owners = state.bucket_map.groups_in(table.buckets()).iter().copied();
-        owners.filter(|group| !state.is_down(*group)).collect()
+        let owners = state.bucket_map.groups_in(table.buckets()).iter();
+        let groups: Option<Vec<GroupId>> =
+            owners.map(|group| (!state.is_down(*group)).then_some(*group)).collect();
+        (groups?, state.now.mono + timeout)
     };
-    let counts = request_samples(instance, groups, table.id, None).await;
-    let total = counts.iter().map(|(_, count)| count.rows).fold(0, u64::saturating_add);
-    (counts.into_iter().map(|(group, _)| group).collect(), total)
+    let call = async |group| {
+        let request = RequestKind::Sample { table: table.id, total_keys };
+        match call_leader(instance, group, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Sample(sample)) => Some(*sample?),
+            _ => None,
+        }
+    };
+    wait::join(groups.into_iter().map(call)).await.into_iter().collect()
 }
 
-/// Returns the union of the samples of `table` from the replica sets that respond, if any do.
+/// Returns the number of keys of `table`, or `None` if a replica set is unavailable.
+pub async fn count_keys(instance: &InstanceHandle, table: &TableDef) -> Option<u64> {
+    let counts = request_samples(instance, table, None).await?;
+    Some(counts.iter().map(|count| count.rows).fold(0, u64::saturating_add))
+}
+
+/// Returns a sample of `table`, or `None` if it is altered or a replica set is unavailable.
 pub async fn collect(instance: &InstanceHandle, table: &TableDef) -> Option<TableSample> {
-    let (groups, total_keys) = count_keys(instance, table).await;
-    let samples = request_samples(instance, groups, table.id, Some(total_keys)).await;
-    let samples = samples.into_iter().map(|(_, sample)| sample);
+    let total_keys = count_keys(instance, table).await?;
+    let samples = request_samples(instance, table, Some(total_keys)).await?;
+    samples.iter().all(|sample| sample.describes(table)).then_some(())?;
     basalt_runtime::sometimes!("analyze: samples of several replica sets are merged");
-    samples.filter(|sample| sample.describes(table)).reduce(TableSample::merge)
+    samples.into_iter().reduce(TableSample::merge)
 }
 
 /// Serves a [`RequestKind::Sample`]. Returns `None` if this replica cannot sample `table`.

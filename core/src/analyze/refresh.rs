@@ -73,7 +73,7 @@ fn next_action(state: &State, table: &TableRef) -> Option<Action> {
     let is_outdated =
         state.scale_of(table).is_some_and(|scale| analyze.is_due(store, table, scale, now));
     let has_statistics = analyze.tables.contains_key(&table.id);
-    match analyze.requested.get(&table.id) {
+    match analyze.requested.get(&table.id).filter(|_| state.scale_of(table).is_some()) {
         Some(true) => return Some(Action::Sample),
         Some(false) if has_statistics => return Some(Action::Publish),
         Some(false) if state.may_be_skewed(table) => {
@@ -118,9 +118,15 @@ async fn refresh(instance: &InstanceHandle, due: Vec<(TableId, Action)>) {
                 requests.entry(group).or_default().push((table, is_outdated))
             }
             Action::SampleIfLarge(def)
-                if (count_keys(instance, &def).await.1 as f64) < SMALL_TABLE_ROWS => {}
+                if count_keys(instance, &def)
+                    .await
+                    .is_some_and(|keys| keys < SMALL_TABLE_ROWS as u64) => {}
+            // Any request remains for the next check.
             Action::Sample | Action::SampleIfLarge(_)
-                if analyze_table(instance, table).await.is_none() => {}
+                if analyze_table(instance, table).await.is_none() =>
+            {
+                continue;
+            }
             Action::Sample | Action::SampleIfLarge(_) | Action::Publish => {
                 _ = publish(instance, table, &mut unresponsive).await
             }

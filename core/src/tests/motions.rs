@@ -43,6 +43,15 @@ fn traffic(world: &mut World, sql: &str, expected: &str) -> (usize, usize) {
     TRAFFIC.take()
 }
 
+/// Returns three replica sets that take no samples for the optimizer, which would add to the traffic.
+fn without_sampling() -> World {
+    let world = replica_sets(3);
+    for node in &world.nodes {
+        node.instance.as_ref().unwrap().state.borrow_mut().analyze.is_refreshing = true;
+    }
+    world
+}
+
 /// Makes spools use blocks of a few hundred bytes, and temporary files after a few of them.
 fn shrink_spools(world: &World) {
     for node in &world.nodes {
@@ -67,11 +76,7 @@ const ORDERS: &str = "create table orders (account int8, n int, amount int, note
 
 #[test]
 fn colocated_statements_move_no_rows() {
-    let mut world = replica_sets(3);
-    // A sample for the optimizer would add to the traffic.
-    for node in &world.nodes {
-        node.instance.as_ref().unwrap().state.borrow_mut().analyze.is_refreshing = true;
-    }
+    let mut world = without_sampling();
     world.expect(0, A, &[(ORDERS, "INSERT 0 3000")]);
     let join = "select owner, sum(amount) from account join orders on account = id group by 1";
     // Each of the two other replica sets gets the fragment, a validation and the end.
@@ -93,7 +98,7 @@ fn colocated_statements_move_no_rows() {
 
 #[test]
 fn index_join_from_a_global_table_runs_at_the_owners() {
-    let mut world = replica_sets(3);
+    let mut world = without_sampling();
     let tables = "create table site (id int primary key, name text) distributed globally; \
         create table sale (site int, n int, item int, note text, primary key (site, n)); \
         create table stock (site int, item int, price int, primary key (site, item)); \
