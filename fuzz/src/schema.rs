@@ -99,6 +99,7 @@ fn accounts() -> TableRef {
         include: Vec::new(),
         method: IndexMethod::Tree,
         exclusion: None,
+        is_invalid: false,
     };
     let indexes =
         vec![index(16_490, "by_owner", &[1, 3], false), index(16_491, "by_since", &[0, 3], true)];

@@ -1,5 +1,7 @@
 //! Lookups in [global unique indexes](basalt_types::global_index), and their entries.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_plan::layout_of;
 use basalt_types::bucket::BucketHasher;
@@ -10,13 +12,14 @@ use bytes::Bytes;
 
 use super::ExecContext;
 use crate::key_encoding::{self, check_length, has_unique_key};
-use crate::prefetch;
 use crate::write::row_rules::RowLocation;
+use crate::{constraint_errors, prefetch};
 
 /// One of the two tables that must agree in a global index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The indexed table, each of whose rows with a key must have an entry that points to it.
+    /// The indexed table, each of whose rows with a key must have an entry that points to it,
+    /// unless the index is invalid.
     Rows,
     /// The index table, each of whose entries must point to a row with its key.
     Entries,
@@ -101,6 +104,51 @@ impl<'a> IndexTable<'a> {
         self.row_location(&row)
     }
 
+    /// Reads the current versions of the encoded `rows`. Returns the location of each that has a
+    /// key but no entry, with the write of its entry.
+    ///
+    /// # Errors
+    /// `23505` if another row has the same key, or `54000` if a key is too long.
+    pub fn missing_entries(
+        &self,
+        rows: &[Bytes],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Vec<(RowLocation, RowWrite)>> {
+        let (layout, mut locations) = (&layout_of(self.table), Vec::with_capacity(rows.len()));
+        for row in rows {
+            let values = RowRef::new(layout, row)?.datums()?;
+            // A write that gives the row a key also adds its entry.
+            if has_unique_key(self.index, &values) {
+                let (own, entry) = (self.row_location(&values)?, self.locate_key_of(&values)?);
+                prefetch::announce(context, |context| {
+                    context.reader.get(self.table, own.0, &own.1)
+                });
+                prefetch::announce(context, |context| self.find(&entry, context));
+                locations.push(own);
+            }
+        }
+        let (mut missing, mut added) = (Vec::new(), BTreeSet::new());
+        for own in locations {
+            let Some(row) = context.reader.get(self.table, own.0, &own.1)? else { continue };
+            let values = RowRef::new(layout, &row)?.datums()?;
+            let Some(write) = self.entry_for(&values)? else { continue };
+            let entry = (write.bucket, write.key.to_vec());
+            let owner = self.find(&entry, context)?;
+            if owner.is_none() && added.insert(entry) {
+                missing.push((own, write));
+            } else if owner != Some(own) {
+                let key = &self.global.columns()[..self.definition().primary_key.len()];
+                return Err(constraint_errors::duplicated(
+                    self.table,
+                    &self.index.name,
+                    key,
+                    &values,
+                ));
+            }
+        }
+        Ok(missing)
+    }
+
     /// Returns the definition of the table that stores `side`.
     pub fn table_of(&self, side: Side) -> &'a TableDef {
         if side == Side::Rows { self.table } else { self.definition() }
@@ -137,7 +185,8 @@ impl<'a> IndexTable<'a> {
         let (own, counterpart_points_to) = match side {
             Side::Rows => {
                 let values = RowRef::new(layout, row)?.datums()?;
-                let Some(entry) = entry_location(&values)? else { return Ok(None) };
+                let entry = entry_location(&values)?.filter(|_| !self.index.is_invalid);
+                let Some(entry) = entry else { return Ok(None) };
                 (self.row_location(&values)?, self.find(&entry, context)?)
             }
             Side::Entries => {

@@ -94,10 +94,16 @@ impl TableRewrite {
                 return Ok(false);
             }
         }
-        let is_new = |at: ColumnIndex| usize::from(at) >= self.from.columns.len();
+        let is_new = |at: ColumnIndex| {
+            usize::from(at) >= self.from.columns.len()
+                || self.from.is_unchecked_expression(at) && !self.into.is_unchecked_expression(at)
+        };
         for check in self.checks.iter().filter(|check| check.generates.is_none_or(is_new)) {
             let value = check.condition.eval(&row, &context.eval)?;
-            if check.generates.is_none() && value == Datum::Bool(false) {
+            if let Some(column) = check.generates {
+                // Storage evaluates the expression under a lower limit, because it cannot yield.
+                row.check_generated(column.into())?;
+            } else if value == Datum::Bool(false) {
                 return Ok(false);
             }
         }

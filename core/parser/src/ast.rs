@@ -769,6 +769,7 @@ pub enum Maintenance {
     Analyze,
     Checkpoint,
     Reindex,
+    ReindexConcurrently,
     Cluster,
 }
 

@@ -86,7 +86,8 @@ impl AccessPath {
 /// expression indexes can match.
 pub fn substitute_index_exprs(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr> {
     let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
-    let computed = hidden.filter_map(|(index, column)| {
+    let checked = hidden.filter(|(at, _)| !table.is_unchecked_expression(*at as ColumnIndex));
+    let computed = checked.filter_map(|(index, column)| {
         let value = generation_expr(column).ok()??.fold();
         let is_column = matches!(value, Expr::Column { .. });
         let column = Expr::Column { index, ty: column.ty, typmod: column.typmod };
@@ -119,6 +120,7 @@ pub fn path_through(table: &TableDef, key: ScanKey, conditions: &[Expr]) -> Opti
         }
         ScanKey::Primary => primary_path(table, conditions),
         ScanKey::Directory => directory_path(table, conditions),
+        ScanKey::Index(at) if table.indexes[at].is_invalid => None,
         ScanKey::Index(at) if table.indexes[at].is_tree() => index_path(table, at, conditions),
         ScanKey::Index(at) => inverted_path(table, at, conditions),
     }

@@ -133,7 +133,7 @@ impl TableProfile {
 /// Returns whether a column alone is the primary key or a unique key of its table.
 fn is_unique(table: &TableDef, column: usize) -> bool {
     let is_column = |other: ColumnIndex| usize::from(other) == column;
-    let mut unique = table.indexes.iter().filter(|index| index.unique);
+    let mut unique = table.valid_indexes().filter(|index| index.unique);
     matches!(table.primary_key[..], [only] if is_column(only))
         || unique.any(|index| matches!(index.columns[..], [only] if is_column(only.column)))
 }

@@ -168,10 +168,7 @@ fn plan_statement(
             return Ok(without_rows(Plan::Plugin(stmt.clone()), &mut binder.access));
         }
         Stmt::Ddl(ddl) => {
-            let mut change = binder.schema_change(ddl)?;
-            if ddl.options.is_concurrent && change.tag == "DROP INDEX" && change.request.is_some() {
-                change.notices.push("dropping an index blocks writes until it is complete".into());
-            }
+            let change = binder.schema_change(ddl)?;
             // A `TRUNCATE` can fire triggers.
             let tables = binder.changed_tables(None)?.filter(|tables| !tables.is_empty());
             let hosted =

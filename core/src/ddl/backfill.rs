@@ -115,10 +115,6 @@ pub async fn fill_from(
     access: RowAccess,
     mut convert: impl AsyncFnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
 ) -> SqlResult<()> {
-    let mut groups = owners.groups(&Placement::of(table));
-    if table.is_global() {
-        groups.truncate(1);
-    }
     let (memory, bytes_max) = {
         let state = owners.instance.borrow();
         // Leave most of the free memory for the rows that are written.
@@ -127,6 +123,33 @@ pub async fn fill_from(
         (state.statement_memory(&state.budgets.instance), SORTED_BYTES_MAX.min(usable / 4))
     };
     let (mut sorter, mut target) = (WriteSorter::default(), table.id);
+    let store = async |rows: &[Bytes]| {
+        let mut bytes = 0;
+        for write in convert(rows).await? {
+            sorter.push(write.bucket, &write.key, write.row.as_deref());
+            (target, bytes) = (write.table, bytes + size_of_write(&write) + SORTED_ROW_BYTES);
+        }
+        if memory.reserve(bytes).is_err() || memory.used() >= bytes_max {
+            fill_sorted(owners, std::mem::take(&mut sorter), target).await?;
+            memory.shrink_to(0);
+        }
+        Ok(())
+    };
+    for_each_page(owners, table, access, store).await?;
+    fill_sorted(owners, sorter, target).await
+}
+
+/// Calls `visit` with the encoded rows of each page of `table`, in separate turns.
+pub async fn for_each_page(
+    owners: Owners<'_>,
+    table: &TableDef,
+    access: RowAccess,
+    mut visit: impl AsyncFnMut(&[Bytes]) -> SqlResult<()>,
+) -> SqlResult<()> {
+    let mut groups = owners.groups(&Placement::of(table));
+    if table.is_global() {
+        groups.truncate(1);
+    }
     for group in groups {
         let mut page = LookupResult::default();
         while !page.done {
@@ -141,18 +164,10 @@ pub async fn fill_from(
                 }
             };
             wait::next_turn(owners.instance).await;
-            let mut bytes = 0;
-            for write in convert(&page.rows).await? {
-                sorter.push(write.bucket, &write.key, write.row.as_deref());
-                (target, bytes) = (write.table, bytes + size_of_write(&write) + SORTED_ROW_BYTES);
-            }
-            if memory.reserve(bytes).is_err() || memory.used() >= bytes_max {
-                fill_sorted(owners, std::mem::take(&mut sorter), target).await?;
-                memory.shrink_to(0);
-            }
+            visit(&page.rows).await?;
         }
     }
-    fill_sorted(owners, sorter, target).await
+    Ok(())
 }
 
 /// Stores the rows of `sorter` in the private storage `table`, one log entry at a time.
@@ -359,9 +374,9 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
     let is_checked = |index: &&IndexDef| {
         (index.unique && is_local(index) || index.exclusion.is_some()) && !table.is_partitioned()
     };
-    for index in table.indexes.iter().filter(is_checked) {
+    for index in table.valid_indexes().filter(is_checked) {
         let has_new_values = index.columns.iter().any(|key| converted.contains(&key.column));
-        if has_new_values || !old.has_index(index.id) {
+        if has_new_values || old.valid_indexes().all(|known| known.id != index.id) {
             let kind = match index.unique || index.is_deferrable_key() {
                 true => ConstraintKind::Unique(index.clone()),
                 false => ConstraintKind::Exclusion(index.clone()),

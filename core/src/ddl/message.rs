@@ -24,6 +24,15 @@ pub enum DraftRequest {
         mode: TableLockMode,
         exempt: Vec<TransactionId>,
     },
+    /// Waits for the transactions that a lock in `mode` would wait for, without blocking any. Only
+    /// the transactions `among` count, or all for `None`.
+    AwaitUsers {
+        transaction: TransactionProgress,
+        pid: i32,
+        table: TableId,
+        mode: TableLockMode,
+        among: Option<Vec<TransactionId>>,
+    },
     /// Creates the storage and indexes that the transaction's own definitions of `tables` need.
     /// The coordinator repeats it until the response has [`DraftStatus::is_ready`].
     Install { transaction: TransactionProgress, opened_at: LogIndex, tables: Vec<Installation> },
@@ -112,6 +121,7 @@ wire_enum!(DraftRequest {
     5 = Fence { transaction, opened_at, tables, rewritten },
     7 = FindWrites { transaction, tables },
     8 = HoldReads { transaction, opened_at },
+    9 = AwaitUsers { transaction, pid, table, mode, among },
 });
 wire_enum!(SequenceOperation {
     0 = Next { count },

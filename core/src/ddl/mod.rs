@@ -21,15 +21,18 @@
 //! |---|---|
 //! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
 //! | | [`databases`], [`deferred_keys`], [`published_writes`], [`validation`] |
+//! | | [`concurrent_index`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
 //! | shared | [`message`], [`propose`], [`ring_view`], [`roles_and_parameters`] |
 
 pub mod backfill;
 pub mod commit;
+pub mod concurrent_index;
 pub mod databases;
 pub mod decision;
 pub mod deferred_keys;
+mod index_fill;
 pub mod message;
 pub mod owners;
 pub mod participant;
@@ -43,3 +46,4 @@ pub mod state;
 pub mod statement;
 pub mod tables_in_use;
 pub mod validation;
+mod yielding_lock;

@@ -105,7 +105,8 @@ impl Owners<'_> {
 
     /// Sends `request` to the leader of `group`, and returns its status.
     pub async fn call(&self, group: GroupId, request: DraftRequest) -> SqlResult<DraftStatus> {
-        let is_lock = matches!(request, DraftRequest::Lock { .. });
+        let is_lock =
+            matches!(request, DraftRequest::Lock { .. } | DraftRequest::AwaitUsers { .. });
         let joins = !matches!(request, DraftRequest::WaitForSchema { .. });
         if joins {
             self.transaction.record_request(group);
@@ -146,7 +147,7 @@ impl Owners<'_> {
     }
 
     /// Sends one request to each of `groups`, concurrently.
-    async fn round(
+    pub(super) async fn round(
         &self,
         groups: &[GroupId],
         request: impl Fn(GroupId) -> DraftRequest,

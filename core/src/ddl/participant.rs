@@ -40,6 +40,7 @@ const SEQUENCE_VALUES_MAX: u64 = 65_536;
 /// Executes `request` as the leader of this instance's replica set.
 pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) -> ResponseKind {
     if let DraftRequest::Lock { transaction, .. }
+    | DraftRequest::AwaitUsers { transaction, .. }
     | DraftRequest::Install { transaction, .. }
     | DraftRequest::Fence { transaction, .. }
     | DraftRequest::FindWrites { transaction, .. } = &request
@@ -100,6 +101,13 @@ impl State {
                 let (pid, table, mode) = (*pid, *table, *mode);
                 let request = TableRequest { transaction: transaction.id, pid, table, mode };
                 self.try_lock_table(*transaction, request, exempt, &mut status)?
+            }
+            DraftRequest::AwaitUsers { transaction, pid, table, mode, among } => {
+                let (pid, table, mode) = (*pid, *table, *mode);
+                let request = TableRequest { transaction: transaction.id, pid, table, mode };
+                self.begin_statement(*transaction, std::iter::empty())?;
+                status.users = self.await_users(request, among.as_deref())?;
+                status.users.is_empty()
             }
             DraftRequest::Install { transaction, opened_at, tables } => {
                 self.try_install(*transaction, *opened_at, tables)?
@@ -185,6 +193,25 @@ impl State {
         self.transactions.table_locks.stop_waiting(id);
         let has_large_commit = covered.iter().any(|table| self.is_table_locked(*table));
         Ok(is_at_rest && !(mode.blocks_writes() && has_large_commit))
+    }
+
+    /// Returns the transactions, all or those `among`, whose use of the table conflicts with
+    /// `request`. Records the wait for them, so that a deadlock is detected.
+    fn await_users(
+        &mut self,
+        request: TableRequest,
+        among: Option<&[TransactionId]>,
+    ) -> SqlResult<Vec<TransactionId>> {
+        let TableRequest { transaction: id, table, mode, .. } = request;
+        let users = self.transactions.implicit_holders(id, table, mode);
+        let users: Vec<_> =
+            users.filter(|id| among.is_none_or(|among| among.contains(id))).collect();
+        if users.is_empty() {
+            self.transactions.table_locks.stop_waiting(id);
+        } else {
+            self.transactions.table_locks.wait(request, users.clone(), self.now)?;
+        }
+        Ok(users)
     }
 
     /// Takes one step toward serving `tables` to the transaction, and returns whether none is left.

@@ -39,7 +39,10 @@ use super::propose::{propose, propose_repeatedly};
 use super::published_writes::{self, DraftBefore};
 use super::ring_view::RingView;
 use super::roles_and_parameters::{AccessInputs, access_request};
-use super::{backfill, commit, databases, deferred_keys, roles_and_parameters, validation};
+use super::{
+    backfill, commit, concurrent_index, databases, deferred_keys, index_fill, roles_and_parameters,
+    validation,
+};
 use crate::errors::{no_leader, starting};
 use crate::logical::read_only;
 use crate::membership::readiness;
@@ -119,7 +122,12 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
                 txn::commit::rollback_to_savepoint(instance, transaction);
             })?
         }
-        None => apply_and_commit(instance, call, deadline).await?,
+        None => match concurrent_index::request_of(&call.prepared.plan) {
+            Some(index) => {
+                Box::pin(concurrent_index::create(instance, call, index, deadline)).await?
+            }
+            None => apply_and_commit(instance, call, deadline, async |_| Ok(())).await?,
+        },
     };
     let Plan::Ddl(ddl, options) = &call.prepared.plan else {
         let command = write_command(&call.prepared.plan).unwrap_or_default();
@@ -169,10 +177,13 @@ pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<(
     Ok(())
 }
 
-async fn apply_and_commit(
+/// Runs the statement of `call` in a transaction of its own, and returns its notices. Each attempt
+/// that has a draft ends with `before_commit`.
+pub(super) async fn apply_and_commit(
     instance: &InstanceHandle,
     call: &Call<'_>,
     deadline: Mono,
+    before_commit: impl AsyncFn(Owners<'_>) -> SqlResult<()>,
 ) -> SqlResult<Vec<SqlError>> {
     let wait = if let Plan::Ddl(_, options) = &call.prepared.plan { options.wait } else { None };
     let mut retry = RetryPolicy::new(RetryScope::Transaction);
@@ -184,8 +195,12 @@ async fn apply_and_commit(
         };
         let context =
             SessionContext { transaction: Some(transaction.clone()), ..call.context.clone() };
-        let applied =
+        let mut applied =
             apply(instance, &Call { context: &context, ..*call }, &transaction, deadline).await;
+        if applied.is_ok() && transaction.has_draft() {
+            let owners = Owners { instance, transaction: &transaction, interrupt: call.interrupt };
+            applied = before_commit(owners).await.and(applied);
+        }
         let done = match applied {
             Ok(notices) if transaction.has_draft() => {
                 commit::commit(instance, &transaction, call.interrupt, wait).await.map(|()| notices)
@@ -273,6 +288,13 @@ async fn apply(
         {
             locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::Redefine);
         }
+        let mut defined = resolution.ops().iter().filter_map(SchemaOp::new_definition);
+        if matches!(&call.prepared.plan, Plan::Ddl(_, options) if options.is_concurrent)
+            && defined.any(|table| concurrent_index::added_index(&catalog, table).is_some())
+        {
+            // Writers are excluded only after the index has been built.
+            locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::ShareUpdateExclusive);
+        }
         let is_missing = |(table, mode): &(TableRef, _)| held.get(&table.id) < Some(mode);
         let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
         if missing.is_empty() {
@@ -281,7 +303,7 @@ async fn apply(
             return Ok([resolution.notices, blocked, warnings].concat());
         }
         for (table, mode) in missing {
-            owners.lock_for_change(call.context, &table, mode).await?;
+            concurrent_index::lock(owners, call, &table, mode).await?;
             held.insert(table.id, mode);
         }
     }
@@ -294,8 +316,7 @@ fn blocking_notice(
     held: &BTreeMap<TableId, TableLockMode>,
 ) -> Option<SqlError> {
     let Plan::Ddl(Ddl { tag: "CREATE INDEX", .. }, options) = &prepared.plan else { return None };
-    let message =
-        "an index that is unique or whose expression can fail blocks writes while it is built";
+    let message = "this index cannot be built concurrently, so writes have waited for it";
     (options.is_concurrent && held.values().any(|mode| mode.blocks_writes()))
         .then(|| SqlError::new(SqlState::SuccessfulCompletion, message))
 }
@@ -477,7 +498,7 @@ fn validation_locks(catalog: &Catalog, resolution: &Resolution) -> Vec<(TableRef
         modes.insert(table.id, TableLockMode::ShareUpdateExclusive);
     }
     let locks = modes.into_iter().filter_map(|(id, mode)| Some((catalog.by_id(id)?.clone(), mode)));
-    locks.filter(|(table, _)| table.has_storage()).collect()
+    locks.filter(|(table, _)| table.has_storage() && table.indexed_table().is_none()).collect()
 }
 
 /// Returns `id` and all partitions below that table, whose writers its own locks do not exclude.
@@ -561,7 +582,14 @@ async fn execute_resolved(
     }
     // Fill the global indexes first, because the validation of foreign keys may use them.
     let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
-    fill_global_indexes(owners, call, tables, ops).await?;
+    fill_global_indexes(owners, call, tables.clone(), ops).await?;
+    for table in tables {
+        let committed = &stored[&table.id];
+        for index in table.valid_indexes().filter_map(|index| committed.invalid_index(index.id)) {
+            assert_eq!(rows, RowAccess::Shared, "an index is validated in its own transaction");
+            Box::pin(index_fill::run(owners, call.context, committed, index)).await?;
+        }
+    }
     for op in ops {
         for key in old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op)) {
             match rows {

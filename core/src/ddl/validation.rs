@@ -1,4 +1,4 @@
-//! `VALIDATE CONSTRAINT` while writers continue.
+//! The validation of constraints and indexes while writers continue.
 //!
 //! A constraint that is `NOT VALID` is already enforced on every write, so a row that satisfies it
 //! once will always do so. The existing rows can therefore be checked at any time. The check runs
@@ -15,9 +15,9 @@ use basalt_types::schema::TableDef;
 use crate::state::InstanceHandle;
 use crate::txn::{commit, coordinator};
 
-/// Returns whether `ops` do nothing but validate constraints of the tables in `catalog`, as the
-/// first change of `transaction`. Other transactions then see the same definitions and rows as it
-/// does.
+/// Returns whether `ops` do nothing but validate constraints or indexes of the tables in `catalog`,
+/// as the first change of `transaction`. Other transactions then see the same definitions and rows
+/// as it does.
 pub fn is_online(transaction: &Transaction, catalog: &Catalog, ops: &[SchemaOp]) -> bool {
     let only_validates = |op: &SchemaOp| {
         let old = op.relation().and_then(|id| catalog.databases.table(id));
@@ -26,10 +26,13 @@ pub fn is_online(transaction: &Transaction, catalog: &Catalog, ops: &[SchemaOp])
             && old.zip(op.new_definition()).is_some_and(|(old, new)| is_validation(old, new))
     };
     let is_first = transaction.draft.borrow().as_ref().is_none_or(|draft| draft.step_count() == 0);
-    is_first && !transaction.has_written() && !ops.is_empty() && ops.iter().all(only_validates)
+    // An index table only follows the version of its table.
+    let is_implied = |op: &&SchemaOp| matches!(op, SchemaOp::AlterTable(table) if table.indexed_table().is_some());
+    let mut requested = ops.iter().filter(|op| !is_implied(op));
+    is_first && !transaction.has_written() && !ops.is_empty() && requested.all(only_validates)
 }
 
-/// Returns whether `new` differs from `old` only in that more constraints are validated.
+/// Returns whether `new` differs from `old` only in that more constraints or indexes are valid.
 fn is_validation(old: &TableDef, new: &TableDef) -> bool {
     let global_indexes = old.global_indexes.clone();
     let mut rest = TableDef { version: old.version, global_indexes, ..new.clone() };
@@ -40,7 +43,10 @@ fn is_validation(old: &TableDef, new: &TableDef) -> bool {
     {
         key.is_validated &= before.is_validated;
     }
-    rest == *old && new.constraints != old.constraints
+    for (index, before) in rest.indexes.iter_mut().zip(&old.indexes) {
+        index.is_invalid |= before.is_invalid;
+    }
+    rest == *old && (new.constraints != old.constraints || new.indexes != old.indexes)
 }
 
 /// Runs `read` in a new transaction, which is then rolled back.

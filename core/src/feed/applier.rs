@@ -10,8 +10,7 @@ use basalt_base::{BucketId, DatabaseId, SqlError, SqlResult, SqlState, TableId, 
 use basalt_catalog::ddl::import::diverged;
 use basalt_exec::key_encoding;
 use basalt_plan::{TableAccess, layout_of};
-use basalt_session::{BarrierState, Interrupt, Transaction};
-use basalt_shard::transactions::transaction_lost;
+use basalt_session::{Interrupt, Transaction};
 use basalt_types::byte_arena::ByteArena;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
@@ -21,7 +20,6 @@ use super::stream::{Message, Row, Rows};
 use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
 use crate::ddl::{self, backfill};
-use crate::errors::outcome_unknown;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
@@ -245,17 +243,7 @@ impl<'a> Applier<'a> {
         if transaction.has_draft() {
             return Box::pin(ddl::commit::commit(instance, transaction, interrupt, None)).await;
         }
-        let outcome = Box::pin(txn::commit::commit(instance, transaction, interrupt)).await;
-        let spawner = instance.borrow().spawner.clone();
-        let barrier = match &outcome.barrier {
-            Some(barrier) => barrier.resolved(&spawner).await,
-            None => BarrierState::Open,
-        };
-        match barrier {
-            BarrierState::Open => outcome.result.map(drop),
-            BarrierState::Aborted => Err(transaction_lost()),
-            _ => Err(outcome_unknown()),
-        }
+        txn::commit::commit_durably(instance, transaction, interrupt).await
     }
 
     pub fn roll_back(self) {

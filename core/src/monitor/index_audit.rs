@@ -89,7 +89,7 @@ impl Instance {
         }
         let mut balances = BTreeMap::new();
         for table in ring.catalog.databases.relations() {
-            for index in &table.indexes {
+            for index in table.valid_indexes() {
                 let balance = audit(shard, table, index);
                 let balance = balance.expect("stored rows can be decoded");
                 balances.extend(balance.map(|balance| (index.id, (balance, index.name.clone()))));

@@ -565,3 +565,24 @@ fn invalid_and_unauthorized_requests_are_refused() {
         SqlState::InsufficientPrivilege
     );
 }
+
+#[test]
+fn restore_repeats_the_stages_of_concurrent_index_builds() {
+    let (mut source, mut store) = (Cluster::new(replica_sets(3)), Store::new());
+    source.run("create table t (id int primary key, k int) distributed by (id)");
+    source.run("insert into t select g, g from generate_series(1, 100) g");
+    let failing = "create unique index concurrently unchecked on t ((1000 / (k - 7)))";
+    super::concurrent_indexes::leave_invalid(&mut source.world, source.conn, failing);
+    source.connect("admin", "basalt");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.run("create unique index concurrently on t (k)");
+    assert_eq!(source.sql("create unique index concurrently on t ((k / 2))"), "23505");
+    source.run("delete from t where k = 7");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let mut target = Cluster::empty(2, 61);
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(target.dump(), source.dump());
+    let invalid = "select indexrelid::regclass from pg_index where not indisvalid";
+    assert_eq!(target.sql(invalid), "unchecked");
+    assert_eq!(super::placement::audit(&mut target.world), 1);
+}

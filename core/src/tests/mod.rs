@@ -23,6 +23,7 @@ mod cold_tables;
 mod cold_tiers;
 mod commit_cost;
 mod concurrent_ddl;
+mod concurrent_indexes;
 mod condition_forms;
 mod constraints;
 mod controls;

@@ -16,7 +16,7 @@ const MEMBER: &str = "create table member (id int primary key, email text unique
 const MEMBERS: &str = "insert into member select g, 'e' || g, 0 from generate_series(1, 2000) g";
 
 /// Asserts that the global indexes match their tables, and returns how many there are.
-fn audit(world: &mut World) -> usize {
+pub(super) fn audit(world: &mut World) -> usize {
     world.run(Duration::from_millis(500));
     let instances = world.nodes.iter().filter_map(|node| node.instance.as_ref());
     IndexAudit::check(instances.filter_map(|instance| instance.audit_global_indexes())).unwrap()

@@ -20,7 +20,8 @@ use basalt_base::{
 };
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_session::{
-    CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
+    BarrierState, CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag,
+    Transaction,
 };
 use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
@@ -93,6 +94,28 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     notify_rollback(instance, state, transaction, transaction.bystanders());
     state.transactions.ended(progress.id);
     FastPathResult::Done(state.commit_locally(progress))
+}
+
+/// Commits a transaction that has no client, and waits until that is durable.
+///
+/// # Errors
+/// `08007` if the outcome is unknown. After any other error, the transaction is rolled back.
+pub async fn commit_durably(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let outcome = Box::pin(commit(instance, transaction, interrupt)).await;
+    let spawner = instance.borrow().spawner.clone();
+    let barrier = match &outcome.barrier {
+        Some(barrier) => barrier.resolved(&spawner).await,
+        None => BarrierState::Open,
+    };
+    match barrier {
+        BarrierState::Open => outcome.result.map(drop),
+        BarrierState::Aborted => Err(transaction_lost()),
+        _ => Err(outcome_unknown()),
+    }
 }
 
 /// Commits a transaction: locally, on a remote leader, or with two-phase commit.

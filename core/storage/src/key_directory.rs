@@ -43,6 +43,7 @@ pub fn directory_index(table: &TableDef) -> Option<IndexDef> {
         method: IndexMethod::Tree,
         options: Default::default(),
         exclusion: None,
+        is_invalid: false,
     })
 }
 

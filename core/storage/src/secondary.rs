@@ -69,16 +69,17 @@ impl SecondaryIndex {
         &self.def
     }
 
-    /// Returns whether this index implements `def`, ignoring its name.
+    /// Returns whether this index implements `def`, ignoring its name and whether it is unique.
     pub fn implements(&self, def: &IndexDef) -> bool {
-        let IndexDef { id, columns, include, unique, is_partial, method, .. } = &self.def;
-        (id, columns, include, unique, is_partial, method)
-            == (&def.id, &def.columns, &def.include, &def.unique, &def.is_partial, &def.method)
+        let IndexDef { id, columns, include, is_partial, method, .. } = &self.def;
+        (id, columns, include, is_partial, method)
+            == (&def.id, &def.columns, &def.include, &def.is_partial, &def.method)
     }
 
-    pub fn rename(&mut self, name: &str) {
-        if self.def.name != name {
-            name.clone_into(&mut self.def.name);
+    /// Adopts `def`, which this index [implements](SecondaryIndex::implements).
+    pub fn redefine(&mut self, def: &IndexDef) {
+        if self.def != *def {
+            self.def = def.clone();
         }
     }
 

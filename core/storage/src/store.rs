@@ -229,7 +229,7 @@ pub struct Store {
     readable_from: Timestamp,
     /// Whether tables can be cold. Otherwise all of them are in memory, whatever their engine.
     allows_cold_tables: bool,
-    cold_table_count: usize,
+    pub(crate) cold_table_ids: BTreeSet<TableId>,
     /// The memory, in bytes, used by the write buffers of the cold tables.
     cold_bytes: u64,
     /// The total growth of these buffers, in bytes.
@@ -267,7 +267,7 @@ impl Store {
     /// Returns whether any table is cold, in constant time.
     #[inline]
     pub fn has_cold_tables(&self) -> bool {
-        self.cold_table_count > 0
+        !self.cold_table_ids.is_empty()
     }
 
     /// Returns the bytes in the write buffers of the cold tables, except for the tables whose
@@ -312,7 +312,7 @@ impl Store {
         self.redefine_incompatibly(def.id);
         self.generation.insert(def.id, self.table_changes);
         let (id, table) = (def.id, Table::new(def, self.table_changes));
-        self.cold_table_count += usize::from(is_cold);
+        self.cold_table_ids.extend(is_cold.then_some(id));
         self.tables.insert(id, if is_cold { table.into_cold() } else { table });
     }
 
@@ -322,12 +322,19 @@ impl Store {
     pub fn alter_table(&mut self, def: TableRef) {
         let id = def.id;
         let Some(known) = self.table(id).filter(|known| **known != def) else { return };
+        let validated = def.valid_indexes().filter(|index| known.invalid_index(index.id).is_some());
+        let filled: Vec<TableId> =
+            validated.filter_map(|index| Some(def.global_index(index.id)?.table().id)).collect();
         // Under the same version, only the columns and indexes of an uncommitted schema change come
         // or go. Other transactions do not use them, so their statements continue.
         if !def.is_compatible_with(known) {
             self.redefine_incompatibly(id);
         } else if def.version != known.version {
             self.bump_definition_epoch(id);
+        }
+        // An earlier snapshot lacks entries of these index tables, so they count as new.
+        for hidden in filled {
+            self.generation.entry(hidden).and_modify(|generation| *generation = self.table_changes);
         }
         let removed = self.change(id, |table| table.alter(def));
         self.queue_free_indexes(id, removed.into_iter().flatten());
@@ -340,7 +347,7 @@ impl Store {
         self.generation.remove(&table);
         let Some(mut table) = self.tables.remove(&table) else { return };
         if table.cold.take().is_some() {
-            self.cold_table_count -= 1;
+            self.cold_table_ids.remove(&table.def().id);
             self.cold_bytes -= table.bytes();
         }
         // Detach its dropped buckets, so that they are not attributed to a later table with this
@@ -407,6 +414,9 @@ impl Store {
         self.reassign_dropped_buckets(rows, Some(def.id));
         self.redefine_incompatibly(def.id);
         self.generation.insert(def.id, self.table_changes);
+        if self.cold_table_ids.remove(&rows) {
+            self.cold_table_ids.insert(def.id);
+        }
         table.rename(def.clone());
         self.replaced.insert(rows, def.id);
         self.tables.insert(def.id, table);

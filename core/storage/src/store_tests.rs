@@ -43,6 +43,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         include: Vec::new(),
         method: IndexMethod::Tree,
         exclusion: None,
+        is_invalid: false,
     };
     Arc::new(TableDef {
         id: TableId(id),

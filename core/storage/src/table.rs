@@ -411,7 +411,7 @@ impl Table {
         removed.extend(self.abandon_index());
         for wanted in wanted() {
             match self.indexes.iter_mut().find(|index| index.def().id == wanted.id) {
-                Some(index) => index.rename(&wanted.name),
+                Some(index) => index.redefine(wanted),
                 None => {
                     self.begin_index(&def, wanted);
                     self.fill_index(usize::MAX);

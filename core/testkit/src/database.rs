@@ -410,6 +410,7 @@ impl TestDb {
                     include: Vec::new(),
                     method: create.method,
                     exclusion: None,
+                    is_invalid: false,
                 });
                 self.tables[at] = Arc::new(table);
             }
@@ -484,6 +485,7 @@ impl TestDb {
             options: Default::default(),
             include: Vec::new(),
             method: IndexMethod::Tree,
+            is_invalid: false,
         };
         let check = |(k, check): (usize, &CheckRequest)| CheckDef {
             id: ConstraintId(k as u32),

@@ -465,12 +465,23 @@ impl<'a> RowRef<'a> {
         if column >= self.present
             && let Some(generator) = self.layout.generator(column)
         {
-            return generator.generate(*self);
+            // Rows are indexed before they are checked, and a row that will fail the check must
+            // remain readable, so that it can be repaired, replicated and restored.
+            return generator.generate(*self).or_else(|error| match error.state {
+                SqlState::DataCorrupted => Err(error),
+                _ => Ok(Datum::Null),
+            });
         }
         match self.raw(column)? {
             Some(bytes) => binary_format::decode(self.layout.types[column], bytes),
             None => Ok(Datum::Null),
         }
+    }
+
+    /// Fails with the error of the generator of `column`, for which [`RowRef::datum`] returns NULL.
+    pub fn check_generated(&self, column: usize) -> SqlResult<()> {
+        let generator = self.layout.generator(column).filter(|_| column >= self.present);
+        generator.map_or(Ok(()), |generator| generator.generate(*self).map(drop))
     }
 
     /// Decodes the value of every column in the layout, in column order. Fails if the stored bytes

@@ -307,6 +307,9 @@ pub struct IndexDef {
     pub options: IndexOptions,
     /// The exclusion constraint or deferrable key that the index supports. It is then not `unique`.
     pub exclusion: Option<Exclusion>,
+    /// Whether `CREATE INDEX CONCURRENTLY` has yet to check the rows that are older than the index.
+    /// Writes maintain and enforce an invalid index, but no query or constraint may rely on it.
+    pub is_invalid: bool,
 }
 
 /// The access method of an index.
@@ -734,6 +737,25 @@ impl TableDef {
     /// Returns whether `key` references this table or an ancestor, and so possibly rows of this table.
     pub fn is_referenced_by(&self, key: &ForeignKeyDef) -> bool {
         key.references == self.id || self.partitioning.ancestors.contains(&key.references)
+    }
+
+    /// Iterates over the secondary indexes that are not [invalid](IndexDef::is_invalid).
+    pub fn valid_indexes(&self) -> impl Iterator<Item = &IndexDef> {
+        self.indexes.iter().filter(|index| !index.is_invalid)
+    }
+
+    /// Returns the secondary index `id`, or `None` if it is valid or does not exist.
+    pub fn invalid_index(&self, id: IndexId) -> Option<&IndexDef> {
+        self.indexes.iter().find(|index| index.id == id && index.is_invalid)
+    }
+
+    /// Returns whether `column` is an expression that only invalid indexes use, so that it may fail
+    /// for an existing row.
+    pub fn is_unchecked_expression(&self, column: ColumnIndex) -> bool {
+        let has_column = |index: &IndexDef| index.columns.iter().any(|key| key.column == column);
+        self.indexes.iter().any(|index| index.is_invalid && has_column(index))
+            && self.columns[usize::from(column)].hidden
+            && !self.valid_indexes().any(has_column)
     }
 
     /// Returns whether the table has the secondary index `id`.

@@ -119,7 +119,9 @@ wire_struct!(IndexDef {
     method,
     #[since(2)]
     options,
-    exclusion
+    exclusion,
+    #[since(2)]
+    is_invalid
 });
 
 impl Wire for IndexMethod {
@@ -347,6 +349,7 @@ mod tests {
                     InvertedMethod::Gin,
                 )),
                 exclusion: None,
+                is_invalid: false,
             }],
             constraints: Constraints {
                 triggers: Vec::new(),

@@ -59,6 +59,7 @@ impl TableDef {
             include: Vec::new(),
             method: IndexMethod::Tree,
             exclusion: None,
+            is_invalid: false,
         };
         self.indexes.insert(0, index);
         for column in &missing {

@@ -344,6 +344,9 @@ fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
     let message = if index.is_constraint {
         let message = format!("index \"{name}\" is already associated with a constraint");
         return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+    } else if index.is_invalid {
+        let message = format!("index \"{name}\" is not valid");
+        return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
     } else if !index.unique {
         format!("\"{name}\" is not a unique index")
     } else if index.is_partial {

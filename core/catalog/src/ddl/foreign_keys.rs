@@ -300,7 +300,7 @@ fn referenced_key(
         columns.collect::<BTreeSet<ColumnIndex>>() == wanted && wanted.len() == referenced.len()
     };
     let is_primary = parent.has_primary_key() && is_key(&mut parent.declared_key().iter().copied());
-    let unique = parent.indexes.iter().filter(|index| {
+    let unique = parent.valid_indexes().filter(|index| {
         (index.unique || index.is_deferrable_key())
             && !request.referenced.is_empty()
             && is_key(&mut index.columns.iter().map(|c| c.column))

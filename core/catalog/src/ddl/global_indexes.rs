@@ -65,7 +65,7 @@ impl Resolver<'_> {
             let global = GlobalIndex::new(table, index, id);
             let definition = global.table().clone();
             ops.extend(existing.is_none().then(|| SchemaOp::CreateTable(definition.clone())));
-            if has_new_storage || existing.is_none() && old.is_some() {
+            if has_new_storage || existing.is_none() && old.is_some() && !index.is_invalid {
                 // Even a new index table is filled in private storage. Swapping that in at commit
                 // rejects the snapshots that are older than its entries.
                 ops.push(self.with_empty_storage(definition));

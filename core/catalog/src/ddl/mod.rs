@@ -10,6 +10,7 @@ mod attributes;
 pub mod built_in_routines;
 mod collations;
 mod comments;
+mod concurrent_indexes;
 mod constraints;
 mod databases;
 mod distribution;
@@ -71,6 +72,7 @@ pub use comments::{
     PG_CONSTRAINT, PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_PUBLICATION,
     PG_SUBSCRIPTION, PG_TYPE,
 };
+pub use concurrent_indexes::IndexStage;
 pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr,
     literal_objects, named_constraints, remap_columns,

@@ -156,15 +156,14 @@ impl Resolver<'_> {
         hidden: Vec<ColumnDef>,
     ) -> SqlResult<()> {
         for column in hidden {
-            // A search of an inverted index checks each match, and parsing a document is too slow
-            // to repeat there.
-            if index.is_tree() && basalt_expr::index_expression::is_computable(&column) {
+            if basalt_expr::index_expression::is_computable(&column) {
                 builder.add_computed_column(column)?;
             } else {
                 builder.add_column(column, ColumnValueSource::Null)?;
             }
         }
-        builder.needs_validation |= index.is_deferrable_primary_key();
+        builder.needs_validation |= index.is_deferrable_primary_key()
+            || index.columns.iter().any(|key| builder.table.is_unchecked_expression(key.column));
         self.push_index(&mut builder.table, index)?;
         check_index_count(&builder.table)
     }

@@ -37,6 +37,9 @@ impl Resolver<'_> {
             Some(index) if !index.unique => {
                 return unusable(SqlState::WrongObjectType, "non-unique index");
             }
+            Some(index) if index.is_invalid => {
+                return unusable(SqlState::FeatureNotSupported, "invalid index");
+            }
             Some(index) => index.id,
             None if name == table.primary_key_name && table.has_primary_key() => {
                 table.primary_key_id

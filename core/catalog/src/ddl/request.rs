@@ -71,6 +71,7 @@ pub enum DdlRequest {
     CreateTable(CreateTableRequest),
     AlterTable(AlterTableRequest),
     CreateIndex(CreateIndexRequest),
+    ConcurrentIndex(super::IndexStage),
     RenameIndex {
         schema: String,
         name: String,
@@ -662,6 +663,10 @@ impl Wire for DdlRequest {
                 name.write(w);
                 to.write(w);
             }
+            DdlRequest::ConcurrentIndex(stage) => {
+                w.u8(22);
+                stage.write(w);
+            }
             DdlRequest::SetIndexParameters { index, set, reset } => {
                 w.u8(191);
                 index.write(w);
@@ -817,6 +822,7 @@ impl Wire for DdlRequest {
                 name: Wire::read(r)?,
                 to: Wire::read(r)?,
             },
+            22 => DdlRequest::ConcurrentIndex(Wire::read(r)?),
             191 => DdlRequest::SetIndexParameters {
                 index: Wire::read(r)?,
                 set: Wire::read(r)?,

@@ -82,7 +82,8 @@ impl Resolver<'_> {
             DdlRequest::CreateTable(request) => self.create_table(request),
             DdlRequest::Drop(request) => self.drop(request),
             DdlRequest::AlterTable(request) => self.alter_table(request),
-            DdlRequest::CreateIndex(request) => self.create_index(request),
+            DdlRequest::CreateIndex(request) => self.create_index(request, false),
+            DdlRequest::ConcurrentIndex(stage) => self.index_stage(stage),
             DdlRequest::RenameIndex { schema, name, to } => self.rename_index(schema, name, to),
             DdlRequest::SetIndexParameters { index, set, reset } => {
                 self.set_index_parameters(index, set, reset)
@@ -367,10 +368,17 @@ impl Resolver<'_> {
             method: IndexMethod::Tree,
             options: IndexOptions::default(),
             exclusion: None,
+            is_invalid: false,
         })
     }
 
-    fn create_index(&mut self, request: &CreateIndexRequest) -> SqlResult<Option<SchemaOp>> {
+    /// Resolves `CREATE INDEX`. If it `is_concurrent`, an index that existing rows can violate is
+    /// added as invalid, unless the table must be rewritten for it.
+    pub(super) fn create_index(
+        &mut self,
+        request: &CreateIndexRequest,
+        is_concurrent: bool,
+    ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
         let table = self.table_to_alter(&request.schema, &request.table)?;
         if !table.has_rows() {
@@ -391,6 +399,10 @@ impl Resolver<'_> {
         let (index, expressions) = self.build_index_def(&table, request, &mut names)?;
         let mut builder = TableBuilder::new(table);
         self.add_index(&mut builder, index, expressions)?;
+        if is_concurrent && !builder.needs_rewrite() {
+            let index = builder.table.indexes.last_mut().expect("the index was appended");
+            index.is_invalid = std::mem::take(&mut builder.needs_validation) || index.unique;
+        }
         builder.finish(self).map(Some)
     }
 
@@ -446,6 +458,7 @@ impl Resolver<'_> {
             include,
             method: request.method,
             options: request.options.clone(),
+            is_invalid: false,
         };
         Ok((index, new))
     }

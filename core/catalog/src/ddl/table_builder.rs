@@ -201,7 +201,8 @@ impl TableBuilder {
         }
     }
 
-    fn needs_rewrite(&self) -> bool {
+    /// Returns whether the rows must be copied into new storage.
+    pub fn needs_rewrite(&self) -> bool {
         let is_new = |values: &ColumnValueSource| {
             matches!(values, ColumnValueSource::Computed(_) | ColumnValueSource::Sequence(_))
         };

@@ -59,6 +59,15 @@ impl<'p> UniqueKey<'p> {
         }
     }
 
+    /// Returns the index table if the key is an invalid global index, in which a row may have no
+    /// entry.
+    pub fn incomplete_entries(&self) -> Option<&'p TableDef> {
+        match self.kind {
+            KeyKind::Global(index, global) if index.is_invalid => Some(global.definition()),
+            _ => None,
+        }
+    }
+
     /// Returns the location of the entry for `row`, or `None` if the row cannot conflict, because
     /// it has a NULL or is outside a partial index.
     pub fn locate(&self, row: &[Datum]) -> SqlResult<Option<RowLocation>> {

@@ -430,14 +430,52 @@ impl<'p> WriteSet<'p> {
     ) -> SqlResult<()> {
         let unique = UniqueKey::new(self.rules, arbiter);
         context.slice.charge_rows(1);
-        if let Some(location) = change.old.map_or(Ok(None), |row| unique.locate(row))? {
-            self.remove_key(arbiter, location, context)?;
+        if let Some(old) = change.old
+            && let Some(location) = unique.locate(old)?
+        {
+            match unique.incomplete_entries() {
+                Some(entries) => self.remove_own_entry(arbiter, entries, location, old, context)?,
+                None => self.remove_key(arbiter, location, context)?,
+            }
         }
         let Some(row) = change.new else { return Ok(()) };
         let Some(location) = unique.locate(row)? else { return Ok(()) };
         crate::key_encoding::check_length(&location.1)?;
         let entry = NewEntry { location, value: &unique.index_value(row)?, row, replaces: false };
         self.add_key(arbiter, entry, check, context)
+    }
+
+    /// Removes the entry at `location` from the index table `entries` of an invalid index, unless
+    /// it belongs to another row with the same key as `old`.
+    ///
+    /// The entry is written in either case, even if it is absent or stays the same. Its lock keeps
+    /// other transactions from changing the answer before this one commits.
+    #[cold]
+    fn remove_own_entry(
+        &mut self,
+        arbiter: Arbiter,
+        entries: &TableDef,
+        location: RowLocation,
+        old: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let (rules, (bucket, key)) = (self.rules, &location);
+        let unique = UniqueKey::new(rules, arbiter);
+        let stored = context.reader.get(entries, *bucket, key)?;
+        context.memory.reserve(2 * key.len() + stored.as_ref().map_or(0, |entry| entry.len()))?;
+        let change = self.changes_mut(arbiter).entry(*bucket, key);
+        // A key that the statement has added without a check does not hide the stored entry.
+        let is_visible =
+            change.unchecked_row.is_none() && (change.removes_stored || change.value.is_some());
+        let current = if is_visible { change.value.clone() } else { stored };
+        let owner = current.as_ref().map(|entry| unique.target(location.clone(), entry));
+        let own = rules.locate(old)?;
+        if owner.transpose()?.is_none_or(|owner| owner == own) {
+            change.remove();
+        } else if change.value.is_none() {
+            (change.value, change.removes_stored) = (current, true);
+        }
+        Ok(())
     }
 
     fn remove_key(

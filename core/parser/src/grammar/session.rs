@@ -57,8 +57,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
         let payload =
             if cursor.consume_token(&Token::Comma) { cursor.string()? } else { String::new() };
         SessionStmt::Notify { channel, payload }
-    } else if let Some(command) = maintenance(cursor) {
-        SessionStmt::Maintenance(command, maintenance_targets(cursor, command)?)
+    } else if let Some(mut command) = maintenance(cursor) {
+        let targets = maintenance_targets(cursor, &mut command)?;
+        SessionStmt::Maintenance(command, targets)
     } else {
         return Ok(None);
     };
@@ -294,7 +295,7 @@ fn all_or_name(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
 /// no effect and are skipped.
 fn maintenance_targets(
     cursor: &mut Cursor<'_>,
-    command: Maintenance,
+    command: &mut Maintenance,
 ) -> SqlResult<Vec<MaintenanceTarget>> {
     if cursor.consume_token(&Token::LParen) {
         while !matches!(cursor.peek_token_at(0), Token::EOF | Token::SemiColon | Token::RParen) {
@@ -326,15 +327,18 @@ fn maintenance_targets(
     })
 }
 
-/// Parses the table or index that `command` locks, if it is `CLUSTER`, or `REINDEX` of one relation
-/// without `CONCURRENTLY`.
+/// Parses the table or index that `command` names, if it is `CLUSTER`, or `REINDEX` of one
+/// relation. Changes `command` if the name follows `CONCURRENTLY`.
 fn locked_relation(
     cursor: &mut Cursor<'_>,
-    command: Maintenance,
+    command: &mut Maintenance,
 ) -> SqlResult<Option<QualifiedName>> {
-    let has_name = command == Maintenance::Cluster
-        || (cursor.consume_keyword("TABLE") || cursor.consume_keyword("INDEX"))
-            && !cursor.consume_keyword("CONCURRENTLY");
+    let has_name = *command == Maintenance::Cluster
+        || cursor.consume_keyword("TABLE")
+        || cursor.consume_keyword("INDEX");
+    if *command == Maintenance::Reindex && cursor.consume_keyword("CONCURRENTLY") {
+        *command = Maintenance::ReindexConcurrently;
+    }
     // In the old syntax `CLUSTER index ON table`, the index identifies the table.
     has_name.then(|| cursor.qualified_name()).transpose()
 }

@@ -525,6 +525,7 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
     }
     let matches = |index: &IndexDef, column: &dyn Fn(ColumnIndex) -> ColumnIndex| {
         (index.unique || index.is_deferrable_key())
+            && !index.is_invalid
             && same(index.declared_columns().iter().map(|key| column(key.column)).collect())
             && index
                 .predicate()

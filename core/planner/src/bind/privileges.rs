@@ -268,11 +268,18 @@ impl Binder<'_> {
     }
 
     /// Adds the table that `REINDEX` or `CLUSTER` locks for the table or index `name` to the
-    /// statement's reads, with its partitions. Only its owner may run these commands.
+    /// statement's reads, with its partitions. Only its owner may run these commands. They rebuild
+    /// nothing, so they fail with 0A000 for an invalid index.
     fn add_locked_target(&mut self, name: &QualifiedName) -> SqlResult<()> {
         let catalog = self.context.catalog;
         let index = if self.is_index(name) { self.existing_index(name, false)? } else { None };
+        let is_invalid =
+            |index: &basalt_types::schema::IndexDef| index.is_invalid && index.name == name.name;
         let table = match index.and_then(|index| catalog.index(&index.schema, &index.name)) {
+            Some((table, _)) if table.indexes.iter().any(is_invalid) => {
+                return Err(SqlError::unsupported("rebuilding an invalid index")
+                    .with_hint("Drop the index and create it again."));
+            }
             Some((table, _)) => table,
             None => match self.relation(name).map_err(without_position)? {
                 Relation::Table(table) => table,
@@ -291,7 +298,10 @@ impl Binder<'_> {
         if matches!(stmt, SessionStmt::Maintenance(Maintenance::Checkpoint, _)) {
             self.require(Requirement::Checkpoint);
         }
-        if let SessionStmt::Maintenance(Maintenance::Reindex | Maintenance::Cluster, targets) = stmt
+        if let SessionStmt::Maintenance(
+            Maintenance::Reindex | Maintenance::ReindexConcurrently | Maintenance::Cluster,
+            targets,
+        ) = stmt
         {
             return targets.iter().try_for_each(|target| self.add_locked_target(&target.name));
         }

@@ -284,7 +284,7 @@ fn is_unused_lookup(join: &Join, needed: &[bool]) -> bool {
             })
         })
     };
-    let mut unique = table.indexes.iter().filter(|index| index.unique && !index.is_partial);
+    let mut unique = table.valid_indexes().filter(|index| index.unique && !index.is_partial);
     join.kind == JoinKind::Left
         && !needed[width..].contains(&true)
         && !join.on.iter().chain(conditions).any(is_volatile)

@@ -257,7 +257,7 @@ fn add_condition(scan: &mut Scan, condition: &Expr) -> bool {
     }
     // The scan's own conditions may be a policy, whose hidden rows no other function may see.
     let stored = substitute_index_exprs(table, vec![added.clone()]);
-    let mut inverted = table.indexes.iter().filter(|index| !index.is_tree());
+    let mut inverted = table.valid_indexes().filter(|index| !index.is_tree());
     let is_usable =
         is_leakproof(&stored[0]) || inverted.any(|index| is_searchable(table, index, &stored[0]));
     scan.conditions.extend(is_usable.then_some(added));

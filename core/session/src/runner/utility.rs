@@ -165,7 +165,7 @@ fn change_session(context: &SessionContext, stmt: &SessionStmt) -> SqlResult<&'s
             Maintenance::Vacuum => "VACUUM",
             Maintenance::Analyze => "ANALYZE",
             Maintenance::Checkpoint => "CHECKPOINT",
-            Maintenance::Reindex => "REINDEX",
+            Maintenance::Reindex | Maintenance::ReindexConcurrently => "REINDEX",
             Maintenance::Cluster => "CLUSTER",
         }),
         _ => Err(SqlError::internal("unexpected transaction control statement")),

@@ -24,7 +24,7 @@ use basalt_base::{
 use basalt_cluster::RingState;
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::Now;
-use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::schema::{IndexDef, TableDef, TableRef};
 
 use super::ShardReplica;
 use crate::index_build::IndexBuild;
@@ -255,7 +255,13 @@ impl ShardReplica {
             }
         }
         let added = draft.indexes.iter().filter(|index| !committed.has_index(index.id));
-        table.indexes.extend(added.cloned());
+        // Other transactions write while an invalid index is built, and must not lock its keys yet.
+        table.indexes.extend(
+            added.map(|index| IndexDef {
+                unique: index.unique && !index.is_invalid,
+                ..index.clone()
+            }),
+        );
         Ok(Arc::new(table))
     }
 

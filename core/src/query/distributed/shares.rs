@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use basalt_base::{BucketId, GroupId, SqlResult};
 use basalt_exec::ConstraintLocks;
 use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_plan::RowLock;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
@@ -38,6 +39,12 @@ pub struct Shares {
 }
 
 impl Shares {
+    /// Returns these shares with their locks in `mode`.
+    pub fn locking(mut self, mode: RowLock) -> Shares {
+        self.by_group.values_mut().for_each(|share| share.mode = mode);
+        self
+    }
+
     /// Returns whether the statement's commit can deliver the shares.
     pub fn may_go_with_commit(&self) -> bool {
         self.is_small && self.has_sharded_writes && !self.has_global_writes

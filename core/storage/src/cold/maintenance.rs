@@ -59,7 +59,8 @@ pub struct ColdUsage {
 
 impl Store {
     fn each_cold(&self) -> impl Iterator<Item = (&Table, &ColdTable)> {
-        self.tables.values().filter_map(|table| Some((table, table.cold.as_deref()?)))
+        let tables = self.cold_table_ids.iter().filter_map(|id| self.tables.get(id));
+        tables.filter_map(|table| Some((table, table.cold.as_deref()?)))
     }
 
     /// Returns the current and the staged files of each cold table.

@@ -318,6 +318,14 @@ select n from setting
 <<[[create index online on item [[(v) where folder is not null;;(coalesce(folder, v));;(lower(body),
     v) where v > 3]];;drop index online]]~~>>
 
+--: maintenance frequent alone owner
+<<[[create unique index concurrently staged on folder [[(id, n);;((-id));;((-id), n) where
+    n > 0]];;drop index [[;;concurrently]] staged]]~~>>
+
+--: maintenance !partitions frequent alone owner
+<<[[create unique index concurrently staged_item on item [[((-id));;((-id), v) where
+    folder = 1]];;drop index concurrently staged_item]]~~>>
+
 --: maintenance alone owner
 <<alter table item [[add constraint known check (id is not null) not valid;;validate constraint
     known;;validate constraint known;;drop constraint known]]~~>>

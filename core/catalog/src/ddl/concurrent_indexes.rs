@@ -1,0 +1,67 @@
+//! The catalog changes of `CREATE INDEX CONCURRENTLY`, each of which commits separately (PostgreSQL
+//! manual, "Building Indexes Concurrently").
+
+use std::sync::Arc;
+
+use basalt_base::{IndexId, SqlError, SqlResult, SqlState, wire_enum};
+use basalt_expr::index_expression::is_always_computable;
+use basalt_types::object_kind::ObjectKind;
+use basalt_types::schema::{IndexColumn, IndexDef, TableDef};
+
+use super::table_builder::check_rows;
+use super::{CreateIndexRequest, DropRequest, ObjectName, Resolver, SchemaOp};
+
+/// One transaction of `CREATE INDEX CONCURRENTLY`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IndexStage {
+    /// Adds the index, which is [invalid](IndexDef::is_invalid) if existing rows can violate it.
+    Add(CreateIndexRequest),
+    /// Checks the existing rows, and marks the index as valid.
+    Validate(IndexId),
+    /// Drops the index if it is still invalid.
+    Abandon(IndexId),
+}
+
+wire_enum!(IndexStage {
+    0 = Add(request),
+    1 = Validate(index),
+    2 = Abandon(index),
+});
+
+impl Resolver<'_> {
+    pub(super) fn index_stage(&mut self, stage: &IndexStage) -> SqlResult<Option<SchemaOp>> {
+        match stage {
+            IndexStage::Add(request) => self.create_index(request, true),
+            IndexStage::Validate(id) => self.validate_index(*id),
+            IndexStage::Abandon(id) => {
+                let Some((table, index)) = self.invalid_index(*id) else { return Ok(None) };
+                let name = ObjectName { schema: table.schema.clone(), name: index.name.clone() };
+                let (kind, names) = (ObjectKind::Index, vec![name]);
+                self.drop(&DropRequest { kind, names, if_exists: false, cascade: false })
+            }
+        }
+    }
+
+    fn invalid_index(&self, id: IndexId) -> Option<(&TableDef, &IndexDef)> {
+        let table = self.catalog.tables.by_index(id)?;
+        Some((table, table.invalid_index(id)?))
+    }
+
+    fn validate_index(&self, id: IndexId) -> SqlResult<Option<SchemaOp>> {
+        let Some((old, index)) = self.invalid_index(id) else {
+            let message = "index was dropped while it was being built";
+            return Err(SqlError::new(SqlState::UndefinedObject, message));
+        };
+        let mut table = self.table_to_alter(&old.schema, &old.name)?;
+        for index in table.indexes.iter_mut().filter(|index| index.id == id) {
+            index.is_invalid = false;
+        }
+        let can_fail = |key: &IndexColumn| {
+            old.is_unchecked_expression(key.column)
+                && !is_always_computable(&old.columns[usize::from(key.column)])
+        };
+        let change =
+            if index.columns.iter().any(can_fail) { check_rows } else { SchemaOp::AlterTable };
+        Ok(Some(change(Arc::new(table))))
+    }
+}

@@ -1,0 +1,124 @@
+//! `CREATE INDEX CONCURRENTLY` for an index that existing rows can violate, because it is unique or
+//! its expression can fail.
+//!
+//! The rule is first enforced on new writes, and then checked for the old rows, as with a `NOT
+//! VALID` constraint. Each [stage](IndexStage) is a transaction:
+//!
+//! ```text
+//!   Add        build the local indexes                 writers continue, and enforce nothing
+//!              lock, commit the index as invalid       writers wait for the commit
+//!   Validate   check the rows, fill the index table    writers continue, and enforce the index
+//!              commit the index as valid
+//!   Abandon    drop the index, if Validate has failed
+//! ```
+//!
+//! As in PostgreSQL, an invalid index remains if the session's instance fails between the commits.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_base::{IndexId, SqlError, SqlResult};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::{CreateIndexRequest, DdlRequest, IndexStage};
+use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_runtime::Mono;
+use basalt_session::{Call, Interrupt};
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::TableDef;
+
+use super::owners::Owners;
+use super::statement::apply_and_commit;
+use crate::state::InstanceHandle;
+
+/// How long a failed statement waits for writers before it leaves its invalid index in place.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the request of `plan` if it is `CREATE INDEX CONCURRENTLY`.
+pub fn request_of(plan: &Plan) -> Option<&CreateIndexRequest> {
+    let Plan::Ddl(Ddl { request: Some(DdlRequest::CreateIndex(request)), .. }, options) = plan
+    else {
+        return None;
+    };
+    options.is_concurrent.then_some(request)
+}
+
+/// Returns the invalid index of `table` that `catalog` does not have yet, if any.
+pub fn added_index(catalog: &Catalog, table: &TableDef) -> Option<IndexId> {
+    let invalid = table.indexes.iter().filter(|index| index.is_invalid);
+    invalid.map(|index| index.id).find(|id| catalog.tables.by_index(*id).is_none())
+}
+
+/// Locks `table` in `mode` for the schema change of `call`. A `CONCURRENTLY` statement lets writers
+/// pass while it waits.
+pub async fn lock(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    table: &TableDef,
+    mode: TableLockMode,
+) -> SqlResult<()> {
+    match &call.prepared.plan {
+        Plan::Ddl(ddl, options) if options.is_concurrent && mode.blocks_writes() => {
+            let timeout = match ddl.request {
+                Some(DdlRequest::ConcurrentIndex(IndexStage::Abandon(_))) => Some(ABANDON_TIMEOUT),
+                _ => call.context.settings.borrow().timeouts().lock,
+            };
+            owners.lock_yielding(call.context.values.backend_pid, table, mode, timeout).await
+        }
+        _ => owners.lock_for_change(call.context, table, mode).await,
+    }
+}
+
+/// Creates the index of `request`, outside a transaction block, and returns the notices. `deadline`
+/// limits the first wait for the ring leader.
+///
+/// # Errors
+/// Those of `CREATE INDEX`. The error has a hint if the invalid index could not be dropped.
+pub async fn create(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    request: &CreateIndexRequest,
+    deadline: Mono,
+) -> SqlResult<Vec<SqlError>> {
+    let invalid = Cell::new(None);
+    // No transaction that has written without enforcing the index may commit after it is added.
+    let exclude_writers = async |owners: Owners<'_>| {
+        let added = owners.with_draft(|draft, ring| {
+            let table = ring.catalog.lookup(Some(&request.schema), &request.table)?;
+            Some((table.clone(), added_index(&draft.base().catalog, table)?))
+        })?;
+        invalid.set(added.as_ref().map(|(_, index)| *index));
+        let Some((table, _)) = added else { return Ok(()) };
+        lock(owners, call, &table, TableLockMode::ShareRowExclusive).await
+    };
+    let prepared = &plan_stage(call.prepared, IndexStage::Add(request.clone()));
+    let notices =
+        apply_and_commit(instance, &Call { prepared, ..*call }, deadline, exclude_writers).await?;
+    let Some(index) = invalid.get() else { return Ok(notices) };
+    basalt_runtime::sometimes!("schema: an index is validated while writers continue");
+    let Err(mut error) = run_stage(instance, call, IndexStage::Validate(index)).await else {
+        return Ok(notices);
+    };
+    // The cleanup must also follow a cancel request or a statement timeout.
+    let cleanup = Call { interrupt: &Interrupt::default(), ..*call };
+    if run_stage(instance, &cleanup, IndexStage::Abandon(index)).await.is_err() {
+        // A retry would find the invalid index, which `IF NOT EXISTS` would accept.
+        error.retry_reason = None;
+        error = error.with_hint("An invalid index may remain. Drop it before you try again.");
+    }
+    Err(error)
+}
+
+async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage) -> SqlResult<()> {
+    let call = &Call { prepared: &plan_stage(call.prepared, stage), ..*call };
+    let deadline = instance.borrow().leader_wait_deadline();
+    apply_and_commit(instance, call, deadline, async |_| Ok(())).await.map(drop)
+}
+
+/// Returns a copy of `statement` that executes only `stage`.
+fn plan_stage(statement: &Prepared, stage: IndexStage) -> Arc<Prepared> {
+    let mut statement = statement.clone();
+    let Plan::Ddl(ddl, _) = &mut statement.plan else { panic!("CREATE INDEX has a DDL plan") };
+    ddl.request = Some(DdlRequest::ConcurrentIndex(stage));
+    Arc::new(statement)
+}

@@ -1,0 +1,84 @@
+//! Table locks for the `CONCURRENTLY` statements, which must not keep writers waiting.
+//!
+//! An ordinary lock makes new writers queue while it waits for the open ones, so one idle
+//! transaction stops all writes. This lock first waits for the open writers without a place in the
+//! queue. It then queues only briefly, and starts over if another long transaction has begun.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use basalt_base::{SqlResult, SqlState};
+use basalt_cluster::activity::WaitEvent;
+use basalt_runtime::Mono;
+use basalt_session::LockWait;
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::TableDef;
+
+use super::message::DraftRequest;
+use super::owners::{Owners, Placement};
+use crate::txn::commit::rollback_to_savepoint;
+use crate::txn::table_admission::lock_timeout;
+
+/// How long the first attempt keeps new writers waiting. The time doubles with each attempt, so
+/// that transactions which always overlap cannot starve the lock.
+const FIRST_QUEUE_TIME: Duration = Duration::from_millis(50);
+
+impl Owners<'_> {
+    /// Locks `table` in `mode` for the session `pid`, and lets writers pass while it waits.
+    ///
+    /// # Errors
+    /// `55P03` after `timeout`, or as [`Owners::lock`].
+    pub(super) async fn lock_yielding(
+        &self,
+        pid: i32,
+        table: &TableDef,
+        mode: TableLockMode,
+        timeout: Option<Duration>,
+    ) -> SqlResult<()> {
+        let deadline = timeout.map(|timeout| self.instance.borrow().now.mono + timeout);
+        let mut queue_time = FIRST_QUEUE_TIME;
+        loop {
+            self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
+            let awaited = self.await_users(pid, table, mode, deadline).await;
+            self.instance.borrow_mut().end_wait(pid);
+            awaited?;
+            let (done, now) = (self.transaction.completed_statements(), self.instance.borrow().now);
+            let wait = deadline.map_or(queue_time, |end| queue_time.min(end.since(now.mono)));
+            match self.lock(pid, table, mode, LockWait::AtMost(Some(wait))).await {
+                Err(error) if error.state == SqlState::LockNotAvailable && wait == queue_time => {}
+                locked => return locked.map(drop),
+            }
+            self.transaction.roll_back_to(done);
+            rollback_to_savepoint(self.instance, self.transaction);
+            queue_time = queue_time.saturating_mul(2);
+        }
+    }
+
+    /// Waits for the end of the transactions whose current use of `table` conflicts with `mode`.
+    async fn await_users(
+        &self,
+        pid: i32,
+        table: &TableDef,
+        mode: TableLockMode,
+        deadline: Option<Mono>,
+    ) -> SqlResult<()> {
+        self.transaction.next_attempt();
+        let mut among = None;
+        loop {
+            let request = |group| {
+                let (transaction, among) = (self.transaction.progress(group), among.clone());
+                DraftRequest::AwaitUsers { transaction, pid, table: table.id, mode, among }
+            };
+            let statuses = self.round(&self.groups(&Placement::of(table)), request).await?;
+            let users: BTreeSet<_> =
+                statuses.into_values().flat_map(|status| status.users).collect();
+            if users.is_empty() {
+                return Ok(());
+            }
+            if deadline.is_some_and(|deadline| self.instance.borrow().now.mono >= deadline) {
+                return Err(lock_timeout());
+            }
+            among = Some(Vec::from_iter(users));
+        }
+    }
+}

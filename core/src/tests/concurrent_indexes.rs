@@ -1,0 +1,198 @@
+//! Tests of `CREATE INDEX CONCURRENTLY` for indexes that existing rows can violate.
+
+use super::placement::audit;
+use super::*;
+
+const DDL: ConnId = ConnId(7);
+const WRITER: ConnId = ConnId(8);
+const IDLE: ConnId = ConnId(9);
+const CREATE: &str = "create unique index concurrently by_k on t (k)";
+const STATE: &str = "select 'is ' || coalesce(min(indisvalid::text), 'absent') from pg_index
+                     where indexrelid = to_regclass('by_k')";
+
+/// Tables in which the index on `k` is global, cold, local, replicated, and that of a partition.
+const TABLES: [&str; 5] = [
+    "t (id int primary key, k int, v int) distributed by (id)",
+    "t (id int primary key, k int, v int) using vinyl distributed by (id)",
+    "t (id int, k int, v int) distributed by (k)",
+    "t (id int primary key, k int, v int) distributed globally",
+    "p (id int primary key, k int, v int) partition by range (id); create table t partition of p default",
+];
+
+/// Runs `test` for each of `tables` with 200 rows, on one replica set and on three.
+fn for_each_table(tables: &[&str], test: impl Fn(&mut World)) {
+    for count in [1, 3] {
+        let mut world = distributed::replica_sets(count);
+        for conn in [DDL, WRITER, IDLE] {
+            world.connect(0, conn);
+        }
+        for table in tables {
+            eprintln!("{table} on {count} replica sets");
+            let setup = format!(
+                "drop table if exists t; create table {table};
+                 insert into t select g, g, 0 from generate_series(1, 200) g"
+            );
+            world.expect(0, DDL, &[(&setup, "INSERT 0 200")]);
+            test(&mut world);
+            audit(&mut world);
+            world.check_stores();
+        }
+    }
+}
+
+fn has_invalid_index(world: &World) -> bool {
+    world.state(0, |state| {
+        let tables = state.ring.as_ref().unwrap().state.catalog.tables.iter();
+        tables.flat_map(|table| &table.indexes).any(|index| index.is_invalid)
+    })
+}
+
+/// Starts `create`, and runs the cluster until its invalid index is committed.
+fn run_first_stage(world: &mut World, conn: ConnId, create: &str) {
+    world.query(0, conn, create);
+    while !has_invalid_index(world) {
+        assert!(!world.is_ready(0, conn), "{:?}", world.response(0, conn));
+        world.step();
+    }
+}
+
+/// Restarts the first instance between the stages of `create`.
+pub(super) fn leave_invalid(world: &mut World, conn: ConnId, create: &str) {
+    run_first_stage(world, conn, create);
+    world.kill(0);
+    world.start(0);
+    world.run(Duration::from_secs(10));
+    world.connect(0, conn);
+}
+
+#[test]
+fn an_open_transaction_delays_the_statement_but_no_writer() {
+    for_each_table(&TABLES[..3], |world| {
+        for (id, statement, result, state) in [
+            (1, CREATE, "Key (k)=(1) is duplicated", "is absent"),
+            (500, CREATE, "CREATE INDEX", "is true"),
+            (501, "drop index concurrently by_k", "DROP INDEX", "is absent"),
+        ] {
+            world.expect(0, IDLE, &[(&format!("begin; insert into t values (0, {id})"), "INSERT")]);
+            world.query(0, DDL, statement);
+            world.run(Duration::from_secs(1));
+            world.expect(0, WRITER, &[("update t set v = v + 1 where k = 7", "UPDATE 1")]);
+            assert!(!world.is_ready(0, DDL));
+            world.expect(0, IDLE, &[("commit", "COMMIT"), (STATE, state)]);
+            assert!(world.received(0, DDL, result), "{:?}", world.response(0, DDL));
+            world.expect(0, IDLE, &[("delete from t where id = 0", "DELETE 1")]);
+        }
+    });
+}
+
+#[test]
+fn a_long_transaction_that_begins_during_the_wait_delays_no_writer() {
+    for_each_table(&TABLES[..1], |world| {
+        world.expect(0, WRITER, &[("begin; delete from t where id = 1", "DELETE 1")]);
+        assert!(!world.returns(0, DDL, CREATE, "CREATE INDEX"));
+        world.expect(0, IDLE, &[("begin; delete from t where id = 2", "DELETE 1")]);
+        world.expect(0, WRITER, &[("commit", "COMMIT"), ("delete from t where id > 9", "DELETE")]);
+        world.expect(0, IDLE, &[("commit", "COMMIT"), (STATE, "is true")]);
+    });
+}
+
+#[test]
+fn writes_during_the_statement_reach_the_index() {
+    for_each_table(&TABLES, |world| {
+        world.turn_time = MS / 10;
+        world.query(0, DDL, CREATE);
+        let mut id = 0;
+        while !world.is_ready(0, DDL) {
+            id += 1;
+            let write = match id % 4 {
+                0 => format!("insert into t values (-{id}, -{id})"),
+                1 => format!("delete from t where id = {id}"),
+                2 => format!("update t set k = k - 1 where id = {id}"),
+                _ => format!("update t set id = id + 10000 where id = {id}"),
+            };
+            world.query(0, WRITER, &format!("begin isolation level read committed; {write}; end"));
+            while !world.is_ready(0, WRITER) {
+                world.step();
+            }
+            assert!(world.received(0, WRITER, "COMMIT"), "{:?}", world.response(0, WRITER));
+        }
+        assert!(id > 1 && world.received(0, DDL, "CREATE INDEX"), "{:?}", world.response(0, DDL));
+        world.expect(0, DDL, &[(STATE, "is true"), ("insert into t values (0, 200)", "C23505")]);
+    });
+}
+
+#[test]
+fn the_fill_waits_for_a_locked_row_alone_and_rejects_older_snapshots() {
+    for_each_table(&TABLES[..2], |world| {
+        run_first_stage(world, DDL, CREATE);
+        world.expect(0, IDLE, &[("begin; delete from t where id = 5", "DELETE 1")]);
+        let statements = [
+            ("update t set v = 1 where id <> 5", "UPDATE 199"),
+            ("update t set k = -k where id % 4 = 0", "UPDATE 50"),
+            ("update t set id = -id where id % 4 = 2", "UPDATE 50"),
+            (STATE, "is false"),
+            ("begin isolation level repeatable read; select 'n' || sum(v) from t", "n199"),
+        ];
+        world.expect(0, WRITER, &statements);
+        world.expect(0, IDLE, &[("commit", "COMMIT"), (STATE, "is true")]);
+        // The snapshot has this row, which has never had an entry.
+        let is_found = world.returns(0, WRITER, "select 'id ' || id from t where k = 5", "id 5");
+        assert!(is_found || world.received(0, WRITER, "C40001"), "{:?}", world.response(0, WRITER));
+        world.expect(0, WRITER, &[("rollback", "ROLLBACK")]);
+        assert_eq!(audit(world), 1);
+    });
+}
+
+#[test]
+fn a_failed_statement_drops_its_index() {
+    for_each_table(&TABLES, |world| {
+        let statements = [
+            ("create unique index concurrently by_k on t ((k / 2))", "C23505"),
+            ("create index concurrently by_k on t ((1 / (k - 7)))", "C22012"),
+            ("create index concurrently by_k on t ((1 / k))", "CREATE INDEX"),
+            (STATE, "is true"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+    for_each_table(&TABLES[..1], |world| {
+        world.expect(0, DDL, &[("set statement_timeout = 500", "SET")]);
+        run_first_stage(world, DDL, CREATE);
+        let delete = ("begin; delete from t where id = 5", "DELETE 1");
+        world.expect(0, IDLE, &[delete, ("commit", "COMMIT"), (STATE, "is absent")]);
+        assert!(world.received(0, DDL, "C57014"));
+    });
+}
+
+#[test]
+fn an_invalid_index_restricts_writes_but_is_not_relied_on() {
+    for_each_table(&TABLES[..1], |world| {
+        leave_invalid(world, DDL, CREATE);
+        let statements = [
+            (STATE, "is false"),
+            ("insert into t values (0, 9)", "INSERT 0 1"),
+            ("select 'n' || count(*) from t where k = 9", "n2"),
+            ("select 'n' || count(*) from t a left join t b on b.k = a.id", "n202"),
+            // The entry belongs to the new row, and must outlive the old one.
+            ("delete from t where id = 9", "DELETE 1"),
+            ("insert into t values (9, 9)", "C23505"),
+            ("insert into t values (9, 9) on conflict (k) do nothing", "C42P10"),
+            ("delete from t where id = 0; insert into t values (9, 9)", "INSERT 0 1"),
+            ("create table child (k int references t (k))", "C42830"),
+            ("alter table t add unique using index by_k", "C55000"),
+            ("alter table t replica identity using index by_k", "invalid index"),
+            ("reindex index concurrently by_k", "C0A000"),
+            ("drop index by_k", "DROP INDEX"),
+        ];
+        world.expect(0, DDL, &statements);
+
+        leave_invalid(world, DDL, "create index concurrently on t ((1 / (k - 7)))");
+        let statements = [
+            ("select id from t where 1 / (k - 7) = 1", "C22012"),
+            ("create index on t ((1 / (k - 7)))", "C22012"),
+            ("insert into t values (0, 7)", "C22012"),
+            ("update t set id = 0 where id = 7", "C22012"),
+            ("update t set k = 0 where id = 7", "UPDATE 1"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+}
