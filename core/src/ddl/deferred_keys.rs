@@ -79,7 +79,7 @@ pub async fn before_change(
 fn violated_key(catalog: &Catalog, violation: &SqlError) -> Option<(TableRef, ForeignKeyDef)> {
     let fields = &violation.fields;
     let (schema, name) = (fields.schema.as_ref()?, fields.table.as_ref()?);
-    let table = catalog.tables.iter().find(|t| (&t.schema, &t.name) == (schema, name))?;
+    let table = catalog.tables.by_name(schema, name)?;
     let mut keys = table.constraints.foreign_keys.iter();
     let key = keys.find(|key| Some(&key.name) == fields.constraint.as_ref())?;
     Some((table.clone(), key.clone()))

@@ -26,8 +26,13 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
                 insert into t select g, g, repeat('x', 20000) from generate_series(1, 300) g";
     world.expect(0, DDL, &[(rows, "INSERT 0 300")]);
     set_memory(&world, 0, (world.state(0, State::counted_bytes) + (1 << 20)) / 85 * 100);
-    for index in ["index on t (k) where k = 5", "index on t ((k + 1))", "unique index on t ((-k))"]
-    {
+    for index in [
+        "index on t (k) where k = 5",
+        "index on t ((k + 1))",
+        "unique index on t ((-k))",
+        "index on t using gin ((array[k])) where k > 5",
+        "index on t using gin (to_tsvector('simple', left(v, 9)))",
+    ] {
         world.expect(0, DDL, &[(&format!("create {index}"), "CREATE INDEX")]);
     }
 }
@@ -123,7 +128,23 @@ const NOT_VALID: &str = "
 
 #[test]
 fn writers_continue_while_a_constraint_is_validated() {
-    on_one_and_three_replica_sets(NOT_VALID, |world| {
+    let partitioned = "k int) partition by hash (id);
+        create table t0 partition of t for values with (modulus 2, remainder 0);
+        create table t1 partition of t for values with (modulus 2, remainder 1)";
+    for table in
+        ["k int, u int unique) using vinyl distributed by (id)", "k int) distributed globally"]
+    {
+        let setup = NOT_VALID.replace("k int) distributed by (id)", table).replace("3000", "30");
+        validate_beside_a_writer(&setup);
+    }
+    validate_beside_a_writer(NOT_VALID);
+    // As in PostgreSQL, a partitioned table cannot have a foreign key that is not valid.
+    let setup = NOT_VALID.replace("k int) distributed by (id)", partitioned).replace("3000", "30");
+    validate_beside_a_writer(&setup.replace("foreign key (k) references parent", "check (id > 0)"));
+}
+
+fn validate_beside_a_writer(setup: &str) {
+    on_one_and_three_replica_sets(setup, |world| {
         for (name, id) in [("positive", 4000), ("known", 4001)] {
             let validate = format!("begin; alter table t validate constraint {name}");
             let write = format!(
@@ -199,5 +220,42 @@ fn a_change_among_many_tables_synchronizes_only_its_own() {
         assert_eq!(Vec::from_iter(new.databases.tables_changed_since(&old.databases)), [id]);
         let stored = world.state(0, |s| s.shard.as_ref().unwrap().store.table(id).cloned());
         assert_eq!(stored.as_ref(), new.by_id(id));
+    }
+}
+
+#[test]
+fn schema_changes_visit_no_unrelated_tables() {
+    const TABLES: usize = 300;
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, DDL);
+    let many = format!(
+        "do $$ begin for n in 1..{TABLES} loop execute format('create table t%s ()', n); end loop;
+         end $$"
+    );
+    world.expect(0, DDL, &[(&many, "DO")]);
+    for change in [
+        "create type mood as enum ('low'); create domain level int",
+        "create function one() returns int immutable language sql as 'select 1'",
+        "create table t (id serial primary key, m mood, l level, k int default one())",
+        "alter type mood add value 'high'; alter type mood rename value 'low' to 'lower'",
+        "alter domain level add check (value > 0)",
+        "create or replace function one() returns int immutable language sql as 'select 2 - 1'",
+        "alter table t add c int; alter table t rename c to d; alter table t drop d",
+        "create unique index concurrently i on t (k)",
+        "alter index i rename to j; alter table t rename to u; grant select on u to public",
+        "drop function one cascade; drop table u; drop type mood; drop domain level",
+    ] {
+        let steps = std::cell::Cell::new(0);
+        let meter = |charged| {
+            steps.set(steps.get() + charged as usize);
+            Ok::<(), ()>(())
+        };
+        let fails =
+            basalt_fiber::preemption::metered(meter, || world.returns(0, DDL, change, "ERROR"));
+        assert_eq!(fails, Ok(false), "{change}: {:?}", world.response(0, DDL));
+        // A commit occasionally measures the catalog, in one pass. A search would take at least
+        // two, because each statement is resolved again at its commit.
+        let one_pass = TABLES * basalt_catalog::ddl::Tables::RELATION_STEPS;
+        assert!(steps.get() < 2 * one_pass, "{change}: {steps:?}");
     }
 }

@@ -24,7 +24,11 @@ impl Resolver<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
         let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
-        let tables = self.catalog.tables.iter().filter_map(|table| with_altered_type(table, &def));
+        let tables = self
+            .catalog
+            .tables
+            .referrers([def.oid()])
+            .filter_map(|table| with_altered_type(table, &def));
         let alter = |table: TableDef| match is_stricter && table.has_rows() {
             true => check_rows(table.into()),
             false => SchemaOp::AlterTable(table.into()),

@@ -177,7 +177,7 @@ impl<'a> Resolver<'a> {
         dependent_types.extend(dependent_columns);
         dependents.extend(self.blocking_dependents(&gone, cascade)?);
         let mut changed = Vec::new();
-        for table in self.possible_dependents(&gone, !extensions.is_empty()) {
+        for table in self.possible_dependents(&gone) {
             let without = self.without_defaults(table, &gone, &mut dependents)?;
             let without = self.without_foreign_keys(table, without, &gone, &mut dependents);
             let without =
@@ -212,17 +212,12 @@ impl<'a> Resolver<'a> {
             .collect())
     }
 
-    /// Returns the remaining relations that may depend on an object in `dropped`, in ID order. Only
-    /// the users of relations are indexed completely, so any other object, or an extension, makes
-    /// this all of them.
-    fn possible_dependents(
-        &self,
-        dropped: &BTreeSet<TableId>,
-        drops_extension: bool,
-    ) -> Vec<&'a TableRef> {
+    /// Returns the remaining relations that may depend on an object in `dropped`, in ID order. The
+    /// users of an extension's objects are not indexed, so dropping one makes this all relations.
+    fn possible_dependents(&self, dropped: &BTreeSet<TableId>) -> Vec<&'a TableRef> {
         let tables = &self.catalog.tables;
         let remains = |table: &&TableRef| !dropped.contains(&table.id);
-        if drops_extension || dropped.iter().any(|id| tables.get(*id).is_none()) {
+        if dropped.iter().any(|id| self.catalog.extension_of(id.0).is_some()) {
             return tables.iter().filter(remains).collect();
         }
         tables.referrers(dropped.iter().map(|id| id.0)).filter(remains).collect()
@@ -398,7 +393,7 @@ impl<'a> Resolver<'a> {
                 found.push(Dependent { object: format!("constraint {}", check.name), depends_on });
             }
         }
-        for table in self.possible_dependents(dropped, false) {
+        for table in self.possible_dependents(dropped) {
             let keys = table.partition_columns().iter().map(|at| &table.columns[usize::from(*at)]);
             let mut calls = keys.flat_map(|key| &key.calls).copied().map(TableId);
             if let Some(function) = calls.find(|id| dropped.contains(id)) {
@@ -849,7 +844,7 @@ impl<'a> Resolver<'a> {
         let drops_collation =
             types.with_collations().any(|def| def.collation().is_some() && is_dropped(def.oid()));
         let mut dependents = Vec::new();
-        for table in self.possible_dependents(dropped, false) {
+        for table in self.possible_dependents(dropped) {
             for column in table.columns.iter().filter(|column| !column.hidden) {
                 let domain = column.domain.as_ref().filter(|domain| is_dropped(domain.oid));
                 let domain = domain.map(|domain| format!("type {}", domain.name));

@@ -216,7 +216,7 @@ fn check_not_inlined(
         table.columns.iter().any(in_column) || table.constraints.checks.iter().any(in_check)
     };
     let mut domains = catalog.types.iter().filter_map(|def| def.domain());
-    let user = if let Some(table) = catalog.tables.iter().find(in_table) {
+    let user = if let Some(table) = catalog.tables.referrers([oid]).find(in_table) {
         format!("table {}", table.name)
     } else if let Some(domain) = domains.find(|domain| domain.checks.iter().any(in_check)) {
         format!("domain {}", domain.name)

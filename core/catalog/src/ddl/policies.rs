@@ -166,7 +166,7 @@ impl Resolver<'_> {
     pub(super) fn drop_policies_of_views(&self, builder: &mut TableBuilder, views: &[SchemaOp]) {
         let views: BTreeSet<TableId> = views.iter().filter_map(SchemaOp::relation).collect();
         let reads_view = |policy: &PolicyDef| policy.sources().any(|id| views.contains(&id));
-        for table in self.catalog.tables.iter() {
+        for table in self.catalog.tables.referrers(views.iter().map(|id| id.0)) {
             if table.security.policies.iter().any(reads_view) {
                 self.edit_policies(builder, table.id, |all| all.retain(|of| !reads_view(of)));
             }

@@ -91,15 +91,21 @@ fn old_and_new_references(catalog: &Catalog, ops: &[SchemaOp]) -> (References, R
 pub(super) fn referenced_objects(table: &TableDef) -> BTreeSet<u32> {
     let mut references = References::default();
     references.add_table(table);
-    let References { mut oids, texts, .. } = references;
+    for column in &table.columns {
+        references.add_type(column.ty);
+        if let Some(domain) = &column.domain {
+            references.oids.insert(domain.oid);
+            references.add_type(domain.ty);
+            references.add_checks(&domain.checks);
+        }
+    }
+    let References { mut oids, texts, field_types, .. } = references;
+    oids.extend(field_types);
+    oids.extend(table.constraints.triggers.iter().map(|trigger| trigger.function));
     for (text, sources) in texts {
         oids.extend(
             sources.into_iter().chain(super::sequences::referenced_sequences(&text)).map(|id| id.0),
         );
-    }
-    for column in &table.columns {
-        oids.extend(column.ty.definition_oid());
-        oids.extend(column.domain.as_ref().map(|domain| domain.oid));
     }
     let constraints = &table.constraints;
     let parents = constraints.foreign_keys.iter().map(|key| key.references);
@@ -114,6 +120,8 @@ pub(super) fn referenced_objects(table: &TableDef) -> BTreeSet<u32> {
 #[derive(Default)]
 struct References {
     oids: BTreeSet<u32>,
+    /// The OIDs of the types and collations that the composite types contain, at any depth.
+    field_types: BTreeSet<u32>,
     /// The definitions of enums that the expressions and signatures embed.
     enums: BTreeSet<&'static EnumDef>,
     /// The stored texts, each with the objects that it may read without naming their OIDs.
@@ -172,8 +180,18 @@ impl References {
 
     fn add_type(&mut self, ty: SqlType) {
         self.oids.extend(ty.definition_oid());
+        self.add_field_types(ty);
         if let SqlType::Enum(of) | SqlType::EnumArray(of) = ty {
             self.enums.insert(of.def());
+        }
+    }
+
+    fn add_field_types(&mut self, ty: SqlType) {
+        let (SqlType::Composite(row) | SqlType::CompositeArray(row)) = ty else { return };
+        for field in &row.def().fields {
+            if field.ty.definition_oid().is_none_or(|oid| self.field_types.insert(oid)) {
+                self.add_field_types(field.ty);
+            }
         }
     }
 

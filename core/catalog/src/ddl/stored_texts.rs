@@ -6,10 +6,12 @@
 //! change their meaning once the old name is reused. The catalog cannot bind them, so it searches
 //! their text and refuses a change that seems to affect one.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
 use basalt_types::function_def::FunctionDef;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{CheckDef, TableDef, TableRef};
 use basalt_types::{Datum, SqlType, stored_name};
 
 use super::constraints::check_condition;
@@ -52,7 +54,12 @@ impl StoredText {
 /// The defaults of columns that contain the type are not included.
 pub(super) fn texts_with_type(catalog: &Catalog, oid: u32) -> Vec<StoredText> {
     let mut search = TextSearch { catalog, oid, found: Vec::new() };
-    visit_texts(catalog, &mut |text| search.add(text));
+    let users = catalog.tables.referrers([oid]).map(|table| table.id.0);
+    let functions = catalog.functions.iter().map(|def| def.oid);
+    let objects = users.chain(functions).chain(catalog.types.iter().map(|def| def.oid()));
+    let containers = Vec::from_iter(objects.filter(|object| search.is_in_object(*object)));
+    let tables = catalog.tables.referrers(containers.into_iter().chain([oid]));
+    visit_texts(catalog, tables, &mut |text| search.add(text));
     search.found
 }
 
@@ -65,33 +72,58 @@ pub(super) fn check_not_in_literals(
     name: &str,
 ) -> SqlResult<()> {
     let qualified = schema.map_or_else(|| name.to_owned(), |schema| format!("{schema}.{name}"));
-    let is_match = |literal: &str| {
-        let unquoted = literal.trim().replace('"', "");
-        unquoted.eq_ignore_ascii_case(name) || unquoted.eq_ignore_ascii_case(&qualified)
-    };
+    let names = [name, &qualified].map(str::to_ascii_lowercase);
+    let tables = || names.iter().flat_map(|name| catalog.tables.with_literal(name));
     let mut found = None;
-    visit_texts(catalog, &mut |text| {
-        if stored_name::literals_of_type(text.text, ty).any(|literal| is_match(&literal)) {
+    visit_texts(catalog, tables(), &mut |text| {
+        if names_in_text(text.text, ty).any(|name| names.contains(&name)) {
             found = Some((text.kind, (text.object)()));
         }
     });
-    for table in catalog.tables.iter() {
+    for table in tables() {
         for check in &table.constraints.checks {
-            check_condition(check)?.walk(&mut |node| {
-                if let Expr::Call { function, args } = node
-                    && let [Expr::Constant { value: Datum::Text(literal), .. }] = &args[..]
-                    && function.name.strip_suffix("in") == Some(ty.info().name)
-                    && is_match(literal)
-                {
-                    let object = format!("constraint \"{}\" on table {}", check.name, table.name);
-                    found = Some(("constraint", object));
-                }
-            });
+            if names_in_check(check, ty).iter().any(|name| names.contains(name)) {
+                let object = format!("constraint \"{}\" on table {}", check.name, table.name);
+                found = Some(("constraint", object));
+            }
         }
     }
     let Some((kind, object)) = found else { return Ok(()) };
     Err(SqlError::unsupported(format_args!("renaming \"{name}\" while {object} names it"))
         .with_hint(format!("Drop the {kind} first, and recreate it afterward.")))
+}
+
+/// Returns the names, in lowercase and without quotes, that [`check_not_in_literals`] can find in
+/// `table`.
+pub(super) fn names_in_literals(table: &TableDef) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for ty in [SqlType::Regclass, SqlType::Regnamespace] {
+        visit_table_texts(table, &mut |text| names.extend(names_in_text(text.text, ty)));
+        names.extend(table.constraints.checks.iter().flat_map(|check| names_in_check(check, ty)));
+    }
+    names
+}
+
+fn names_in_text(text: &str, ty: SqlType) -> impl Iterator<Item = String> {
+    stored_name::literals_of_type(text, ty).map(|literal| fold_name(&literal))
+}
+
+fn names_in_check(check: &CheckDef, ty: SqlType) -> Vec<String> {
+    let mut names = Vec::new();
+    let Ok(condition) = check_condition(check) else { return names };
+    condition.walk(&mut |node| {
+        if let Expr::Call { function, args } = node
+            && let [Expr::Constant { value: Datum::Text(literal), .. }] = &args[..]
+            && function.name.strip_suffix("in") == Some(ty.info().name)
+        {
+            names.push(fold_name(literal));
+        }
+    });
+    names
+}
+
+fn fold_name(literal: &str) -> String {
+    literal.trim().replace('"', "").to_ascii_lowercase()
 }
 
 /// A text in the catalog.
@@ -107,9 +139,13 @@ struct CatalogText<'a> {
     column_type: Option<SqlType>,
 }
 
-/// Calls `visit` with each text of the relations and functions in `catalog`.
-fn visit_texts(catalog: &Catalog, visit: &mut dyn FnMut(CatalogText<'_>)) {
-    catalog.tables.iter().for_each(|table| visit_table_texts(table, visit));
+/// Calls `visit` with each text of `tables` and of the functions in `catalog`.
+fn visit_texts<'a>(
+    catalog: &Catalog,
+    tables: impl Iterator<Item = &'a TableRef>,
+    visit: &mut dyn FnMut(CatalogText<'_>),
+) {
+    tables.for_each(|table| visit_table_texts(table, visit));
     for def in catalog.functions.iter() {
         let defaults = def.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
         for text in defaults.chain(def.has_standard_body().then_some(&def.query)) {

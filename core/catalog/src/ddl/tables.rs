@@ -7,12 +7,14 @@ use std::collections::BTreeSet;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{IndexId, TableId, Wire};
+use basalt_fiber::preemption::Charging;
 use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
 use super::references::referenced_objects;
+use super::stored_texts::names_in_literals;
 
 /// The object that a relation name refers to. Tables and indexes share one namespace per schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,19 +33,26 @@ pub struct Tables {
     by_name: OrdMap<String, OrdMap<String, Relation>>,
     /// The indexes and primary keys of the tables in `by_id`, each with its table.
     by_index: OrdSet<(IndexId, TableId)>,
+    /// The OIDs of the checks, foreign keys and triggers of the tables in `by_id`, each with its
+    /// table.
+    by_constraint: OrdSet<(u32, TableId)>,
     /// The hidden tables of the global indexes of the tables in `by_id`.
     index_tables: OrdMap<TableId, TableRef>,
     /// The OID of each object that a relation refers to, with that relation.
     referrers: OrdSet<(u32, TableId)>,
     /// The names of all constraints, each with its table.
     constraint_names: OrdSet<(String, TableId)>,
-    /// The number of [stored](Tables::stored) relations that are in the database's home, and of the
-    /// others.
-    at_home: usize,
-    not_at_home: usize,
+    /// The [names in literals](names_in_literals), each with its relation.
+    literals: OrdSet<(String, TableId)>,
+    /// The [stored](Tables::stored) relations that are in the database's home, and the others.
+    at_home: OrdSet<TableId>,
+    not_at_home: OrdSet<TableId>,
 }
 
 impl Tables {
+    /// The [evaluation steps](basalt_fiber::preemption) for visiting one relation.
+    pub const RELATION_STEPS: usize = 100;
+
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -52,8 +61,9 @@ impl Tables {
         self.by_id.is_empty()
     }
 
+    /// Iterates over all relations in ID order, and charges evaluation steps for each.
     pub fn iter(&self) -> impl Iterator<Item = &TableRef> {
-        self.by_id.values()
+        self.by_id.values().charging(Tables::RELATION_STEPS)
     }
 
     pub fn get(&self, id: TableId) -> Option<&TableRef> {
@@ -64,6 +74,12 @@ impl Tables {
     pub fn by_index(&self, id: IndexId) -> Option<&TableRef> {
         let (index, table) = self.by_index.range((id, TableId(0))..).next()?;
         self.get(*table).filter(|_| *index == id)
+    }
+
+    /// Returns the table that has the check, foreign key or trigger `oid`.
+    pub fn by_constraint(&self, oid: u32) -> Option<&TableRef> {
+        let (found, table) = self.by_constraint.range((oid, TableId(0))..).next()?;
+        self.get(*table).filter(|_| *found == oid)
     }
 
     /// Returns the hidden tables of global indexes, which the other methods omit, by ID.
@@ -138,14 +154,20 @@ impl Tables {
         self.constraint_names.range(range).filter_map(|(_, id)| self.get(*id))
     }
 
+    /// Returns the relations that have `name` among their [`names_in_literals`].
+    pub(super) fn with_literal(&self, name: &str) -> impl Iterator<Item = &TableRef> {
+        let range = (name.to_owned(), TableId(0))..=(name.to_owned(), TableId(u32::MAX));
+        self.literals.range(range).filter_map(|(_, id)| self.get(*id))
+    }
+
     /// Returns a stored relation that is in the database's home, if there is one.
     pub fn any_at_home(&self) -> Option<&TableRef> {
-        (self.at_home > 0).then(|| self.stored().find(|table| table.is_at_home())).flatten()
+        self.with_index_tables(*self.at_home.get_min()?)
     }
 
     /// Returns whether all stored relations are in the database's home.
     pub fn are_all_at_home(&self) -> bool {
-        self.not_at_home == 0
+        self.not_at_home.is_empty()
     }
 
     /// Adds to `changed` the relations and index tables whose definitions differ from those in
@@ -183,9 +205,12 @@ impl Tables {
         })
     }
 
-    /// Returns whether all descendants of `table` have a copy of its index `oid`. They may not after
-    /// the index was created with `ONLY`.
+    /// Returns whether the index `oid` of `table` has been validated, and all descendants have a
+    /// copy of it. They may not after the index was created with `ONLY`.
     pub fn is_valid_index(&self, table: &TableDef, oid: u32) -> bool {
+        if table.invalid_index(IndexId(oid)).is_some() {
+            return false;
+        }
         table.partitioning.partitions.iter().filter_map(|of| self.get(of.table)).all(|partition| {
             let copy = partition.partitioning.copy_of(oid);
             // The partitions of a statement's own table get their copies after its keys are added.
@@ -221,19 +246,16 @@ impl Tables {
         }
         self.index_tables.extend(table.index_tables().map(|hidden| (hidden.id, hidden.clone())));
         self.by_index.extend(index_ids(&table).map(|index| (index, table.id)));
+        self.by_constraint.extend(constraint_oids(&table).map(|oid| (oid, table.id)));
         self.referrers.extend(referenced_objects(&table).into_iter().map(|oid| (oid, table.id)));
         self.constraint_names
             .extend(table.constraint_names().map(|name| (name.to_owned(), table.id)));
-        self.count_stored(&table, 1);
-        self.by_id.insert(table.id, table);
-    }
-
-    /// Adds `change` to the counts of stored relations, for `table` and each of its index tables.
-    fn count_stored(&mut self, table: &TableRef, change: isize) {
-        for stored in table.index_tables().chain([table]).filter(|table| table.has_storage()) {
-            let count = if stored.is_at_home() { &mut self.at_home } else { &mut self.not_at_home };
-            *count = count.checked_add_signed(change).expect("the relation was counted");
+        self.literals.extend(names_in_literals(&table).into_iter().map(|name| (name, table.id)));
+        for stored in table.index_tables().chain([&table]).filter(|table| table.has_storage()) {
+            let ids = if stored.is_at_home() { &mut self.at_home } else { &mut self.not_at_home };
+            ids.insert(stored.id);
         }
+        self.by_id.insert(table.id, table);
     }
 
     /// Removes a table and its index names. Does nothing if the table does not exist.
@@ -243,13 +265,22 @@ impl Tables {
         for index in index_ids(&table) {
             self.by_index.remove(&(index, id));
         }
+        for oid in constraint_oids(&table) {
+            self.by_constraint.remove(&(oid, id));
+        }
         for oid in referenced_objects(&table) {
             self.referrers.remove(&(oid, id));
         }
         for name in table.constraint_names() {
             self.constraint_names.remove(&(name.to_owned(), id));
         }
-        self.count_stored(&table, -1);
+        for name in names_in_literals(&table) {
+            self.literals.remove(&(name, id));
+        }
+        for stored in table.index_tables().chain([&table]) {
+            self.at_home.remove(&stored.id);
+            self.not_at_home.remove(&stored.id);
+        }
         let Some(taken) = self.by_name.get_mut(&table.schema) else { return };
         for (name, _) in names(&table) {
             taken.remove(name);
@@ -262,6 +293,12 @@ impl Tables {
 
 fn index_ids(table: &TableDef) -> impl Iterator<Item = IndexId> {
     table.declared_indexes().iter().map(|index| index.id).chain([table.primary_key_id])
+}
+
+fn constraint_oids(table: &TableDef) -> impl Iterator<Item = u32> {
+    let checks = table.constraints.checks.iter().map(|check| check.id.0);
+    let keys = table.constraints.foreign_keys.iter().map(|key| key.id.0);
+    checks.chain(keys).chain(table.constraints.triggers.iter().map(|trigger| trigger.oid))
 }
 
 pub(super) fn names(table: &TableDef) -> impl Iterator<Item = (&str, Relation)> {

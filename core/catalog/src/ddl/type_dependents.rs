@@ -74,7 +74,10 @@ impl Resolver<'_> {
         for def in catalog.types.iter().filter(|def| is_other(def.oid()) && is_affected(def)) {
             ops.push(SchemaOp::PutType(Arc::new(TypeDef { version, ..TypeDef::clone(def) })));
         }
-        let tables = catalog.tables.iter().filter(|table| is_other(table.id.0));
+        let tables = catalog
+            .tables
+            .referrers(altered.0.keys().copied())
+            .filter(|table| is_other(table.id.0));
         ops.extend(
             tables.filter(|table| altered.affect_table(table)).cloned().map(SchemaOp::AlterTable),
         );
@@ -326,7 +329,7 @@ impl ShapeChange<'_> {
         if self.old.fields == self.new.fields && self.old.field_ids == self.new.field_ids {
             return Ok(());
         }
-        for user in catalog.tables.iter() {
+        for user in catalog.tables.referrers([self.old.oid]) {
             for (position, column) in (0..).zip(&user.columns) {
                 let is_unused = column.hidden && column.generated.is_none();
                 if user.has_rows() && !is_unused && self.is_in(column.ty) {

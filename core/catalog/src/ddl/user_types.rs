@@ -290,7 +290,7 @@ impl Resolver<'_> {
             }
         }
         let mut ops: Vec<SchemaOp> = Vec::new();
-        for table in self.catalog.tables.iter() {
+        for table in self.catalog.tables.referrers([def.oid()]) {
             ops.extend(
                 with_altered_type(table, &def).map(|table| SchemaOp::AlterTable(table.into())),
             );
@@ -309,7 +309,12 @@ impl Resolver<'_> {
         if let Some(stored) = texts.iter().find(|stored| has_label(&stored.text, label)) {
             return Err(refusal(&stored.object).with_hint(stored.hint()));
         }
-        for table in self.catalog.tables.iter().filter_map(|table| with_altered_type(table, def)) {
+        for table in self
+            .catalog
+            .tables
+            .referrers([def.oid()])
+            .filter_map(|table| with_altered_type(table, def))
+        {
             for column in table.columns.iter().filter(|column| uses_type(column, def)) {
                 if column.default.as_ref().is_some_and(|text| has_label(text, label)) {
                     return Err(refusal(&format!(
