@@ -175,7 +175,7 @@ impl ExecContext<'_> {
         if let Some(known) = self.virtual_cache.borrow().get(&table.id) {
             return Ok(known.clone());
         }
-        let rows = Rc::new(self.reader.virtual_rows(table, None)?);
+        let rows = Rc::new(self.eval.budget.track(|| self.reader.virtual_rows(table, None))?);
         self.virtual_cache.borrow_mut().insert(table.id, rows.clone());
         Ok(rows)
     }

@@ -801,7 +801,8 @@ impl Operator for VirtualScanExec<'_> {
                 let rows = match self.keys(context) {
                     Some(keys) => {
                         context.slice.charge_rows(keys.len() * VIRTUAL_LOOKUP as usize);
-                        Rc::new(context.reader.virtual_rows(&self.plan.table, Some(&keys))?)
+                        let look_up = || context.reader.virtual_rows(&self.plan.table, Some(&keys));
+                        Rc::new(context.eval.budget.track(look_up)?)
                     }
                     None => context.virtual_rows(&self.plan.table)?,
                 };
@@ -819,7 +820,10 @@ impl Operator for VirtualScanExec<'_> {
             if wanted {
                 batch.push(self.plan.columns.iter().map(|at| row[*at].clone()).collect());
             }
-            if batch.len() == BATCH_ROWS || context.slice.check_steps() {
+            if batch.len() == BATCH_ROWS
+                || self.at - first == crate::time_slice::SLICE_ROWS
+                || context.slice.check_steps()
+            {
                 break;
             }
         }

@@ -1,6 +1,7 @@
 //! The statistics that an instance has, and the rules for when they are outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +47,8 @@ pub type StoredRelation = (TableId, Option<IndexId>);
 /// The statistics of an instance.
 #[derive(Debug, Default)]
 pub struct AnalyzeState {
-    pub tables: StatisticsByTable,
+    /// Shared with the statements that are computing a system view.
+    pub tables: Rc<StatisticsByTable>,
     /// The origin of each entry of `tables`, and its number among all samples so far.
     origins: BTreeMap<TableId, (SampleOrigin, u64)>,
     sample_count: u64,
@@ -68,12 +70,12 @@ impl AnalyzeState {
     ) {
         self.sample_count += 1;
         self.origins.insert(table, (origin, self.sample_count));
-        self.tables.insert(table, statistics);
+        Rc::make_mut(&mut self.tables).insert(table, statistics);
     }
 
     /// Forgets the tables that `store` no longer has.
     pub fn remove_dropped(&mut self, store: &Store) {
-        self.tables.retain(|id, _| store.table(*id).is_some());
+        Rc::make_mut(&mut self.tables).retain(|id, _| store.table(*id).is_some());
         self.origins.retain(|id, _| store.table(*id).is_some());
         self.sizes.retain(|(id, _), _| store.table(*id).is_some());
         self.wanted.retain(|id| store.table(*id).is_some());

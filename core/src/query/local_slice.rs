@@ -16,7 +16,6 @@ use basalt_plan::{Physical, RowLock, RowLocking, TableAccess};
 use basalt_session::Interrupt;
 use basalt_shard::reader::StoreReader;
 use basalt_shard::row_locks::LockRequest;
-use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use bytes::Bytes;
 use super::attempt::{AttemptOutcome, StatementAttempt};
 use super::call_context::{CallContext, CallMode};
 use super::fiber::{FiberHost, StatementFiber, SuspendHooks};
+use super::statement::Statement;
 use crate::state::{InstanceHandle, State};
 
 /// The number of keys of a cold table whose existence one read checks.
@@ -118,18 +118,16 @@ impl SuspendHooks for LocalSlice<'_, '_> {
 
 /// A snapshot of the local store that outlives borrows of the instance's state.
 pub trait StoreAccess {
-    /// Calls `read` with a reader of the snapshot, or fails if that is no longer valid. `settings`
-    /// are the rows of `pg_settings`.
+    /// Calls `read` with a reader of the snapshot, or fails if that is no longer valid.
     fn with_reader<T>(
         &self,
         state: &State,
-        settings: &[SettingRow],
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T>;
 
-    /// Returns the rows of `pg_settings`, if the statement reads that view.
-    fn setting_rows(&self) -> Vec<SettingRow> {
-        Vec::new()
+    /// Returns the statement and its start time, or `None` if its session is on another instance.
+    fn statement(&self) -> Option<(Statement<'_>, i64)> {
+        None
     }
 }
 
@@ -145,10 +143,9 @@ impl StoreAccess for AttemptRows<'_, '_> {
     fn with_reader<T>(
         &self,
         state: &State,
-        settings: &[SettingRow],
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T> {
-        self.attempt.borrow().with_reader(state, settings, |reader| {
+        self.attempt.borrow().with_reader(state, &[], |reader| {
             let output = read(reader);
             self.observed.set(self.observed.get().max(reader.observed()));
             self.error_locks.borrow_mut().append(&mut reader.take_error_locks());
@@ -156,8 +153,9 @@ impl StoreAccess for AttemptRows<'_, '_> {
         })
     }
 
-    fn setting_rows(&self) -> Vec<SettingRow> {
-        self.attempt.borrow().statement.setting_rows()
+    fn statement(&self) -> Option<(Statement<'_>, i64)> {
+        let attempt = self.attempt.borrow();
+        Some((attempt.statement, attempt.time))
     }
 }
 
@@ -168,18 +166,14 @@ pub struct LocalReader<'a, S> {
 }
 
 impl<S: StoreAccess> LocalReader<'_, S> {
-    fn with_store<T>(
-        &self,
-        settings: &[SettingRow],
-        read: impl FnOnce(&StoreReader<'_>) -> T,
-    ) -> SqlResult<T> {
-        self.store.with_reader(&self.fiber.host.instance.borrow(), settings, read)
+    fn with_store<T>(&self, read: impl FnOnce(&StoreReader<'_>) -> T) -> SqlResult<T> {
+        self.store.with_reader(&self.fiber.host.instance.borrow(), read)
     }
 
     /// Calls `read` to read stored rows, at a point where the statement could wait for them.
     fn read<T>(&self, mut read: impl FnMut(&StoreReader<'_>) -> SqlResult<T>) -> SqlResult<T> {
         self.fiber.possible_wait()?;
-        self.fiber.read_rows(|| self.with_store(&[], |reader| reader.or_wait(read(reader)))?)
+        self.fiber.read_rows(|| self.with_store(|reader| reader.or_wait(read(reader)))?)
     }
 }
 
@@ -237,7 +231,7 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
 
     fn lend_rows(&self, read: &mut dyn FnMut(Option<&dyn Reader>)) -> SqlResult<()> {
         self.fiber.possible_wait()?;
-        self.with_store(&[], |reader| read(Some(reader)))
+        self.with_store(|reader| read(Some(reader)))
     }
 
     fn parts(&self, _: &ScanRequest<'_>) -> usize {
@@ -251,7 +245,7 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
     fn prefetch(&self, _: &TableDef, _: Prefetch<'_>) {}
 
     fn spans_replica_sets(&self) -> bool {
-        self.with_store(&[], |reader| reader.spans_replica_sets()).unwrap_or(false)
+        self.with_store(|reader| reader.spans_replica_sets()).unwrap_or(false)
     }
 
     fn counts_exactly(&self, table: &TableDef) -> bool {
@@ -287,7 +281,7 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
     }
 
     fn run_query(&self, plan: Physical, access: TableAccess) -> SqlResult<Vec<Vec<Datum>>> {
-        self.with_store(&[], |reader| reader.run_query(plan, access))?
+        self.with_store(|reader| reader.run_query(plan, access))?
     }
 
     fn virtual_rows(
@@ -295,12 +289,14 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         table: &VirtualTable,
         keys: Option<&[Datum]>,
     ) -> SqlResult<Vec<Vec<Datum>>> {
-        let settings = self.store.setting_rows();
-        self.with_store(&settings, |reader| reader.virtual_rows(table, keys))?
+        let Some((statement, time)) = self.store.statement() else {
+            return Err(SqlError::internal("virtual table read without a session context"));
+        };
+        super::system_views::compute(self.fiber.host.instance, statement, time, table, keys)
     }
 
     fn lock_before_error(&self, table: &TableDef, bucket: BucketId, key: &[u8], mode: RowLock) {
-        drop(self.with_store(&[], |reader| reader.lock_before_error(table, bucket, key, mode)));
+        drop(self.with_store(|reader| reader.lock_before_error(table, bucket, key, mode)));
     }
 
     fn supports_filters(&self) -> bool {

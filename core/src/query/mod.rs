@@ -60,4 +60,5 @@ pub mod state;
 pub mod statement;
 mod steps;
 mod streaming;
+mod system_views;
 pub mod waiting_functions;

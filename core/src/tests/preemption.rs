@@ -77,6 +77,22 @@ fn a_costly_expression_yields_wherever_it_is_evaluated() {
 }
 
 #[test]
+fn a_large_system_view_is_computed_in_slices() {
+    on_one_and_three_replica_sets(|world| {
+        let columns = Vec::from_iter((0..500).map(|at| format!("c{at} int"))).join(", ");
+        let create = format!(
+            "create table wide ({columns}); do $$ begin for n in 1..39 loop
+             execute format('create table wide%s (like wide)', n); end loop; end $$"
+        );
+        world.expect(0, LONG, &[(&create, "DO")]);
+        let count = "select 'n' || count(*) from information_schema.columns";
+        for value in ["'c7'", "(select 'c' || min(id) from account)"] {
+            expect_in_slices(world, &format!("{count} where column_name = {value}"), "n40");
+        }
+    });
+}
+
+#[test]
 fn a_write_that_has_yielded_does_not_lose_a_concurrent_update() {
     on_one_and_three_replica_sets(|world| {
         let sql = format!("update account set balance = balance + {} where id = 3", costly("id"));

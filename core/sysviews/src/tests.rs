@@ -290,7 +290,7 @@ fn lookups_build_the_matching_rows_and_few_others() {
             }
         }
     }
-    assert_eq!(key_count, 20, "every declared key is a column");
+    assert_eq!(key_count, 27, "every declared key is a column");
 }
 
 #[test]

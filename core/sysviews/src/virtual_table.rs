@@ -6,6 +6,9 @@
 //! readable by all roles. Its OID is below 16,384, and matches PostgreSQL's if PostgreSQL has the
 //! same table.
 //!
+//! A large catalog takes many turns to compute. The relations that a generator visits and the
+//! strings that it builds are therefore [preemption points](basalt_fiber::preemption).
+//!
 //! The `_pico_*` tables are in `pg_catalog`, which is in every search path, so `\dt` lists only
 //! user tables. For compatibility with Picodata, they also resolve under `public`.
 
@@ -18,12 +21,17 @@ use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_catalog::statistics::StatisticsByTable;
 use basalt_cluster::activity::Activity;
 use basalt_cluster::ring::RingState;
+use basalt_fiber::preemption::charge;
 use basalt_types::schema::{RelationKind, TableDef, ViewDef};
 use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, SqlType};
 
 use super::lookup::LookupKeys;
 use super::{pg_catalog, system_tables};
+
+/// The evaluation steps for visiting a relation or one of its columns, and for building a string.
+const OBJECT_STEPS: usize = 500;
+const TEXT_STEPS: usize = 50;
 
 /// The input from which virtual tables compute their rows: a snapshot of the cluster as seen by one
 /// session.
@@ -222,10 +230,11 @@ pub(super) fn system_relations<'a>(
 /// being created or dropped.
 pub(super) fn user_relations<'a>(
     view: &VirtualTableContext<'a>,
-) -> impl Iterator<Item = &'a TableDef> {
+) -> impl Iterator<Item = &'a TableDef> + use<'a> {
     let all = view.keys.is_none().then(|| view.ring.catalog.tables.iter().map(|t| &**t));
     let selected = view.keys.map(|keys| view.relations_with(keys));
-    all.into_iter().flatten().chain(selected.into_iter().flatten())
+    let relations = all.into_iter().flatten().chain(selected.into_iter().flatten());
+    relations.inspect(|relation| charge(OBJECT_STEPS * (1 + relation.columns.len())))
 }
 
 /// Returns the user-defined tables, excluding those being created or dropped.
@@ -251,6 +260,7 @@ pub(super) fn user_sequences<'a>(
 }
 
 pub(super) fn text(s: impl Into<Arc<str>>) -> Datum {
+    charge(TEXT_STEPS);
     Datum::text(s)
 }
 

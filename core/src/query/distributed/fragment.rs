@@ -29,7 +29,6 @@ use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::{BucketHold, transaction_lost};
 use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::{AsOf, GcPin};
-use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
@@ -319,7 +318,6 @@ impl StoreAccess for FragmentRows<'_> {
     fn with_reader<T>(
         &self,
         state: &State,
-        settings: &[SettingRow],
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T> {
         let FragmentRows { fragment, snapshot, inputs, reads, .. } = self;
@@ -331,7 +329,7 @@ impl StoreAccess for FragmentRows<'_> {
             let taken = inputs.borrow_mut().get_mut(input).and_then(Option::take);
             taken.unwrap_or_else(|| Err(SqlError::internal("fragment input is missing")))
         };
-        let reader = StoreReader::new(Some(shard), ring, UserId(0), settings, snapshot.at)
+        let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], snapshot.at)
             .with_overlay(Some(overlay))
             .with_coverage(BucketCoverage::Owned)
             .with_columns(&fragment.statement.access.relations.columns_read)

@@ -1,7 +1,6 @@
 //! The reader of a distributed statement, which suspends the statement to fetch remote rows.
 
-use basalt_base::{BucketId, SqlError, SqlResult, Timestamp};
-use basalt_cluster::activity;
+use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_exec::motion::{Coordinator, Gathered, MotionSender, Stage};
 use basalt_exec::{
     ExecContext, KeyProbe, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
@@ -10,7 +9,6 @@ use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::Traffic;
 use basalt_plan::physical::MotionKind;
 use basalt_plan::{RowLock, RowLocking};
-use basalt_shard::reader::StoreReader;
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -214,14 +212,7 @@ impl Reader for DistributedReader<'_> {
         let Some((statement, time)) = self.statement else {
             return Err(SqlError::internal("virtual table read without a session context"));
         };
-        let (state, context) = (self.executor.instance.borrow(), statement.context);
-        let (settings, snapshot) = (statement.setting_rows(), statement.side_effects.activity());
-        let activity = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
-        let ring = state.ring_for(context)?;
-        StoreReader::new(None, &ring, context.user, &settings, Timestamp::MAX)
-            .with_time(time)
-            .view_context(activity, &context.objects, &state.analyze.tables)
-            .virtual_rows(table, keys)
+        crate::query::system_views::compute(self.executor.instance, statement, time, table, keys)
     }
 }
 

@@ -7,7 +7,7 @@ use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType, text_format};
 
 use super::table;
-use crate::virtual_table::{VirtualTable, VirtualTableContext, array, int, text};
+use crate::virtual_table::{VirtualTable, VirtualTableContext, array, int, text, user_relations};
 
 pub(super) static TABLE: VirtualTable = table(
     12_053,
@@ -35,7 +35,7 @@ pub(super) static TABLE: VirtualTable = table(
 fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let (catalog, mut rows) = (&view.ring.catalog, Vec::new());
     let rights = catalog.rights(view.user);
-    for table in catalog.tables.iter() {
+    for table in user_relations(view) {
         if let Some(statistics) = view.statistics.get(&table.id)
             && !catalog.applies_policies(view.user, table)
         {

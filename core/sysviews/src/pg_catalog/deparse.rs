@@ -49,7 +49,7 @@ pub fn constraint_definition(
         let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
         return Some(format!("CHECK ({})", domain_condition(ring, check, style)));
     }
-    ring.catalog.tables.iter().find_map(|table| {
+    ring.catalog.tables.by_constraint(oid).and_then(|table| {
         let constraints = &table.constraints;
         if let Some(key) = constraints.foreign_keys.iter().find(|key| key.id.0 == oid) {
             let parent = ring.catalog.tables.get(key.references)?;

@@ -294,7 +294,8 @@ impl<'a> RingFunctions<'a> {
             return Err(SqlError::new(SqlState::UndefinedColumn, message));
         };
         let belongs = |s: &SequenceDef| s.owner.is_some_and(|o| (o.table, o.column) == owner);
-        let sequence = catalog.tables.iter().find(|t| t.sequence().is_some_and(belongs));
+        let sequence =
+            catalog.tables.referrers([owner.0.0]).find(|t| t.sequence().is_some_and(belongs));
         Ok(text_or_null(
             sequence
                 .map(|s| format!("{}.{}", quote_identifier(&s.schema), quote_identifier(&s.name))),

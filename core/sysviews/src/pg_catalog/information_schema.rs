@@ -488,7 +488,12 @@ fn identity<'a>(
     let owns = |s: &SequenceDef| {
         s.owner.is_some_and(|o| o.table == table.id && usize::from(o.column) == column)
     };
-    view.ring.catalog.tables.iter().filter_map(|relation| relation.sequence()).find(|s| owns(s))
+    view.ring
+        .catalog
+        .tables
+        .referrers([table.id.0])
+        .filter_map(|relation| relation.sequence())
+        .find(|s| owns(s))
 }
 
 fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {

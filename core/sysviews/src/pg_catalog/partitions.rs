@@ -10,7 +10,9 @@ use basalt_types::partition::PartitionStrategy;
 use basalt_types::schema::TableDef;
 
 use super::{table, visible_indexes};
-use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
+use crate::virtual_table::{
+    VirtualTable, VirtualTableContext, array, letter, small, text, user_relations,
+};
 
 pub(super) static TABLES: [VirtualTable; 2] = [
     table(
@@ -32,9 +34,7 @@ pub(super) static TABLES: [VirtualTable; 2] = [
             ("partcollation", OidVector),
             ("partexprs", Text),
         ],
-        |view| {
-            view.ring.catalog.tables.iter().filter_map(|table| partitioned_table(table)).collect()
-        },
+        |view| user_relations(view).filter_map(partitioned_table).collect(),
     ),
 ];
 

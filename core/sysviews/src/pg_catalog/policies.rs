@@ -8,7 +8,9 @@ use basalt_types::schema::TableDef;
 
 use super::functions::stored_text::default_display;
 use super::table;
-use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, text};
+use crate::virtual_table::{
+    VirtualTable, VirtualTableContext, array, letter, text, user_relations,
+};
 
 pub(super) static TABLES: [VirtualTable; 2] = [
     table(
@@ -46,8 +48,7 @@ pub(super) static TABLES: [VirtualTable; 2] = [
 type RowOf = fn(&VirtualTableContext<'_>, &TableDef, &PolicyDef) -> Vec<Datum>;
 
 fn rows(view: &VirtualTableContext<'_>, row: RowOf) -> Vec<Vec<Datum>> {
-    let tables = view.ring.catalog.tables.iter();
-    tables
+    user_relations(view)
         .flat_map(|of| of.security.policies.iter().map(move |policy| row(view, of, policy)))
         .collect()
 }

@@ -717,8 +717,8 @@ pub(super) fn default_oid(table: &TableDef, k: usize) -> u32 {
 pub(super) fn all_indexes<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a TableDef, IndexInfo<'a>)> + use<'a> {
-    let tables: Vec<&'a TableDef> = user_relations(view).filter(|t| t.has_rows()).collect();
-    tables.into_iter().flat_map(|t| visible_indexes(t).into_iter().map(move |i| (t, i)))
+    let tables = user_relations(view).filter(|t| t.has_rows());
+    tables.flat_map(|t| visible_indexes(t).into_iter().map(move |i| (t, i)))
 }
 
 pub(super) fn key_attnums(table: &TableDef, index: &IndexInfo<'_>) -> Datum {

@@ -8,7 +8,9 @@ use basalt_types::{Datum, stored_name};
 
 use super::functions::stored_text::default_display;
 use super::table;
-use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
+use crate::virtual_table::{
+    VirtualTable, VirtualTableContext, array, letter, small, text, user_relations,
+};
 
 pub(super) static TABLE: VirtualTable = table(
     2620,
@@ -34,7 +36,15 @@ pub(super) static TABLE: VirtualTable = table(
         ("tgoldtable", Name),
         ("tgnewtable", Name),
     ],
-    |view| all(&view.ring.catalog).map(|(table, trigger)| trigger_row(table, trigger)).collect(),
+    |view| {
+        let mut rows = Vec::new();
+        for table in user_relations(view) {
+            rows.extend(
+                table.constraints.triggers.iter().map(|trigger| trigger_row(table, trigger)),
+            );
+        }
+        rows
+    },
 );
 
 /// Iterates over all triggers, each with its table.

@@ -73,9 +73,8 @@ fn descriptors<'a>(view: &VirtualTableContext<'a>) -> Vec<Descriptor<'a>> {
 fn columns<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = (&'a TableDef, ColumnIndex, &'a ColumnDef)> + use<'a> {
-    let relations = Vec::from_iter(user_relations(view));
     let listed =
-        relations.into_iter().filter(|of| of.kind == RelationKind::Table || of.view().is_some());
+        user_relations(view).filter(|of| of.kind == RelationKind::Table || of.view().is_some());
     let all =
         listed.flat_map(|table| (0..).zip(&table.columns).map(move |(at, of)| (table, at, of)));
     all.filter(|(.., column)| !column.hidden)
