@@ -31,7 +31,6 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
         "index on t ((k + 1))",
         "unique index on t ((-k))",
         "index on t using gin ((array[k])) where k > 5",
-        "index on t using gin (to_tsvector('simple', left(v, 9)))",
     ] {
         world.expect(0, DDL, &[(&format!("create {index}"), "CREATE INDEX")]);
     }

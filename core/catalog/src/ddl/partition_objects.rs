@@ -5,6 +5,7 @@
 //! partition already has is adopted as the copy if it is equivalent.
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
+use basalt_types::SqlType;
 use basalt_types::partition::Inherited;
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef};
 use basalt_types::trigger::TriggerDef;
@@ -156,7 +157,10 @@ impl Resolver<'_> {
         hidden: Vec<ColumnDef>,
     ) -> SqlResult<()> {
         for column in hidden {
-            if basalt_expr::index_expression::is_computable(&column) {
+            // A search of an inverted index checks each match, and parsing a document is too slow
+            // to repeat there, where evaluation cannot yield.
+            let is_document = !index.is_tree() && column.ty == SqlType::TsVector;
+            if !is_document && basalt_expr::index_expression::is_computable(&column) {
                 builder.add_computed_column(column)?;
             } else {
                 builder.add_column(column, ColumnValueSource::Null)?;
