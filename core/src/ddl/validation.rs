@@ -27,7 +27,10 @@ pub fn is_online(transaction: &Transaction, catalog: &Catalog, ops: &[SchemaOp])
     };
     let is_first = transaction.draft.borrow().as_ref().is_none_or(|draft| draft.step_count() == 0);
     // An index table only follows the version of its table.
-    let is_implied = |op: &&SchemaOp| matches!(op, SchemaOp::AlterTable(table) if table.indexed_table().is_some());
+    let is_implied = |op: &&SchemaOp| match op {
+        SchemaOp::AlterTable(table) => table.indexed_table().is_some(),
+        _ => false,
+    };
     let mut requested = ops.iter().filter(|op| !is_implied(op));
     is_first && !transaction.has_written() && !ops.is_empty() && requested.all(only_validates)
 }

@@ -11,7 +11,7 @@ use super::statement::Statement;
 use crate::state::InstanceHandle;
 
 /// Implements [`Reader::virtual_rows`] for `statement`, which began at `time`. The computation
-/// does not borrow the instance's state, so it can yield, and still sees one version of the catalog.
+/// does not borrow the instance's state, so it can yield, and still sees one catalog version.
 pub fn compute(
     instance: &InstanceHandle,
     statement: Statement<'_>,

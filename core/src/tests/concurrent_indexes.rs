@@ -16,7 +16,8 @@ const TABLES: [&str; 5] = [
     "t (id int primary key, k int, v int) using vinyl distributed by (id)",
     "t (id int, k int, v int) distributed by (k)",
     "t (id int primary key, k int, v int) distributed globally",
-    "p (id int primary key, k int, v int) partition by range (id); create table t partition of p default",
+    "p (id int primary key, k int, v int) partition by range (id);
+     create table t partition of p default",
 ];
 
 /// Runs `test` for each of `tables` with 200 rows, on one replica set and on three.
