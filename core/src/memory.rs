@@ -46,6 +46,8 @@ const WORKING_BYTES_MIN: usize = 16 << 20;
 const TOKEN_BYTES: usize = 400;
 /// The same for a white space character, which only the tokenizer keeps.
 const BLANK_TOKEN_BYTES: usize = 100;
+/// The number of copies of a literal that exist at once, as text, tokens, syntax and a value.
+const LITERAL_COPIES: usize = 4;
 /// The estimated memory of one session, in bytes.
 const SESSION_BYTES: u64 = 32 << 10;
 /// How long memory pressure lasts after a write is refused. Logs are compacted early during that
@@ -71,7 +73,7 @@ const LARGE_SESSION_BYTES_MIN: u64 = 1 << 20;
 pub fn planning_bytes(sql: &str) -> usize {
     let is_blank = |token: &str| token.trim_ascii().is_empty();
     let token_bytes = |token| if is_blank(token) { BLANK_TOKEN_BYTES } else { TOKEN_BYTES };
-    basalt_parser::split::lexemes(sql).map(token_bytes).sum()
+    basalt_parser::split::lexemes(sql).map(token_bytes).sum::<usize>() + LITERAL_COPIES * sql.len()
 }
 
 impl State {
@@ -98,20 +100,22 @@ impl State {
 
     /// Records `held`, the host's measurement of allocated and resident memory, and resizes the
     /// instance's budget to the remaining capacity. Clears the plan cache if no capacity
-    /// remains.
+    /// remains, or if it may be the reason that writes are about to fail.
     pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
         let uncounted =
             held.allocated.saturating_sub(self.counted_bytes() + self.cold.space.cache_bytes());
         self.memory_sample =
             MemorySample { uncounted, resident: held.resident, ..self.memory_sample };
-        if self.memory_use().available(MemoryDemand::Delete) == 0 {
+        let current = self.memory_use();
+        let may_block_writes = current.is_nearly_full() && uncounted > current.limit / 8;
+        if may_block_writes || current.available(MemoryDemand::Delete) == 0 {
             self.query.resources.plans.clear();
         }
         let available = usize::try_from(self.memory_use().available(MemoryDemand::Delete))
             .unwrap_or(usize::MAX);
         let Budgets { instance, plans, .. } = &self.budgets;
         let capacity = instance.used().saturating_add(available);
-        let capacity = capacity.max(plans.bytes() + WORKING_BYTES_MIN);
+        let capacity = capacity.max(plans.bytes().min(WORKING_BYTES_MIN) + WORKING_BYTES_MIN);
         instance.set_limit(capacity.min(self.config.limits.working_memory));
     }
 

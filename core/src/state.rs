@@ -148,7 +148,7 @@ impl State {
         routine_handler: RoutineHandler,
     ) -> State {
         let statement_rng = rng.fork("statements");
-        let resources = StatementResources::new(statement_rng);
+        let resources = StatementResources::new(statement_rng, config.limits.memory);
         let disk = DiskHandle::new(spawner.clone());
         let temporary = SpillSpace::new(&disk, config.limits.temporary);
         let work = WorkMeter::default();

@@ -54,7 +54,8 @@ impl State {
             }
         }
         self.query.scheduler.begin_turn();
-        self.clients.begin_turn();
+        self.clients.begin_turn(self.query.scheduler.was_overloaded());
+        self.budgets.plans.release_dropped();
         let until = now + self.config.times.leader_wait_timeout;
         let advances = |group: &Group| is_due || group.has_new_role();
         if let Some(ring) = &mut self.ring

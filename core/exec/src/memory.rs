@@ -208,6 +208,13 @@ impl Memory {
         self.used.set(self.used.get() + bytes);
     }
 
+    /// Returns another account in the same budget, with `bytes` reserved for values that pass
+    /// through an operator. They cannot spill, so they do not count toward this account's limit.
+    pub fn reserve_separately(&self, bytes: usize) -> SqlResult<Memory> {
+        let memory = Memory::new(usize::MAX, &self.budget);
+        memory.reserve(bytes).map(|()| memory)
+    }
+
     /// Reserves memory for a buffered row.
     pub fn reserve_row(&self, row: &[Datum]) -> SqlResult<()> {
         self.reserve(row_bytes(row))

@@ -649,6 +649,7 @@ fn collect_batch(
         bytes += row_bytes(&row);
         batch.push(row);
         if bytes >= BATCH_BYTES {
+            check_full_batch(bytes, context)?;
             context.slice.charge_rows(BATCH_ROWS.saturating_sub(batch.len()));
             break;
         }
@@ -657,6 +658,15 @@ fn collect_batch(
         }
     }
     Ok(batch)
+}
+
+/// Fails with 53200 if the last row has made a batch of `bytes` too large for a consumer to encode.
+/// The columns of that row may share one value, so computing it has proved nothing.
+pub fn check_full_batch(bytes: usize, context: &ExecContext<'_>) -> SqlResult<()> {
+    if bytes > BATCH_BYTES + basalt_base::limits::VALUE_BYTES_MAX {
+        context.memory.reserve_separately(bytes)?;
+    }
+    Ok(())
 }
 
 struct LimitExec<'p> {

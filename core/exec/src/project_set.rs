@@ -8,7 +8,11 @@ use basalt_plan::physical::PhysicalProjectSet;
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::operator::{ExecNode, Operator, Row, eval_exprs, open};
+use super::memory::{Memory, row_bytes};
+use super::operator::{BATCH_BYTES, ExecNode, Operator, Row, eval_exprs, open};
+
+/// The size of the arrays of one row, in bytes, above which their memory is reserved.
+const UNCOUNTED_BYTES: usize = 256 << 10;
 
 /// The operator for set-returning functions. It emits one row per element of each input row's
 /// longest array.
@@ -27,6 +31,10 @@ struct RowExpansion {
     /// The number of output rows emitted for this input row so far.
     emitted: usize,
     count: usize,
+    /// The size of `row`, which each output row repeats.
+    row_bytes: usize,
+    /// The reservation for `arrays`, which outlast many time slices if they are large.
+    _memory: Option<Memory>,
 }
 
 impl<'p> ProjectSetExec<'p> {
@@ -43,7 +51,16 @@ impl<'p> ProjectSetExec<'p> {
         };
         let longest = arrays.iter().map(length).max().unwrap_or(0);
         let count = longest.max(usize::from(self.plan.keeps_empty));
-        Ok(RowExpansion { row, arrays, emitted: 0, count })
+        let bytes = Some(row_bytes(&arrays)).filter(|bytes| *bytes > UNCOUNTED_BYTES);
+        let memory = bytes.map(|bytes| context.memory.reserve_separately(bytes)).transpose()?;
+        Ok(RowExpansion {
+            row_bytes: row_bytes(&row),
+            row,
+            arrays,
+            emitted: 0,
+            count,
+            _memory: memory,
+        })
     }
 }
 
@@ -80,12 +97,14 @@ impl Operator for ProjectSetExec<'_> {
         if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        let mut batch = Vec::new();
-        while batch.len() < context.slice.batch_rows() {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < context.slice.batch_rows() && bytes < BATCH_BYTES {
             if let Some(current) = self.current.as_mut().filter(|c| c.emitted < c.count) {
+                bytes += current.row_bytes;
                 batch.push(current.next(self.plan.with_ordinality));
                 continue;
             }
+            self.current = None;
             if let Some(row) = self.pending.next() {
                 self.current = Some(self.begin(row, context)?);
                 if context.slice.check_steps() {
@@ -104,6 +123,9 @@ impl Operator for ProjectSetExec<'_> {
             }
         }
         context.slice.charge_rows(batch.len());
+        if bytes >= BATCH_BYTES {
+            context.slice.charge_bytes(bytes);
+        }
         if batch.is_empty() { Poll::Pending } else { Poll::Ready(Ok(Some(batch))) }
     }
 }

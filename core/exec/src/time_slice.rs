@@ -35,6 +35,8 @@ pub const SLICE_STEPS: u64 = 4_000_000;
 pub const TURN_STEPS: u64 = SLICE_ROWS as u64 * STEPS_PER_ROW;
 /// The share of [`TURN_STEPS`] for each row of a slice's budget.
 pub const STEPS_PER_ROW: u64 = 3_072;
+/// The number of steps after which work that has begun without a fiber starts over on one.
+pub const ATTEMPT_STEPS: u64 = TURN_STEPS / 3;
 
 const _: () = assert!(SLICE_STEPS < TURN_STEPS && TURN_STEPS * 10 <= STEPS_MAX);
 
@@ -57,9 +59,9 @@ impl Slice {
     }
 
     /// Creates a slice for an execution that has no fiber. Its evaluation fails where it would
-    /// yield, and the [budget](Slice::work) is then exceeded.
+    /// yield or after [`ATTEMPT_STEPS`], and the [budget](Slice::work) is then exceeded.
     pub fn for_one_turn(rows: usize) -> Slice {
-        Slice::with_budget(rows, StepBudget::for_one_turn)
+        Slice::with_budget(rows, |steps| StepBudget::for_one_turn(steps.min(ATTEMPT_STEPS)))
     }
 
     #[inline]

@@ -16,7 +16,9 @@ use basalt_types::SqlType;
 
 use super::ExecContext;
 use super::memory::row_bytes;
-use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Row, eval_exprs, open};
+use super::operator::{
+    BATCH_BYTES, DeferredError, ExecNode, Row, check_full_batch, eval_exprs, open,
+};
 use super::scan::TableScanExec;
 use crate::cte::CteScanExec;
 use crate::join::vectorized::VectorizedHashJoin;
@@ -231,6 +233,7 @@ impl<'p> Pipeline<'p> {
                 }
             }
             if context.slice.check_steps() || bytes >= BATCH_BYTES {
+                check_full_batch(bytes, context)?;
                 break;
             }
         }

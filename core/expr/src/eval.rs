@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption;
 use basalt_types::{Array, Datum, Record, SqlType, compare, typmod as modifier};
 
 use super::context::{ColumnSource, EvalContext};
@@ -14,6 +15,7 @@ use super::functions::collated_case::CaseRules;
 use super::operator::{LikeForm, OperatorAction};
 use super::tree::{CompareOp, Expr, Truth};
 use super::{cast, functions, like};
+use crate::held_values::is_large;
 use crate::step_budget::{self, TRACKED_BYTES_MIN};
 
 impl Expr {
@@ -22,7 +24,11 @@ impl Expr {
     pub fn eval(&self, row: &dyn ColumnSource, context: &EvalContext) -> SqlResult<Datum> {
         match self {
             Expr::Constant { value, .. } => Ok(value.clone()),
-            Expr::Column { index, .. } => row.datum(*index),
+            Expr::Column { index, .. } => {
+                let value = row.datum(*index);
+                value.as_ref().map_or(Ok(()), |value| context.budget.charge_copy(value))?;
+                value
+            }
             Expr::Param { index, .. } => param(*index, context),
             Expr::Call { function, args } => call(function, args, row, context),
             Expr::Compare { op, left, right } => {
@@ -30,7 +36,7 @@ impl Expr {
                 if a.is_null() || b.is_null() {
                     return Ok(Datum::Null);
                 }
-                Ok(Datum::Bool(op.holds(order(left.ty(), right.ty(), &a, &b))))
+                Ok(Datum::Bool(op.holds(order(left, right, &a, &b, context)?)))
             }
             Expr::Cast { input, ty, typmod, .. } if cast::is_integer_to_bits(input.ty(), *ty) => {
                 cast::integer_to_bits(&input.eval(row, context)?, *typmod)
@@ -40,7 +46,8 @@ impl Expr {
                 if *typmod < 0 {
                     Ok(value)
                 } else {
-                    modifier::apply(*ty, *typmod, value, *explicit)
+                    let value = modifier::apply(*ty, *typmod, value, *explicit)?;
+                    context.budget.charge_copy(&value).map(|()| value)
                 }
             }
             Expr::And(operands) => eval_and_or(operands, false, row, context),
@@ -63,7 +70,7 @@ impl Expr {
             Expr::IsDistinct { left, right, negated } => {
                 let (a, b) = (left.eval(row, context)?, right.eval(row, context)?);
                 let distinct = match (a.is_null(), b.is_null()) {
-                    (false, false) => order(left.ty(), right.ty(), &a, &b).is_ne(),
+                    (false, false) => order(left, right, &a, &b, context)?.is_ne(),
                     (a_null, b_null) => a_null != b_null,
                 };
                 Ok(Datum::Bool(distinct != *negated))
@@ -85,7 +92,7 @@ impl Expr {
             Expr::NullIf { left, right } => {
                 let (a, b) = (left.eval(row, context)?, right.eval(row, context)?);
                 let same =
-                    !a.is_null() && !b.is_null() && order(left.ty(), right.ty(), &a, &b).is_eq();
+                    !a.is_null() && !b.is_null() && order(left, right, &a, &b, context)?.is_eq();
                 Ok(if same { Datum::Null } else { a })
             }
             Expr::Greatest { args, ty } => {
@@ -114,7 +121,7 @@ impl Expr {
                 any_array(&elements, *all, |element| match op {
                     _ if value.is_null() || element.is_null() => Ok(Datum::Null),
                     OperatorAction::Compare(op) => {
-                        Ok(Datum::Bool(op.holds(compare::compare(ty, &value, element))))
+                        Ok(Datum::Bool(op.holds(compare_values(ty, &value, element, context)?)))
                     }
                     OperatorAction::Like { negated, case_insensitive } => {
                         let form =
@@ -127,15 +134,7 @@ impl Expr {
                     }
                 })
             }
-            Expr::Array { elements, .. } => {
-                context.budget.charge_list(elements.len())?;
-                let values = elements.iter().map(|e| e.eval(row, context));
-                let values = values.collect::<SqlResult<Vec<Datum>>>()?;
-                if elements.first().is_some_and(|first| first.ty().element().is_some()) {
-                    return stack_subarrays(&values);
-                }
-                Ok(Datum::Array(values.into()))
-            }
+            Expr::Array { elements, .. } => eval_array(elements, row, context),
             Expr::Subscript { array, subscript, .. } => {
                 let (array, at) = (array.eval(row, context)?, subscript.eval(row, context)?);
                 Ok(element(&array, &at))
@@ -244,10 +243,29 @@ fn param(index: usize, context: &EvalContext) -> SqlResult<Datum> {
     }
 }
 
-/// Compares the non-NULL values `a`, of type `left`, and `b`, of type `right`, by the ordering of
-/// their common type.
-fn order(left: SqlType, right: SqlType, a: &Datum, b: &Datum) -> Ordering {
-    compare::compare(compare::common_type(left, right), a, b)
+/// Compares the non-NULL values `a` of `left` and `b` of `right` by the ordering of their common
+/// type.
+#[inline]
+fn order(
+    left: &Expr,
+    right: &Expr,
+    a: &Datum,
+    b: &Datum,
+    context: &EvalContext,
+) -> SqlResult<Ordering> {
+    compare_values(compare::common_type(left.ty(), right.ty()), a, b, context)
+}
+
+/// Compares two non-NULL values of the type `ty`, and charges for large ones.
+#[inline]
+fn compare_values(ty: SqlType, a: &Datum, b: &Datum, context: &EvalContext) -> SqlResult<Ordering> {
+    if !is_large(a) && !is_large(b) {
+        return Ok(compare::compare(ty, a, b));
+    }
+    context.budget.track(|| {
+        preemption::charge(a.data_bytes().min(b.data_bytes()) / 2);
+        Ok(compare::compare(ty, a, b))
+    })
 }
 
 fn call(
@@ -281,10 +299,10 @@ fn convert(value: Datum, from: SqlType, to: SqlType, context: &EvalContext) -> S
     let converted = if steps < TRACKED_BYTES_MIN {
         cast::convert(value, from, to, &context.text())?
     } else {
-        context.budget.track(|| cast::convert(value, from, to, &context.text()))?
+        context.budget.track_call(steps, || cast::convert(value, from, to, &context.text()))?
     };
-    context.budget.charge(step_budget::value_steps(&converted))?;
     step_budget::check_size(&converted)?;
+    context.budget.charge_result(&converted)?;
     Ok(converted)
 }
 
@@ -303,7 +321,7 @@ pub fn apply(
     context.budget.charge(steps)?;
     let value = match (function.body, context.catalog) {
         (Body::Native(body), _) if steps < TRACKED_BYTES_MIN => body(args, context)?,
-        (Body::Native(body), _) => context.budget.track(|| body(args, context))?,
+        (Body::Native(body), _) => context.budget.track_call(steps, || body(args, context))?,
         (Body::Catalog | Body::User(_), Some(catalog)) => catalog.call(function, args)?,
         (Body::User(_), None) => return Err(crate::user_function::not_hosted(function)),
         (Body::Catalog, None) => {
@@ -311,15 +329,14 @@ pub fn apply(
             return Err(SqlError::unsupported(feature));
         }
     };
-    context.budget.charge(step_budget::value_steps(&value))?;
-    match step_budget::check_size(&value) {
-        // A batch of a backup can contain the whole catalog, and has a limit of its own.
-        Err(_) if matches!((function.body, function.name), (Body::Catalog, "basalt_replicate")) => {
-            Ok(value)
-        }
-        Err(error) => Err(error),
-        Ok(()) => Ok(value),
+    // A batch of a backup can contain the whole catalog, and has a limit of its own.
+    if let Err(error) = step_budget::check_size(&value)
+        && !matches!((function.body, function.name), (Body::Catalog, "basalt_replicate"))
+    {
+        return Err(error);
     }
+    context.budget.charge_result(&value)?;
+    Ok(value)
 }
 
 /// Evaluates AND (`decisive` is false) or OR (`decisive` is true) in three-valued logic.
@@ -341,6 +358,24 @@ fn eval_and_or(
     Ok(if saw_null { Datum::Null } else { Datum::Bool(!decisive) })
 }
 
+fn eval_array(
+    elements: &[Expr],
+    row: &dyn ColumnSource,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    context.budget.charge_list(elements.len())?;
+    let values = elements.iter().map(|element| element.eval(row, context));
+    let values = values.collect::<SqlResult<Vec<Datum>>>()?;
+    let is_nested = elements.first().is_some_and(|first| first.ty().element().is_some());
+    let array = if is_nested { stack_subarrays(&values)? } else { Datum::Array(values.into()) };
+    // The elements may share one value, which any encoding of the array would repeat.
+    step_budget::check_size(&array)?;
+    if is_nested {
+        context.budget.charge_copy(&array)?;
+    }
+    Ok(array)
+}
+
 fn eval_greatest_least(
     args: &[Expr],
     ty: SqlType,
@@ -354,7 +389,7 @@ fn eval_greatest_least(
         if value.is_null() {
             continue;
         }
-        if best.is_null() || compare::compare(ty, &value, &best) == wanted {
+        if best.is_null() || compare_values(ty, &value, &best, context)? == wanted {
             best = value;
         }
     }
@@ -378,7 +413,7 @@ fn in_list(
         let other = candidate.eval(row, context)?;
         if other.is_null() {
             saw_null = true;
-        } else if order(input.ty(), candidate.ty(), &value, &other).is_eq() {
+        } else if order(input, candidate, &value, &other, context)?.is_eq() {
             return Ok(Datum::Bool(!negated));
         }
     }

@@ -2,6 +2,7 @@
 //! row.
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_fiber::preemption::charge;
 use basalt_types::{Datum, SqlType};
 
 use super::cast;
@@ -120,7 +121,12 @@ fn fold_node(expr: &mut Expr) -> SqlResult<()> {
     }
     // Work in proportion to the statement's text is always allowed.
     let steps = STEPS_MAX + COMPARISON_STEPS * expr.children().len() as u64;
-    let value = with_detached_context(steps, |context| expr.eval(&NoRow, context))?;
+    let value = with_detached_context(steps, |context| {
+        let value = expr.eval(&NoRow, context);
+        // The steps count toward the planning of the statement, which has any number of nodes.
+        charge(context.budget.spent().min(limits::VALUE_BYTES_MAX as u64) as usize);
+        value
+    })?;
     if may_replace(&value, expr) {
         *expr = Expr::Constant { value, ty: expr.ty() };
     }

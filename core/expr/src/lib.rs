@@ -53,6 +53,7 @@ pub mod fold;
 pub mod foreign_key_types;
 pub mod function;
 mod functions;
+pub mod held_values;
 pub mod index_expression;
 pub mod like;
 pub mod operator;

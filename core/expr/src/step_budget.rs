@@ -13,12 +13,19 @@
 //! | `~` | the NFA states visited, plus the size of the compiled pattern |
 //! | `LIKE` | the characters compared in segments with `_` (literal segments take linear time) |
 //! | `ANY`, `ALL`, a long `IN` list or `OR` | [`COMPARISON_STEPS`] per element |
+//! | a comparison of large values, or the copy of one from a stored row | half of the bytes |
+//!
+//! At a yield, the memory of the evaluation is reserved in its session's budget. It consists of the
+//! [large values](crate::held_values) in use and of the working memory of the running call.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell, RefCell, RefMut};
+use std::fmt;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
-use basalt_fiber::preemption;
+use basalt_fiber::preemption::{self, Reservation, Usage};
 use basalt_types::{Datum, Numeric};
+
+use crate::held_values::{HeldValues, is_large};
 
 /// The most steps that may be taken without yielding, which corresponds to well under a second.
 /// Exceeding it fails with 54000.
@@ -30,6 +37,8 @@ pub const SHORT_LIST_MAX: usize = 16;
 pub const COMPARISON_STEPS: u64 = 8;
 /// The size of a call's arguments, in bytes, from which the loops inside it are tracked.
 pub const TRACKED_BYTES_MIN: u64 = 128;
+/// The working memory of a call, in bytes, above which it is released as soon as the call ends.
+const RELEASED_BYTES_MIN: u64 = 64 << 10;
 
 /// The consequence of exceeding the limit of a [`StepBudget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,10 +53,25 @@ enum Overrun {
 #[derive(Debug)]
 pub struct StepBudget {
     spent: Cell<u64>,
-    /// The steps of the running call whose work stays in memory.
+    /// The working memory of the running call, in bytes.
     retained: Cell<u64>,
+    /// The state of an evaluation that has yielded or has computed a large value.
+    memory: OnceCell<Box<RefCell<HeldMemory>>>,
     limit: u64,
     overrun: Overrun,
+}
+
+#[derive(Default)]
+struct HeldMemory {
+    values: HeldValues,
+    /// The reservation of the last yield, which also covers later waits of other kinds.
+    reservation: Option<Reservation>,
+}
+
+impl fmt::Debug for HeldMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HeldMemory").finish_non_exhaustive()
+    }
 }
 
 impl Default for StepBudget {
@@ -61,7 +85,8 @@ impl StepBudget {
     /// inside calls do not count, so that a linear amount of work on a large value succeeds.
     #[inline]
     pub fn new(limit: u64) -> StepBudget {
-        StepBudget { spent: Cell::new(0), retained: Cell::new(0), limit, overrun: Overrun::Fail }
+        let (spent, retained, memory) = Default::default();
+        StepBudget { spent, retained, memory, limit, overrun: Overrun::Fail }
     }
 
     /// Creates a budget for an attempt that fails after `limit` steps of any kind, and that the
@@ -83,7 +108,7 @@ impl StepBudget {
     ///
     /// # Errors
     /// `54000` if the budget is exhausted and cannot yield, or if `steps` alone exceed
-    /// [`STEPS_MAX`]. The scheduler's error, as after a cancel request. Later charges fail too.
+    /// [`STEPS_MAX`]. The scheduler's error, as after a cancel request or for lack of memory.
     #[inline]
     pub fn charge(&self, steps: u64) -> SqlResult<()> {
         self.record(steps);
@@ -95,6 +120,42 @@ impl StepBudget {
     pub fn charge_retained(&self, steps: u64) -> SqlResult<()> {
         self.retained.set(self.retained.get().saturating_add(steps));
         if self.retained.get() > STEPS_MAX { Err(limit_exceeded()) } else { self.charge(steps) }
+    }
+
+    /// Charges for `value`, which an operation has returned, and accounts for its memory while
+    /// it is in use. Fails as [`StepBudget::charge`] does.
+    #[inline]
+    pub fn charge_result(&self, value: &Datum) -> SqlResult<()> {
+        let steps = value_steps(value);
+        // An element of an array counts as one step, but takes many bytes.
+        if steps >= TRACKED_BYTES_MIN && is_large(value) {
+            self.hold(value, steps)
+        } else {
+            self.charge(steps)
+        }
+    }
+
+    /// Like [`StepBudget::charge_result`], but free for a `value` that is small or is not new.
+    #[inline]
+    pub fn charge_copy(&self, value: &Datum) -> SqlResult<()> {
+        if is_large(value) { self.hold(value, 0) } else { Ok(()) }
+    }
+
+    /// Charges at least `steps` for a large `value`.
+    #[cold]
+    fn hold(&self, value: &Datum, steps: u64) -> SqlResult<()> {
+        if self.overrun == Overrun::Fail || value.is_shared() {
+            return self.charge(steps);
+        }
+        let bytes = value.memory_bytes();
+        if self.overrun == Overrun::Yield {
+            self.memory().values.add(value, bytes);
+        }
+        self.charge(steps.max(bytes as u64 / 2))
+    }
+
+    fn memory(&self) -> RefMut<'_, HeldMemory> {
+        self.memory.get_or_init(Box::default).borrow_mut()
     }
 
     /// Counts `steps` without yielding or failing.
@@ -109,7 +170,11 @@ impl StepBudget {
             let stopped = |reason: preemption::StopReason| {
                 *reason.downcast::<SqlError>().expect("a scheduler fails with an SQL error")
             };
-            if preemption::yield_turn(self.spent()).map_err(stopped)? {
+            self.memory().reservation = None;
+            let bytes = self.memory().values.used_bytes() + self.retained.get() as usize;
+            let usage = Usage { steps: self.spent(), bytes };
+            if let Some(reservation) = preemption::yield_turn(usage).map_err(stopped)? {
+                self.memory().reservation = Some(reservation);
                 self.spent.set(0);
             }
             if self.spent() <= STEPS_MAX {
@@ -124,13 +189,39 @@ impl StepBudget {
     ///
     /// # Errors
     /// As [`StepBudget::charge`], in preference to an error of `work`.
-    #[inline(never)]
     pub fn track<T>(&self, work: impl FnOnce() -> SqlResult<T>) -> SqlResult<T> {
-        self.retained.set(0);
-        match self.overrun {
+        self.track_call(0, work)
+    }
+
+    /// Like [`StepBudget::track`], for a call whose arguments have `input_bytes`. It is assumed to
+    /// build a result of that size, and must [report](preemption::retain) any further memory.
+    #[inline(never)]
+    pub fn track_call<T>(
+        &self,
+        input_bytes: u64,
+        work: impl FnOnce() -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        self.retained.set(input_bytes.min(limits::VALUE_BYTES_MAX as u64));
+        let meter = |Usage { steps, bytes }| {
+            self.retained.set(self.retained.get() + bytes as u64);
+            self.charge(steps)
+        };
+        let output = match self.overrun {
             Overrun::Fail => work(),
             Overrun::Yield if !preemption::has_scheduler() => work(),
-            _ => preemption::metered(|steps| self.charge(steps), work)?,
+            _ => preemption::metered(meter, work).flatten(),
+        };
+        if self.retained.take() > RELEASED_BYTES_MIN && self.memory.get().is_some() {
+            self.release_working_memory();
+        }
+        output
+    }
+
+    #[cold]
+    fn release_working_memory(&self) {
+        let HeldMemory { values, reservation } = &mut *self.memory();
+        if let Some(shrink_to) = reservation {
+            shrink_to(values.used_bytes());
         }
     }
 
@@ -204,7 +295,7 @@ mod tests {
     #[test]
     fn yielding_lifts_the_limit_on_time_but_not_on_memory() {
         let budget = StepBudget::yielding(100);
-        preemption::with_scheduler(&|_| Ok(true), || {
+        preemption::with_scheduler(&|_| Ok(Some(Box::new(drop))), || {
             (0..3).for_each(|_| budget.charge(STEPS_MAX).unwrap());
             assert!(budget.charge(STEPS_MAX + 1).is_err(), "one step cannot be interrupted");
             budget.charge_retained(STEPS_MAX).unwrap();

@@ -2,7 +2,8 @@
 //! preemption points while it works. Operators are functions, so one table has them all.
 //!
 //! A test cannot measure time, so it counts the allocations between two points. A call that reaches
-//! no point at all must be listed in [`SINGLE_PASS`].
+//! no point at all must be listed in [`SINGLE_PASS`]. At each point, the test also compares the
+//! allocated bytes with those that the call reports to its scheduler.
 
 #![allow(unsafe_code, reason = "the test counts allocations")]
 
@@ -15,7 +16,7 @@ use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::function::{self, ANY, ANY_ARRAY, Body};
 use basalt_expr::step_budget::{StepBudget, value_steps};
 use basalt_expr::{EvalContext, Expr, cast, eval};
-use basalt_fiber::preemption::{StopReason, with_scheduler};
+use basalt_fiber::preemption::{Reservation, StopReason, Usage, with_scheduler};
 use basalt_types::{Datum, SqlType, text_format};
 
 /// The approximate size of a large input, in bytes.
@@ -24,6 +25,9 @@ const BYTES: usize = 64 << 10;
 const TURN_STEPS: u64 = 16 << 10;
 /// The most allocations in one turn, at about ten steps each.
 const ALLOCATIONS_MAX: u64 = 3_500;
+/// The most that a suspended call may hold is this multiple of the memory that it has reported,
+/// plus twice its input. A growing vector has up to twice the capacity that it uses.
+const HELD_PER_REPORTED: usize = 3;
 
 /// The functions that need no preemption point, because they take constant time, or pass over their
 /// input at the speed of memory.
@@ -51,16 +55,20 @@ struct CountingAllocator;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+    /// The bytes that were allocated, less those that were freed.
+    static HELD_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 // SAFETY: All calls are passed on unchanged.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        HELD_BYTES.set(HELD_BYTES.get() + layout.size().cast_signed());
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, address: *mut u8, layout: Layout) {
+        HELD_BYTES.set(HELD_BYTES.get() - layout.size().cast_signed());
         unsafe { System.dealloc(address, layout) }
     }
 }
@@ -168,6 +176,8 @@ struct Run {
     steps: u64,
     /// The most allocations in one turn.
     allocations: u64,
+    /// The most bytes at a yield that the reported ones do not explain.
+    unreported_bytes: usize,
 }
 
 /// Runs `call` in short turns, and cancels it at the end of turn number `turns`.
@@ -177,20 +187,34 @@ fn run(turns: u64, call: &dyn Fn(&EvalContext<'_>) -> SqlResult<Datum>) -> Run {
         steps.set(steps.get() + spent);
         allocations.set(allocations.get().max(ALLOCATIONS.take()));
     };
-    let scheduler = |spent| {
-        end_turn(spent);
+    let unreported_bytes = Cell::new(0);
+    let scheduler = |usage: Usage| {
+        end_turn(usage.steps);
+        let held = HELD_BYTES.get().max(0).cast_unsigned();
+        unreported_bytes
+            .update(|most| held.saturating_sub(HELD_PER_REPORTED * usage.bytes).max(most));
         turn.set(turn.get() + 1);
         let canceled = || SqlError::new(SqlState::QueryCanceled, "canceled");
-        if turn.get() < turns { Ok(true) } else { Err(Box::new(canceled()) as StopReason) }
+        if turn.get() < turns {
+            Ok(Some(Box::new(drop) as Reservation))
+        } else {
+            Err(Box::new(canceled()) as StopReason)
+        }
     };
     let budget = &StepBudget::yielding(TURN_STEPS);
     let result = with_detached_context(0, |context| {
         ALLOCATIONS.set(0);
+        HELD_BYTES.set(0);
         let result = with_scheduler(&scheduler, || call(&EvalContext { budget, ..*context }));
         end_turn(budget.spent());
         result
     });
-    Run { result, steps: steps.get(), allocations: allocations.get() }
+    Run {
+        result,
+        steps: steps.get(),
+        allocations: allocations.get(),
+        unreported_bytes: unreported_bytes.get(),
+    }
 }
 
 #[derive(Default)]
@@ -209,7 +233,12 @@ impl Findings {
         call: &dyn Fn(&EvalContext<'_>) -> SqlResult<Datum>,
     ) {
         // Longer calls are canceled, to keep the test short.
-        let Run { result, steps, allocations } = run(100, call);
+        let Run { result, steps, allocations, unreported_bytes } = run(100, call);
+        let input_bytes = args.iter().map(Datum::memory_bytes).sum::<usize>().max(BYTES);
+        if unreported_bytes > 2 * input_bytes {
+            let times = unreported_bytes / input_bytes;
+            self.problems.insert(format!("{name} holds {times} times its input without a report"));
+        }
         if allocations > ALLOCATIONS_MAX {
             self.problems.insert(format!("{name} allocates too often in one turn"));
         }
@@ -219,7 +248,9 @@ impl Findings {
             Err(_) => return,
         };
         self.succeeded.insert(name.to_owned());
-        let for_values: u64 = args.iter().chain([&value]).map(value_steps).sum();
+        let new_bytes = if value.is_shared() { 0 } else { value.memory_bytes() as u64 };
+        let for_values =
+            args.iter().map(value_steps).sum::<u64>() + value_steps(&value).max(new_bytes / 2);
         if steps > for_values + BYTES as u64 / 16 && self.charging.insert(name.to_owned()) {
             // The first yield precedes the call, and the second is inside it.
             let state = run(2, call).result.err().map(|error| error.state);

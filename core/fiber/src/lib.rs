@@ -226,15 +226,15 @@ mod tests {
                     false => Poll::Pending,
                 }));
                 turns.set(turns.get() + 1);
-                Ok(true)
+                Ok(None)
             };
-            let meter = |steps| yield_turn(steps).map(drop).map_err(drop);
+            let meter = |usage| yield_turn(usage).map(drop).map_err(drop);
             with_scheduler(&scheduler, || metered(meter, || (0_u64..).charging(1).last()))
         })
         .unwrap();
         for _ in 0..3 {
             let poll = || Pin::new(&mut fiber).poll(&mut Context::from_waker(Waker::noop()));
-            assert!(with_scheduler(&|_| Ok(false), poll).is_pending());
+            assert!(with_scheduler(&|_| Ok(None), poll).is_pending());
             assert!(!has_scheduler());
             charge(1 << 20);
         }

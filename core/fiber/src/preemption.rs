@@ -14,6 +14,10 @@
 //! A charge has no effect outside [`metered`], so the same code also serves callers that must not
 //! be suspended. If the meter fails, as after a cancel request, the computation is unwound to
 //! [`metered`]. It must therefore neither change nor borrow state that other tasks use.
+//!
+//! The steps of a turn also bound the memory that it allocates. A computation can accumulate more
+//! only by yielding, so it tells the scheduler how much it [`retain`]s, and the scheduler reserves
+//! that memory or stops the computation.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -26,15 +30,27 @@ const REPORT_STEPS: usize = 16 << 10;
 /// and the caller of [`yield_turn`].
 pub type StopReason = Box<dyn Any>;
 
-/// A function that suspends the current fiber until a later turn, given the number of steps that
-/// it has used in this one. Returns `false` if the fiber cannot be suspended at this point.
-pub type Scheduler<'a> = dyn Fn(u64) -> Result<bool, StopReason> + 'a;
+/// An amount of work, and the memory that it has allocated and not freed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub steps: u64,
+    pub bytes: usize,
+}
+
+/// The memory that a scheduler has reserved for a computation, until it is dropped. Calling it
+/// releases all but the given number of bytes.
+pub type Reservation = Box<dyn Fn(usize)>;
+
+/// A function that suspends the current fiber until a later turn, given the steps that it has used
+/// in this one and all the bytes that it holds. Returns `None` if the fiber cannot be suspended at
+/// this point.
+pub type Scheduler<'a> = dyn Fn(Usage) -> Result<Option<Reservation>, StopReason> + 'a;
 
 #[derive(Clone, Copy, Default)]
 struct Hooks<'a> {
     scheduler: Option<&'a Scheduler<'a>>,
     /// The receiver of charged steps, which returns whether the computation may continue.
-    meter: Option<&'a dyn Fn(u64) -> bool>,
+    meter: Option<&'a dyn Fn(Usage) -> bool>,
 }
 
 thread_local! {
@@ -42,6 +58,15 @@ thread_local! {
     static HOOKS: Cell<*const Hooks<'static>> = const { Cell::new(std::ptr::null()) };
     /// The steps that have been charged since the meter was last called.
     static UNREPORTED: Cell<usize> = const { Cell::new(0) };
+    /// The bytes that have been retained since the meter was last called.
+    static UNREPORTED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Sets the usage that the meter has yet to receive, and returns its previous value.
+#[inline]
+fn replace_unreported(Usage { steps, bytes }: Usage) -> Usage {
+    let steps = UNREPORTED.replace(steps as usize) as u64;
+    Usage { steps, bytes: UNREPORTED_BYTES.replace(bytes) }
 }
 
 /// A guard that restores the previous hooks.
@@ -86,18 +111,18 @@ pub fn has_scheduler() -> bool {
     with_current(|hooks| hooks.scheduler.is_some())
 }
 
-/// Lets other tasks run, after the caller has used `steps` in this turn. Returns `false` if there
-/// is no scheduler, or if it cannot suspend the caller.
+/// Lets other tasks run, by calling the [`Scheduler`] with `usage`. Returns `None` if there is no
+/// scheduler, or if it cannot suspend the caller.
 ///
 /// # Errors
 /// The reason why the scheduler has stopped the computation.
-pub fn yield_turn(steps: u64) -> Result<bool, StopReason> {
+pub fn yield_turn(usage: Usage) -> Result<Option<Reservation>, StopReason> {
     with_current(|hooks| {
-        let Some(scheduler) = hooks.scheduler else { return Ok(false) };
+        let Some(scheduler) = hooks.scheduler else { return Ok(None) };
         // The charges of other tasks must not count for this one.
-        let unreported = UNREPORTED.get();
-        let yielded = without_hooks(|| scheduler(steps));
-        UNREPORTED.set(unreported);
+        let unreported = replace_unreported(Usage::default());
+        let yielded = without_hooks(|| scheduler(usage));
+        replace_unreported(unreported);
         yielded
     })
 }
@@ -105,24 +130,24 @@ pub fn yield_turn(steps: u64) -> Result<bool, StopReason> {
 /// The payload with which a computation is unwound.
 struct Stopped;
 
-/// Runs `body`, and passes all steps that it [`charge`]s to `meter`, in portions.
+/// Runs `body`, and passes all that it [`charge`]s and [`retain`]s to `meter`, in portions.
 ///
 /// # Errors
 /// The first error of `meter`, at which `body` is unwound.
 pub fn metered<T, E>(
-    meter: impl Fn(u64) -> Result<(), E>,
+    meter: impl Fn(Usage) -> Result<(), E>,
     body: impl FnOnce() -> T,
 ) -> Result<T, E> {
     let failure = Cell::new(None);
-    let report = |steps| meter(steps).map_err(|error| failure.set(Some(error))).is_ok();
-    let outer_steps = UNREPORTED.replace(0);
+    let report = |usage| meter(usage).map_err(|error| failure.set(Some(error))).is_ok();
+    let outer_usage = replace_unreported(Usage::default());
     let output = with_current(|outer| {
         let hooks = Hooks { scheduler: outer.scheduler, meter: Some(&report) };
         catch_unwind(AssertUnwindSafe(|| with_hooks(&hooks, body)))
     });
-    let rest = UNREPORTED.replace(outer_steps);
+    let rest = replace_unreported(outer_usage);
     match output {
-        Ok(output) => meter(rest as u64).map(|()| output),
+        Ok(output) => meter(rest).map(|()| output),
         Err(payload) if payload.is::<Stopped>() => {
             Err(failure.take().expect("only the innermost meter stops a computation"))
         }
@@ -140,10 +165,18 @@ pub fn charge(steps: usize) {
     }
 }
 
+/// Counts `bytes` of memory that stay allocated until [`metered`] returns, and [`charge`]s the work
+/// of filling them.
+#[inline]
+pub fn retain(bytes: usize) {
+    UNREPORTED_BYTES.set(UNREPORTED_BYTES.get().wrapping_add(bytes));
+    charge(bytes / 4);
+}
+
 #[cold]
 fn report() {
-    let steps = UNREPORTED.replace(0) as u64;
-    if !with_current(|hooks| hooks.meter.is_none_or(|meter| meter(steps))) {
+    let usage = replace_unreported(Usage::default());
+    if !with_current(|hooks| hooks.meter.is_none_or(|meter| meter(usage))) {
         resume_unwind(Box::new(Stopped));
     }
 }
@@ -154,6 +187,12 @@ pub trait Charging: Iterator + Sized {
     #[inline]
     fn charging(self, steps: usize) -> std::iter::Inspect<Self, impl FnMut(&Self::Item) + Clone> {
         self.inspect(move |_| charge(steps))
+    }
+
+    /// Returns an iterator that [`retain`]s `bytes` for each item.
+    #[inline]
+    fn retaining(self, bytes: usize) -> std::iter::Inspect<Self, impl FnMut(&Self::Item) + Clone> {
+        self.inspect(move |_| retain(bytes))
     }
 }
 
@@ -168,7 +207,7 @@ mod tests {
     #[test]
     fn failing_meter_unwinds_the_computation_and_sees_only_its_steps() {
         let (seen, local) = (Cell::new(0), Rc::new(()));
-        let meter = |steps| {
+        let meter = |Usage { steps, .. }| {
             seen.set(seen.get() + steps);
             if seen.get() > 100_000 { Err("too long") } else { Ok(()) }
         };

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use basalt_base::SqlResult;
-use basalt_fiber::preemption::{charge, metered};
+use basalt_fiber::preemption::{Usage, charge, metered};
 
 use super::{ParsedStatement, parse_only};
 
@@ -58,8 +58,8 @@ pub fn parse_cached(text: &str) -> SqlResult<Option<Rc<ParsedStatement>>> {
         return Ok(Some(parsed));
     }
     let steps = Cell::new(0);
-    let count = |more| {
-        steps.set(steps.get() + more as usize);
+    let count = |more: Usage| {
+        steps.set(steps.get() + more.steps as usize);
         if steps.get() > STEPS_MAX { Err(()) } else { Ok(()) }
     };
     let attempt = metered(count, parse);

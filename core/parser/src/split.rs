@@ -44,6 +44,11 @@ impl<'a> StatementSplitter<'a> {
     pub fn new(text: &'a str) -> StatementSplitter<'a> {
         StatementSplitter { text, offset: 0 }
     }
+
+    /// Returns the text after the statements that have been returned.
+    pub fn rest(&self) -> &'a str {
+        &self.text[self.offset..]
+    }
 }
 
 impl Iterator for StatementSplitter<'_> {
@@ -54,6 +59,7 @@ impl Iterator for StatementSplitter<'_> {
         let mut atomic = AtomicBlockTracker::default();
         while let Some((kind, end)) = lexeme(self.text, self.offset) {
             let start = std::mem::replace(&mut self.offset, end);
+            charge(crate::TOKEN_STEPS + end - start);
             if let Lexeme::Other = kind {
                 atomic.word(&self.text[start..end]);
             }
@@ -138,8 +144,8 @@ pub(super) fn lexeme(text: &str, offset: usize) -> Option<(Lexeme, usize)> {
 pub fn lexemes(text: &str) -> impl Iterator<Item = &str> {
     let mut offset = 0;
     std::iter::from_fn(move || {
-        charge(crate::TOKEN_STEPS);
         let (_, end) = lexeme(text, offset)?;
+        charge(crate::TOKEN_STEPS + end - offset);
         text.get(std::mem::replace(&mut offset, end)..end)
     })
 }

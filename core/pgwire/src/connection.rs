@@ -72,6 +72,8 @@ pub enum ConnectionEvent {
     Cancel(CancelKey),
     /// A message received after authentication.
     Frame(Frame),
+    /// A message with the given tag that the session has had no memory to receive.
+    Refused(u8, SqlError),
     /// The client sent `Terminate`.
     Terminate,
     /// An error to report with severity FATAL. The connection has ended.
@@ -133,6 +135,21 @@ impl Connection {
     /// Returns the messages among the next `bytes_max` buffered bytes, without consuming them.
     pub fn peek_frames(&self, bytes_max: usize) -> impl Iterator<Item = Frame> {
         self.input.peek_frames(bytes_max.min(self.message_limit))
+    }
+
+    /// Returns the size in bytes of the message that an authenticated client has begun to send.
+    #[inline]
+    pub fn partial_message_bytes(&self) -> Option<usize> {
+        self.input.partial_frame_bytes().filter(|_| matches!(self.state, State::Open))
+    }
+
+    /// Discards the [partial message](Connection::partial_message_bytes) as it arrives. Returns its
+    /// tag, or `None` if it would have been skipped anyway.
+    pub fn discard_partial_message(&mut self) -> Option<u8> {
+        let tag = self.input.next_tag();
+        self.input.discard_partial_frame();
+        self.skipping_to_sync &= tag != Some(b'S');
+        tag.filter(|_| !self.skipping_to_sync)
     }
 
     /// Returns whether a complete message is buffered, so that further reads can be deferred.

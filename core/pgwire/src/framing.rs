@@ -23,7 +23,7 @@ const STARTUP_MIN_BYTES: usize = 8;
 /// trusted.
 pub const LOGIN_LIMIT_BYTES: usize = 65_535;
 
-/// A buffer of received bytes that have not been consumed. At most one of its two fields is
+/// A buffer of received bytes that have not been consumed. At most one of `chunk` and `joined` is
 /// non-empty.
 #[derive(Debug, Default)]
 pub struct FrameBuffer {
@@ -31,10 +31,17 @@ pub struct FrameBuffer {
     chunk: Bytes,
     /// A partial frame, concatenated with the bytes received after it.
     joined: BytesMut,
+    /// The number of bytes of a discarded frame that have yet to arrive.
+    discarded: usize,
 }
 
 impl FrameBuffer {
-    pub fn push(&mut self, bytes: Bytes) {
+    pub fn push(&mut self, mut bytes: Bytes) {
+        if self.discarded > 0 {
+            let count = self.discarded.min(bytes.len());
+            self.discarded -= count;
+            bytes.advance(count);
+        }
         if self.joined.is_empty() && self.chunk.is_empty() {
             self.chunk = bytes;
             return;
@@ -81,6 +88,19 @@ impl FrameBuffer {
             packet.advance(5);
             Frame { tag, body: packet }
         }))
+    }
+
+    /// Returns the announced size in bytes of the next frame, if only a part of it has arrived.
+    #[inline]
+    pub fn partial_frame_bytes(&self) -> Option<usize> {
+        let bytes = usize::try_from(self.length_at(1)?).ok()? + 1;
+        (bytes > self.len()).then_some(bytes)
+    }
+
+    /// Discards the [partial frame](FrameBuffer::partial_frame_bytes) and its future bytes.
+    pub fn discard_partial_frame(&mut self) {
+        let discarded = self.partial_frame_bytes().expect("a frame is partial") - self.len();
+        *self = FrameBuffer { discarded, ..FrameBuffer::default() };
     }
 
     /// Consumes `frame`, a whole encoded frame, if it is at the start of the last chunk received.
@@ -132,10 +152,9 @@ impl FrameBuffer {
                 return None;
             }
             let packet = self.joined.split_to(len).freeze();
-            if self.joined.is_empty() {
-                // Replace the buffer, because even an empty one would keep a large message's
-                // allocation alive.
-                self.joined = BytesMut::new();
+            if self.joined.len() < len {
+                // Replace the buffer, because it would keep a large message's allocation alive.
+                self.joined = BytesMut::from(&self.joined[..]);
             }
             return Some(packet);
         }

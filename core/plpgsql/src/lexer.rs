@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::retain;
 use basalt_types::text_format::truncate_name;
 
 /// The symbols of two characters. Every other symbol is one character.
@@ -53,6 +54,8 @@ pub fn tokenize(text: &str) -> SqlResult<Vec<Token>> {
             let message = format!("unterminated {subject} at or near \"{rest}\"");
             SqlError::new(SqlState::SyntaxError, message).at(position(text, at))
         })?;
+        // The parser builds a tree of about the size of the tokens.
+        retain(length + if kind.is_some() { 2 * size_of::<Token>() } else { 4 });
         tokens.extend(kind.map(|kind| Token { kind, range: at..at + length, line }));
         line += rest[..length].matches('\n').count() as u32;
         at += length;

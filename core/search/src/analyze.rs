@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use basalt_fiber::preemption::retain;
+
 use crate::dictionary::{Configuration, Dictionary};
 use crate::error::{Budget, Result};
 use crate::parser::{Parser, Token};
@@ -55,7 +57,10 @@ pub fn to_vector(
             words += 1;
             let Some(lexeme) = lexeme else { return Ok(()) };
             has_lexeme = true;
-            let positions = found.entry(lexeme).or_default();
+            let positions = found.entry(lexeme).or_insert_with_key(|lexeme| {
+                retain(2 * size_of::<Lexeme>() + lexeme.len());
+                Vec::new()
+            });
             // PostgreSQL keeps one position less here than in the type's input.
             positions.extend((positions.len() < POSITIONS_MAX - 1).then(|| Position::new(words)));
             vector::check_count(found.len())
@@ -98,6 +103,7 @@ pub fn to_query(
                 stop_words += 1;
                 return Ok(());
             };
+            retain(size_of::<Operand>() + lexeme.len());
             let Term { weights, is_prefix, .. } = written;
             let term = Operand::term(Term { lexeme: Cow::Owned(lexeme), weights, is_prefix });
             // Stop words at the ends of one operand take no room.

@@ -7,6 +7,8 @@
 
 use std::ops::RangeInclusive;
 
+use basalt_fiber::preemption::retain;
+
 use crate::analyze::dictionary_of;
 use crate::dictionary::Configuration;
 use crate::error::{Budget, Result};
@@ -88,6 +90,7 @@ pub fn headline(
         if items.len() == first {
             items.push(Item { token, is_hit: false, is_repeated: false, is_shown: false });
         }
+        retain(size_of_val(&items[first..]));
         budget.charge(terms.len() + STEPS_PER_TOKEN * (items.len() - first))?;
     }
     let mut highlighter = Highlighter { items, options, budget };

@@ -34,7 +34,7 @@ pub fn build(mut pairs: Vec<Pair<'_>>) -> Vec<u8> {
 /// `08P01`, `22004` or `22P03` for malformed input.
 pub fn pairs(bytes: &[u8]) -> Result<Vec<Pair<'_>>> {
     let (mut reader, mut pairs) = (WireReader(bytes), Vec::new());
-    for _ in (0..reader.u32()?).charging(30) {
+    for _ in (0..reader.u32()?).charging(20).retaining(size_of::<Pair>()) {
         let key = read_text(&mut reader)?.ok_or_else(null_key)?;
         pairs.push((key, read_text(&mut reader)?));
     }
@@ -82,7 +82,7 @@ pub fn to_text(pairs: &[Pair<'_>]) -> String {
     let pair = |(key, value): &Pair<'_>| {
         format!("{}=>{}", quote(key), value.map_or_else(|| "NULL".to_owned(), quote))
     };
-    pairs.iter().charging(200).map(pair).collect::<Vec<_>>().join(", ")
+    pairs.iter().charging(200).retaining(48).map(pair).collect::<Vec<_>>().join(", ")
 }
 
 /// Converts the text form to the stored form.

@@ -1,6 +1,6 @@
 //! The lexical syntax that the text forms of `tsvector` and `tsquery` share.
 
-use basalt_fiber::preemption::{Charging, charge};
+use basalt_fiber::preemption::{Charging, charge, retain};
 
 use crate::characters::is_space;
 use crate::error::{Error, Result};
@@ -26,7 +26,9 @@ impl<'a> Scanner<'a> {
     }
 
     pub fn advance(&mut self) -> Option<char> {
-        charge(10);
+        // Each character may become part of a short lexeme, which has its own allocation.
+        retain(8);
+        charge(8);
         let c = self.peek()?;
         self.rest = &self.rest[c.len_utf8()..];
         Some(c)

@@ -3,7 +3,7 @@
 //! A word is a run of letters and digits. It is converted to lowercase and padded with two spaces
 //! in front and one behind, so `Cat` has the trigrams `"  c"`, `" ca"`, `"cat"` and `"at "`.
 
-use basalt_fiber::preemption::{Charging, charge};
+use basalt_fiber::preemption::{Charging, charge, retain};
 
 use crate::characters::{is_letter_or_digit, legacy_crc, lowercase_char};
 use crate::error::{Budget, Result};
@@ -39,6 +39,7 @@ fn sorted(mut trigrams: Vec<Trigram>) -> Vec<Trigram> {
 }
 
 fn in_order(text: &str) -> Vec<Trigram> {
+    retain(text.len() * size_of::<Trigram>());
     let mut trigrams = Vec::with_capacity(text.len() + 1);
     extract(text.chars().map(Some), &mut trigrams);
     trigrams
@@ -110,7 +111,8 @@ pub fn word_similarity(
     budget.charge(2 * STEPS_PER_CHARACTER * (pattern.len() + text.len()))?;
     let (wanted, sequence, distinct) = (trigrams(pattern), in_order(text), trigrams(text));
     let id_of = |trigram| distinct.binary_search(trigram).unwrap_or(0);
-    let ids: Vec<usize> = sequence.iter().charging(40).map(id_of).collect();
+    let ids: Vec<usize> =
+        sequence.iter().charging(40).retaining(size_of::<usize>()).map(id_of).collect();
     let is_wanted: Vec<bool> =
         distinct.iter().charging(20).map(|t| wanted.binary_search(t).is_ok()).collect();
     let is_strict = extent == Extent::WholeWords;

@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
-use basalt_fiber::preemption::{Charging, charge};
+use basalt_fiber::preemption::{Charging, charge, retain};
 
 use crate::characters::is_space;
 use crate::error::{Error, Result};
@@ -104,6 +104,7 @@ impl<'a> Entry<'a> {
     }
 
     fn to_lexeme(self) -> Lexeme<'a> {
+        retain(size_of::<Lexeme>() + self.positions.len());
         Lexeme { text: self.text(), positions: self.positions().collect() }
     }
 }

@@ -25,6 +25,8 @@ use crate::spooled_rows::SpooledRows;
 const SUBMIT_BYTES: usize = 64 << 10;
 /// The size of the spooled rows that are sent before yielding to other sessions.
 const TURN_BYTES: usize = 1 << 20;
+/// The size of a message, in bytes, above which it is charged to the session.
+pub(super) const UNCOUNTED_INPUT_BYTES: usize = 64 << 10;
 
 /// An idle timeout, and the reason to report when it ends the session.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +39,8 @@ pub(super) struct IdleLimit {
 #[derive(Debug)]
 pub(super) struct ClientStream {
     pub connection: Connection,
+    /// The reservation for the large message that is being received or handled.
+    message_memory: Option<Memory>,
     /// Replies that have not been moved to the output queue yet.
     pub out: OutputSegment,
     /// The offset in `out` at which the preamble of an upcoming reply starts (`ParseComplete`,
@@ -84,6 +88,7 @@ impl ClientStream {
         let out = OutputSegment::new(sessions.spools.budget());
         ClientStream {
             connection,
+            message_memory: None,
             out,
             preamble_start: None,
             current_user: PUBLIC,
@@ -116,6 +121,7 @@ impl ClientStream {
     /// Waits for the next event to handle. Returns `None` when the session has ended, after sending
     /// the client any fatal error.
     pub async fn next(&mut self, engine: &impl Engine) -> Option<ConnectionEvent> {
+        self.message_memory = None;
         loop {
             match self.shared.ending() {
                 Some(
@@ -155,7 +161,7 @@ impl ClientStream {
             {
                 self.connection.push(bytes);
             }
-            match self.connection.next(&mut self.out.bytes) {
+            match self.next_event() {
                 ConnectionEvent::Wait => match self.shared.take_input() {
                     Some(bytes) => self.connection.push(bytes),
                     None => match self.idle_limit {
@@ -171,14 +177,42 @@ impl ClientStream {
                 // As in PostgreSQL, COPY messages are ignored outside COPY, because the client may
                 // have sent them before it learned that its COPY failed. They need no response and
                 // do not affect the idle state.
-                ConnectionEvent::Frame(frame) if frame.is_copy_message() => {}
+                ConnectionEvent::Frame(frame) if frame.is_copy_message() => {
+                    self.message_memory = None
+                }
+                ConnectionEvent::Refused(b'd' | b'c' | b'f', _) => {}
                 item => {
                     self.idle_limit = None;
-                    self.request_in_progress = matches!(item, ConnectionEvent::Frame(_));
+                    self.request_in_progress =
+                        matches!(item, ConnectionEvent::Frame(_) | ConnectionEvent::Refused(..));
                     return Some(item);
                 }
             }
         }
+    }
+
+    /// Returns the connection's next event. A large message is admitted as soon as its length has
+    /// arrived, so that a refused one is never buffered.
+    #[inline]
+    fn next_event(&mut self) -> ConnectionEvent {
+        let event = self.connection.next(&mut self.out.bytes);
+        if matches!(event, ConnectionEvent::Wait) && self.connection.buffered_bytes() > 0 {
+            return self.admit_partial_message();
+        }
+        event
+    }
+
+    #[cold]
+    fn admit_partial_message(&mut self) -> ConnectionEvent {
+        let bytes = self.connection.partial_message_bytes().unwrap_or(0);
+        if bytes <= self.message_memory.as_ref().map_or(UNCOUNTED_INPUT_BYTES, Memory::used) {
+            return ConnectionEvent::Wait;
+        }
+        let memory = self.message_memory.insert(Memory::new(usize::MAX, self.spools.budget()));
+        let Err(error) = memory.reserve(bytes) else { return ConnectionEvent::Wait };
+        self.message_memory = None;
+        let tag = self.connection.discard_partial_message();
+        tag.map_or(ConnectionEvent::Wait, |tag| ConnectionEvent::Refused(tag, error))
     }
 
     /// Takes the next message of the current request if it has a
@@ -202,15 +236,17 @@ impl ClientStream {
     /// deadline.
     ///
     /// # Errors
-    /// Fails if the statement is interrupted or the connection ends.
+    /// Fails if the statement is interrupted, the message does not fit or the connection ends.
     pub async fn copy_frame(
         &mut self,
         engine: &impl Engine,
         until: Option<Mono>,
     ) -> SqlResult<Frame> {
+        self.message_memory = None;
         loop {
-            match self.connection.next(&mut self.out.bytes) {
+            match self.next_event() {
                 ConnectionEvent::Frame(frame) => return Ok(frame),
+                ConnectionEvent::Refused(_, error) => return Err(error),
                 ConnectionEvent::Wait => match self.shared.take_input() {
                     Some(bytes) => self.connection.push(bytes),
                     None => self.wait_for_input(engine, until).await?,

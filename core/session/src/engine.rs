@@ -122,7 +122,17 @@ pub trait Engine: Authenticator + 'static {
         prepared: &Prepared,
     ) -> Option<String>;
 
-    /// Plans a [long text](crate::is_long_text) like [`Engine::prepare`], but lets other tasks run
+    /// Like [`Engine::prepare`], but returns `None` if planning is too costly for one turn.
+    fn prepare_in_turn(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+    ) -> Option<SqlResult<Arc<Prepared>>> {
+        Some(self.prepare(context, sql, types))
+    }
+
+    /// Plans a long or costly statement like [`Engine::prepare`], but lets other tasks run
     /// meanwhile. Also fails if `interrupt` is raised.
     fn prepare_long(
         &self,
@@ -137,13 +147,13 @@ pub trait Engine: Authenticator + 'static {
 
     /// Calls `parse` to parse the long text `sql`, and lets other tasks run meanwhile. Also fails
     /// if memory is short or `interrupt` is raised. For large parameter values, `sql` is empty.
-    fn parse_long(
+    fn parse_long<T>(
         &self,
         context: &SessionContext,
         sql: &str,
         interrupt: &Interrupt,
-        parse: impl FnOnce() -> SqlResult<()>,
-    ) -> impl Future<Output = SqlResult<()>> {
+        parse: impl FnOnce() -> SqlResult<T>,
+    ) -> impl Future<Output = SqlResult<T>> {
         let _ = (context, sql, interrupt);
         async move { parse() }
     }

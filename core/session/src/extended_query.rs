@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_exec::Memory;
 use basalt_pgwire::backend::{self, Field};
 use basalt_pgwire::frontend::{Oids, Parameters, utf8};
 use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
@@ -18,7 +19,7 @@ use crate::deferred_rows::{
     DeferredRows, Demand, EagerWork, calls_per_row, deferred_functions, locks_per_row, with_limit,
 };
 use crate::engine::Tag;
-use crate::fairness::TEXT_BYTES_PER_TURN;
+use crate::fairness::{TEXT_BYTES_PER_TURN, is_long_text};
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::producer::{Owner, Query};
@@ -26,6 +27,9 @@ use crate::result_rows::{ResultFormats, may_have_text};
 use crate::retry::{RetryPolicy, RetryScope};
 use crate::transaction_block::in_failed_block;
 use crate::{query_text, statement_metadata};
+
+/// The size of the name and parameters of a named portal, in bytes, above which they are reserved.
+const UNCOUNTED_PORTAL_BYTES: usize = 256;
 
 impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
@@ -36,7 +40,10 @@ impl<E: Engine> Session<E> {
             self.statements().remove("");
         }
         self.engine.admit_text(sql)?;
-        let prepared = match query_text::only_statement(sql)? {
+        let find = || query_text::only_statement(sql);
+        let range =
+            if is_long_text(sql) { Box::pin(self.parse_in_slices("", find)).await } else { find() };
+        let prepared = match range? {
             None => None,
             Some(range) => {
                 self.check_not_aborted(&sql[range.clone()])?;
@@ -81,12 +88,20 @@ impl<E: Engine> Session<E> {
         let context = TextContext::new(&self.context.values.style, now);
         let encoding = self.client.encoding;
         let Bind { parameters, parameter_formats: formats, .. } = *bind;
-        let filled = match large {
+        let is_charged = large.is_some()
+            || !bind.portal.is_empty()
+                && bind.portal.len() + parameters.size() > UNCOUNTED_PORTAL_BYTES;
+        let mut filled = match large {
             Some(decoded) => decoded.map(|params| portal.params = params),
             None => {
                 fill_parameters(&mut portal.params, parameters, formats, types, &context, encoding)
             }
         };
+        if is_charged && filled.is_ok() {
+            let memory = Box::new(Memory::new(usize::MAX, &self.context.memory));
+            let bytes = portal.params.iter().map(Datum::memory_bytes).sum::<usize>();
+            filled = portal.memory.insert(memory).reserve(bind.portal.len() + bytes);
+        }
         if let Err(error) = filled {
             self.portals.remove(bind.portal);
             return Err(error);
@@ -104,13 +119,12 @@ impl<E: Engine> Session<E> {
         bind: &Bind<'_>,
         types: &[SqlType],
     ) -> SqlResult<Vec<Datum>> {
-        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
-        let (session, encoding, mut params) =
-            (&self.context.clone(), self.client.encoding, Vec::new());
-        let context = &TextContext::new(&session.values.style, self.text_context().now());
+        let (style, encoding, mut params) =
+            (&self.context.values.style.clone(), self.client.encoding, Vec::new());
+        let context = &TextContext::new(style, self.text_context().now());
         let Bind { parameters, parameter_formats: formats, .. } = *bind;
         let decode = || fill_parameters(&mut params, parameters, formats, types, context, encoding);
-        self.wait_for(engine.parse_long(session, "", &shared.interrupt, decode)).await?;
+        self.parse_in_slices("", decode).await?;
         Ok(params)
     }
 

@@ -18,15 +18,16 @@ use std::task::Poll;
 
 use basalt_base::{SqlResult, SqlState, UserId};
 use basalt_cluster::activity::Backend;
-use basalt_exec::Budget;
+use basalt_exec::{Budget, Memory};
 use basalt_runtime::{Completion, Resolver, Spawner};
 use bytes::Bytes;
 
 use super::engine::{Interrupt, InterruptReason};
 use crate::activity::SessionActivity;
+use crate::client_stream::UNCOUNTED_INPUT_BYTES;
 use crate::follower_reads::SessionReads;
 use crate::listen_notify::{Channels, Notification};
-use crate::output_queue::{FlushTicket, OutputQueue};
+use crate::output_queue::{FlushTicket, OutputQueue, exceeds_window};
 
 /// The I/O that the instance must now perform for a connection.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -59,6 +60,9 @@ impl SessionHandle {
         shared.inbox.borrow_mut().push_back(bytes);
         // The client may have sent these bytes after it learned of a write.
         shared.reads.ticket.set(None);
+        if shared.inbox_bytes.get() > UNCOUNTED_INPUT_BYTES {
+            shared.charge_inbox();
+        }
         if shared.is_overfull() {
             shared.ticket.request();
         }
@@ -200,7 +204,9 @@ impl SessionHandle {
 pub(super) struct SessionShared {
     inbox: RefCell<VecDeque<Bytes>>,
     inbox_bytes: Cell<usize>,
-    /// The inbox size in bytes above which reading is paused.
+    /// The charge for an inbox that is not small.
+    inbox_memory: RefCell<Option<Memory>>,
+    /// The inbox size in bytes above which reading is paused, however much memory is free.
     inbox_limit: usize,
     /// The throttle state last reported to the instance.
     paused: Cell<bool>,
@@ -235,6 +241,7 @@ impl SessionShared {
         SessionShared {
             inbox: RefCell::default(),
             inbox_bytes: Cell::new(0),
+            inbox_memory: RefCell::default(),
             inbox_limit,
             paused: Cell::new(false),
             output: RefCell::new(output),
@@ -272,7 +279,9 @@ impl SessionShared {
 
     pub fn take_input(&self) -> Option<Bytes> {
         let bytes = self.inbox.borrow_mut().pop_front()?;
-        self.inbox_bytes.set(self.inbox_bytes.get() - bytes.len());
+        if self.inbox_bytes.replace(self.inbox_bytes.get() - bytes.len()) > UNCOUNTED_INPUT_BYTES {
+            self.charge_inbox();
+        }
         if self.paused.get() && !self.is_overfull() {
             self.ticket.request();
         }
@@ -338,8 +347,17 @@ impl SessionShared {
         self.interrupt.clear();
     }
 
+    /// Charges the inbox to the session. Throttling bounds it even if the budget has no room.
+    #[cold]
+    fn charge_inbox(&self) {
+        let memory = Memory::new(usize::MAX, self.output.borrow().budget());
+        memory.charge(self.inbox_bytes.get().saturating_sub(UNCOUNTED_INPUT_BYTES));
+        self.inbox_memory.replace(Some(memory));
+    }
+
     fn is_overfull(&self) -> bool {
-        self.inbox_bytes.get() > self.inbox_limit
+        let free = || self.output.borrow().budget().free();
+        exceeds_window(self.inbox_bytes.get(), self.inbox_limit, free)
     }
 
     /// Ends the session as soon as the task next runs. The client is sent the first reason given.

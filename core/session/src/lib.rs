@@ -124,7 +124,7 @@ pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
 pub use login::{Authenticator, Credentials, Role, SessionDatabase};
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
-pub use plan_memory::{PlanMemory, StatementMemory};
+pub use plan_memory::{PlanMemory, StatementMemory, count_tokens};
 pub use replication_client::{ReplicationClient, StreamInput};
 pub use result_rows::{ResultFormats, RowWriter};
 pub use runner::write_command;

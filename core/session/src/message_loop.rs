@@ -204,8 +204,16 @@ impl<E: Engine> Session<E> {
     /// Processes messages until the connection ends.
     pub async fn serve(&mut self) {
         while let Some(item) = self.client.next(&*self.engine).await {
-            if let ConnectionEvent::Frame(frame) = item {
-                self.handle_frame(&frame).await;
+            match item {
+                ConnectionEvent::Frame(frame) => self.handle_frame(&frame).await,
+                ConnectionEvent::Refused(tag, error) => {
+                    // The message may have been meant to replace the unnamed statement.
+                    if matches!(tag, b'P' | b'Q') {
+                        self.statements().remove("");
+                    }
+                    self.reject_message(tag, &error).await;
+                }
+                _ => {}
             }
         }
     }

@@ -275,9 +275,16 @@ impl OutputSegment {
 
 /// The largest buffer capacity that an idle session retains.
 const RETAINED_BYTES: usize = 8 << 10;
-/// A client may leave unread the free memory divided by this number, and at least the minimum.
+/// A connection may buffer the free memory divided by this number, and at least the minimum.
 const WINDOW_DIVISOR: usize = 64;
 const WINDOW_BYTES_MIN: usize = 64 << 10;
+
+/// Returns whether a connection that buffers `bytes` in one direction must pause. It may buffer
+/// `limit` bytes, or fewer if few bytes of its budget are `free`.
+#[inline]
+pub(crate) fn exceeds_window(bytes: usize, limit: usize, free: impl FnOnce() -> usize) -> bool {
+    bytes > limit || bytes > WINDOW_BYTES_MIN && bytes > free() / WINDOW_DIVISOR
+}
 
 /// The output that can be sent now.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -346,9 +353,7 @@ impl OutputQueue {
     /// not read suspend their statements before they exhaust it.
     #[inline]
     pub fn is_full(&self, limit: usize) -> bool {
-        let pending = self.pending();
-        pending > limit
-            || pending > WINDOW_BYTES_MIN && pending > self.budget().free() / WINDOW_DIVISOR
+        exceeds_window(self.pending(), limit, || self.budget().free())
     }
 
     /// Moves the contents of `written` to the end of the queue, leaving it empty for reuse.

@@ -1,4 +1,4 @@
-//! The memory of named prepared statements.
+//! The memory of named prepared statements, and of plans that are too large for the cache.
 //!
 //! The sessions of a connection pool prepare the same statements, and share their plans through the
 //! plan cache. A plan is therefore charged once, to the first session that prepares it, for as long
@@ -21,7 +21,11 @@ const TOKEN_BYTES: usize = 64;
 
 /// The reservations for the plans that an instance's sessions have prepared.
 #[derive(Debug, Default)]
-pub struct PlanMemory(Rc<Registry>);
+pub struct PlanMemory {
+    registry: Rc<Registry>,
+    /// The reservations that last as long as their plans, whatever uses those.
+    uncached: RefCell<Vec<Rc<PlanReservation>>>,
+}
 
 #[derive(Debug, Default)]
 struct Registry {
@@ -49,7 +53,7 @@ pub struct StatementMemory {
 impl PlanMemory {
     /// Returns the bytes that all prepared statements have reserved.
     pub fn bytes(&self) -> usize {
-        self.0.bytes.get()
+        self.registry.bytes.get()
     }
 
     /// Reserves the memory of a statement with the plan `prepared` in a session's `budget`.
@@ -63,28 +67,61 @@ impl PlanMemory {
     ) -> SqlResult<StatementMemory> {
         let entry = Memory::new(usize::MAX, budget);
         entry.reserve(ENTRY_BYTES)?;
-        let shared = self.0.plans.borrow().get(&Arc::as_ptr(prepared)).and_then(Weak::upgrade);
-        let plan = shared.map_or_else(|| self.reserve_plan(budget, prepared), Ok)?;
-        self.0.bytes.update(|bytes| bytes + entry.used());
+        let shared =
+            self.registry.plans.borrow().get(&Arc::as_ptr(prepared)).and_then(Weak::upgrade);
+        let plan = shared.map_or_else(
+            || self.reserve_plan(budget, prepared, count_tokens(&prepared.text)),
+            Ok,
+        )?;
+        self.registry.bytes.update(|bytes| bytes + entry.used());
         Ok(StatementMemory { entry, plan })
+    }
+
+    /// Reserves the memory of `prepared`, whose text has this many [`tokens`](count_tokens), in a
+    /// session's `budget` until the plan is dropped.
+    ///
+    /// # Errors
+    /// `53200` if it does not fit.
+    pub fn reserve_uncached(
+        &self,
+        budget: &Rc<Budget>,
+        prepared: &Arc<Prepared>,
+        tokens: usize,
+    ) -> SqlResult<()> {
+        let reservation = self.reserve_plan(budget, prepared, tokens)?;
+        self.uncached.borrow_mut().push(reservation);
+        Ok(())
+    }
+
+    /// Releases the memory of the uncached plans that have been dropped.
+    #[inline]
+    pub fn release_dropped(&mut self) {
+        let uncached = self.uncached.get_mut();
+        if !uncached.is_empty() {
+            uncached.retain(|reservation| reservation.plan.strong_count() > 0);
+        }
     }
 
     fn reserve_plan(
         &self,
         budget: &Rc<Budget>,
         prepared: &Arc<Prepared>,
+        tokens: usize,
     ) -> SqlResult<Rc<PlanReservation>> {
-        let lexemes = basalt_parser::split::lexemes(&prepared.text);
-        let tokens = lexemes.filter(|lexeme| !lexeme.trim_ascii().is_empty()).count();
         let memory = Memory::new(usize::MAX, budget);
         // A literal is stored in the text and in the plan.
         memory.reserve(PLAN_BYTES + tokens * TOKEN_BYTES + 2 * prepared.text.len())?;
-        self.0.bytes.update(|bytes| bytes + memory.used());
-        let (plan, registry) = (Arc::downgrade(prepared), self.0.clone());
+        self.registry.bytes.update(|bytes| bytes + memory.used());
+        let (plan, registry) = (Arc::downgrade(prepared), self.registry.clone());
         let reservation = Rc::new(PlanReservation { plan, memory, registry });
-        self.0.plans.borrow_mut().insert(Arc::as_ptr(prepared), Rc::downgrade(&reservation));
+        self.registry.plans.borrow_mut().insert(Arc::as_ptr(prepared), Rc::downgrade(&reservation));
         Ok(reservation)
     }
+}
+
+/// Returns the number of tokens in `sql`, to which the size of its plan is proportional.
+pub fn count_tokens(sql: &str) -> usize {
+    basalt_parser::split::lexemes(sql).filter(|lexeme| !lexeme.trim_ascii().is_empty()).count()
 }
 
 impl Drop for StatementMemory {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_parser::StatementSpan;
+use basalt_exec::time_slice::ATTEMPT_STEPS;
+use basalt_expr::step_budget::StepBudget;
+use basalt_parser::{StatementSpan, StatementSplitter};
 use basalt_plan::{Plan, Prepared};
 use basalt_types::{Datum, SqlType};
 
@@ -20,7 +22,7 @@ impl<E: Engine> Session<E> {
     /// planned as written, for example to report an error at the right position.
     pub(super) fn plan_parameterized(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
         let lifted = basalt_parser::parameterize(sql)?;
-        let prepared = self.plan_now(&lifted.text, &lifted.types).ok()?;
+        let prepared = self.plan_now(&lifted.text, &lifted.types)?.ok()?;
         // An update of `pg_constraint` becomes a `DO` block, which cannot have parameters.
         if prepared.converts_params || matches!(prepared.plan, Plan::Call(_)) {
             return None;
@@ -51,30 +53,56 @@ impl<E: Engine> Session<E> {
     /// Plans one statement, given the declared `types` of its leading parameters. If planning fails
     /// with an error that a stale catalog could explain, refreshes the catalog and tries again.
     pub(super) async fn plan(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        if is_long_text(sql) || basalt_runtime::buggify!("session: a text is planned in slices") {
-            return Box::pin(self.plan_long(sql, types)).await;
-        }
-        let planned = self.plan_now(sql, types);
-        let Some(doubt) = runner::catalog_doubt(&planned) else { return planned };
-        self.refresh_catalog(&doubt).await?;
-        self.plan_now(sql, types)
-    }
-
-    /// Plans a long text as [`Session::plan`] does. The statement timeout applies.
-    async fn plan_long(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
         let mut is_refreshed = false;
         loop {
-            self.refresh_context();
-            let context = &self.context.clone();
-            let planning = engine.prepare_long(context, sql, types, &shared.interrupt);
-            let planned = self.wait_for(planning).await;
-            let planned = planned.and_then(|plan| runner::describe(&*engine, context, plan));
+            let is_sliced = basalt_runtime::buggify!("session: a text is planned in slices");
+            let attempt = if is_sliced { None } else { self.plan_now(sql, types) };
+            let planned = match attempt {
+                Some(planned) => planned,
+                None => Box::pin(self.plan_in_slices(sql, types)).await,
+            };
             let doubt = runner::catalog_doubt(&planned).filter(|_| !is_refreshed);
             let Some(doubt) = doubt else { return planned };
             self.refresh_catalog(&doubt).await?;
             is_refreshed = true;
         }
+    }
+
+    /// Plans a statement as [`Session::plan_now`] does, at any cost. The statement timeout applies.
+    async fn plan_in_slices(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
+        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
+        self.refresh_context();
+        let context = &self.context.clone();
+        let plan =
+            self.wait_for(engine.prepare_long(context, sql, types, &shared.interrupt)).await?;
+        runner::describe(&*engine, context, plan)
+    }
+
+    /// Runs `parse` as [`Engine::parse_long`] does. The statement timeout applies.
+    pub(super) async fn parse_in_slices<T>(
+        &mut self,
+        sql: &str,
+        parse: impl FnOnce() -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
+        let context = &self.context.clone();
+        self.wait_for(engine.parse_long(context, sql, &shared.interrupt, parse)).await
+    }
+
+    /// Returns the next statement of `pieces`. The end of a long one is searched in time slices.
+    pub(super) async fn next_piece(
+        &mut self,
+        pieces: &mut StatementSplitter<'_>,
+    ) -> SqlResult<Option<StatementSpan>> {
+        if !is_long_text(pieces.rest()) {
+            return Ok(pieces.next());
+        }
+        let start = *pieces;
+        if let Ok(piece) = StepBudget::for_one_turn(ATTEMPT_STEPS).track(|| Ok(pieces.next())) {
+            return Ok(piece);
+        }
+        *pieces = start;
+        Box::pin(self.parse_in_slices("", || Ok(pieces.next()))).await
     }
 
     /// Checks the syntax of the statement that `piece` locates in the query string `sql`.
@@ -85,9 +113,7 @@ impl<E: Engine> Session<E> {
         if !is_long_text(text) {
             return parse();
         }
-        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
-        let context = &self.context.clone();
-        Box::pin(self.wait_for(engine.parse_long(context, text, &shared.interrupt, parse))).await
+        Box::pin(self.parse_in_slices(text, parse)).await
     }
 
     /// Returns whether `retry` lets a statement that has failed with `error` be planned again.
@@ -102,11 +128,11 @@ impl<E: Engine> Session<E> {
     }
 
     /// Plans a statement against the local catalog, filling in the columns and parameters of
-    /// utility statements.
-    fn plan_now(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
+    /// utility statements. Returns `None` if that is too costly for one turn.
+    fn plan_now(&mut self, sql: &str, types: &[SqlType]) -> Option<SqlResult<Arc<Prepared>>> {
         self.refresh_context();
-        let prepared = self.engine.prepare(&self.context, sql, types)?;
-        runner::describe(&*self.engine, &self.context, prepared)
+        let planned = self.engine.prepare_in_turn(&self.context, sql, types)?;
+        Some(planned.and_then(|plan| runner::describe(&*self.engine, &self.context, plan)))
     }
 
     /// Brings the session's context up to date with its settings and the names of its roles.

@@ -5,9 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::Memory;
 use basalt_plan::{Plan, Prepared};
 use basalt_sysviews::virtual_table::{CursorRow, PreparedRow};
 use basalt_types::Datum;
+use basalt_types::text_format::truncate_name;
 
 use super::engine::Tag;
 use crate::deferred_rows::DeferredRows;
@@ -18,7 +20,8 @@ use crate::spooled_rows::SpooledRows;
 /// A prepared statement. `None` is the empty statement.
 type Statement = Option<Arc<Prepared>>;
 
-/// The prepared statements of a session. A clone shares them until either copy changes.
+/// The prepared statements of a session. A clone shares them until either copy changes. As in
+/// PostgreSQL, only the first 63 bytes of a name count.
 #[derive(Clone, Debug, Default)]
 pub struct Statements {
     unnamed: Option<Statement>,
@@ -49,6 +52,7 @@ impl Statements {
             self.unnamed = Some(statement);
             return Ok(());
         }
+        let name = truncate_name(name);
         if self.named.contains_key(name) {
             let message = format!("prepared statement \"{name}\" already exists");
             return Err(SqlError::new(SqlState::DuplicatePreparedStatement, message));
@@ -65,7 +69,7 @@ impl Statements {
         let found = if name.is_empty() {
             self.unnamed.as_ref()
         } else {
-            self.named.get(name).map(|named| &named.statement)
+            self.named.get(truncate_name(name)).map(|named| &named.statement)
         };
         found.ok_or_else(|| no_statement(name))
     }
@@ -74,7 +78,9 @@ impl Statements {
         let found = if name.is_empty() {
             self.unnamed.as_mut()
         } else {
-            Rc::make_mut(&mut self.named).get_mut(name).map(|named| &mut named.statement)
+            Rc::make_mut(&mut self.named)
+                .get_mut(truncate_name(name))
+                .map(|named| &mut named.statement)
         };
         found.ok_or_else(|| no_statement(name))
     }
@@ -95,7 +101,7 @@ impl Statements {
         if name.is_empty() {
             self.unnamed.take().is_some()
         } else {
-            Rc::make_mut(&mut self.named).remove(name).is_some()
+            Rc::make_mut(&mut self.named).remove(truncate_name(name)).is_some()
         }
     }
 
@@ -127,6 +133,8 @@ pub(super) struct Portal {
     /// The statement's plan, or `None` for the empty statement.
     pub prepared: Option<Arc<Prepared>>,
     pub params: Vec<Datum>,
+    /// The reservation for `params`, unless they are small.
+    pub memory: Option<Box<Memory>>,
     pub formats: ResultFormats,
     pub state: PortalState,
     /// The creation time, in microseconds since 2000-01-01.
@@ -166,6 +174,7 @@ impl Portals {
             self.unnamed_exists = true;
             self.unnamed.state = PortalState::Fresh;
             self.unnamed.params.clear();
+            self.unnamed.memory = None;
             self.unnamed.created_at = now;
             return Ok(&mut self.unnamed);
         }
@@ -220,6 +229,9 @@ impl Portals {
         if name.is_empty() {
             let existed = std::mem::take(&mut self.unnamed_exists);
             self.unnamed.prepared = None;
+            if self.unnamed.memory.take().is_some() {
+                self.unnamed.params = Vec::new();
+            }
             self.unnamed.state = PortalState::Fresh;
             return existed;
         }

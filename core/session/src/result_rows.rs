@@ -7,6 +7,7 @@
 use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::spool::BLOCK_BYTES_MAX;
 use basalt_exec::{Memory, RowSink};
 use basalt_expr::StyleChanges;
 use basalt_pgwire::backend::DataRow;
@@ -182,6 +183,10 @@ impl<'a> RowWriter<'a> {
 
     fn clear_buffer(&mut self) {
         self.out.truncate(self.start);
+        // The capacity that one large row has needed is no longer reserved.
+        if self.out.capacity() > 4 * BLOCK_BYTES_MAX {
+            self.out.shrink_to(BLOCK_BYTES_MAX);
+        }
         self.memory.shrink_to(self.start);
         self.reserved = self.limit.min(self.start + UNCOUNTED_BYTES);
     }

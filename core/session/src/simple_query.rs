@@ -37,7 +37,7 @@ impl<E: Engine> Session<E> {
         if self.is_replication && Box::pin(self.run_replication_command(sql)).await? {
             return Ok(());
         }
-        let pieces = match query_text::statements(sql)? {
+        let mut pieces = match query_text::statements(sql)? {
             QueryStatements::One(Some(range)) => {
                 self.yield_if_needed(range.len()).await?;
                 return self.run_simple_statement(sql, range, true).await;
@@ -48,18 +48,19 @@ impl<E: Engine> Session<E> {
             }
             QueryStatements::Pieces(pieces) => pieces,
         };
-        for piece in pieces {
+        let mut unchecked = pieces;
+        while let Some(piece) = self.next_piece(&mut unchecked).await? {
             self.yield_if_needed(piece.range.len()).await?;
             self.check_syntax(sql, piece).await?;
         }
-        let mut pieces = pieces.peekable();
-        if pieces.peek().is_none() {
+        let mut next = self.next_piece(&mut pieces).await?;
+        if next.is_none() {
             backend::empty_query_response(&mut self.client.out.bytes);
         }
-        while let Some(piece) = pieces.next() {
+        while let Some(piece) = next {
             self.yield_if_needed(piece.range.len()).await?;
-            let is_last = pieces.peek().is_none();
-            self.run_simple_statement(sql, piece.range, is_last).await?;
+            next = self.next_piece(&mut pieces).await?;
+            self.run_simple_statement(sql, piece.range, next.is_none()).await?;
         }
         Ok(())
     }

@@ -320,22 +320,23 @@ async fn convert_rows(
     let slice = &Slice::unlimited();
     let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
     let calls = CallContext::new(CallMode::Pure(instance), statement);
-    let writes = FiberHost { instance, interrupt, hooks: None }.run(|_| {
-        calls.evaluate(time, slice, |eval| {
-            let context = ExecContext {
-                reader,
-                eval,
-                memory,
-                slice,
-                cte_rows,
-                virtual_cache,
-                instrumentation: None,
-                kept_tables: None,
-                hosted: None,
-            };
-            rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
-        })
-    });
+    let writes =
+        FiberHost { instance, interrupt, budget: &context.memory, hooks: None }.run(|_| {
+            calls.evaluate(time, slice, |eval| {
+                let context = ExecContext {
+                    reader,
+                    eval,
+                    memory,
+                    slice,
+                    cte_rows,
+                    virtual_cache,
+                    instrumentation: None,
+                    kept_tables: None,
+                    hosted: None,
+                };
+                rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
+            })
+        });
     let writes = writes.await?;
     if calls.was_stopped.get() {
         return Err(SqlError::unsupported("a function with side effects in a table rewrite"));

@@ -202,6 +202,17 @@ impl Engine for InstanceEngine {
         state.finish_planning(context, prepared)
     }
 
+    fn prepare_in_turn(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+    ) -> Option<SqlResult<Arc<Prepared>>> {
+        let state = &mut *self.instance.borrow_mut();
+        let prepared = state.prepare_in_turn(context, sql, types)?;
+        Some(state.finish_planning(context, prepared))
+    }
+
     async fn prepare_long(
         &self,
         context: &SessionContext,
@@ -211,16 +222,16 @@ impl Engine for InstanceEngine {
     ) -> SqlResult<Arc<Prepared>> {
         let prepared = boxed(|| prepare_long(&self.instance, context, sql, types, interrupt)).await;
         interrupt.check()?;
-        self.instance.borrow_mut().finish_planning(context, prepared)
+        prepared.map_err(|error| self.instance.borrow().planning_error(error))
     }
 
-    async fn parse_long(
+    async fn parse_long<T>(
         &self,
         context: &SessionContext,
         sql: &str,
         interrupt: &Interrupt,
-        parse: impl FnOnce() -> SqlResult<()>,
-    ) -> SqlResult<()> {
+        parse: impl FnOnce() -> SqlResult<T>,
+    ) -> SqlResult<T> {
         super::long_text::run(&self.instance, context, sql, interrupt, parse).await
     }
 

@@ -16,9 +16,11 @@
 //! asserted wherever a wait is [possible](StatementFiber::possible_wait), even if none happens.
 
 use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_fiber::preemption::{StopReason, with_scheduler};
+use basalt_exec::{Budget, Memory};
+use basalt_fiber::preemption::{Reservation, StopReason, Usage, with_scheduler};
 use basalt_fiber::{Fiber, Suspender};
 use basalt_session::Interrupt;
 
@@ -28,6 +30,8 @@ use crate::wait::{next_turn, unless_interrupted};
 /// The maximum number of statements that are on a fiber at once, per instance. Each stack takes two
 /// memory mappings, of which Linux allows a process 65,530 by default.
 pub const FIBERS_MAX: usize = 4_096;
+/// The memory, in bytes, that a suspended evaluation may hold without a reservation.
+const UNCOUNTED_BYTES: usize = 64 << 10;
 
 /// The steps that keep a statement's snapshot valid while other tasks run. An error from either
 /// step must also end the statement's attempt by other means, because an operator may discard it.
@@ -44,6 +48,8 @@ pub trait SuspendHooks {
 pub struct FiberHost<'a> {
     pub instance: &'a InstanceHandle,
     pub interrupt: &'a Interrupt,
+    /// The budget for the memory of an evaluation that yields.
+    pub budget: &'a Rc<Budget>,
     /// The steps around each wait, or `None` if the statement reads no local snapshot.
     pub hooks: Option<&'a dyn SuspendHooks>,
 }
@@ -74,15 +80,15 @@ impl FiberHost<'_> {
             let fiber = StatementFiber { host: self, suspender, was_forced: Cell::new(false) };
             // An operator may discard the error of an expression, but the statement must still end.
             let failure = OnceCell::new();
-            let scheduler = |steps| {
-                yield_turn(self.instance, steps, || {
-                    let turn = next_turn(self.instance);
-                    let waited = fiber.wait(async {
-                        turn.await;
+            let scheduler = |usage| {
+                let wait = || {
+                    fiber.wait(async {
+                        next_turn(self.instance).await;
                         Ok(())
-                    });
-                    waited.map_err(|error| failure.get_or_init(|| error).clone())
-                })
+                    })
+                };
+                yield_turn(self.instance, self.budget, usage, wait)
+                    .map_err(|error| Box::new(failure.get_or_init(|| error).clone()) as StopReason)
             };
             let output = with_scheduler(&scheduler, || body(&fiber));
             failure.into_inner().map_or(Ok(output), Err)
@@ -91,19 +97,28 @@ impl FiberHost<'_> {
     }
 }
 
-/// Implements a fiber's [scheduler](basalt_fiber::preemption::Scheduler): charges `steps` to the
-/// turn, and calls `wait` to suspend the fiber until a later one. Returns `false` instead while the
-/// instance's state is borrowed.
+/// Implements a fiber's [scheduler](basalt_fiber::preemption::Scheduler): charges the steps of
+/// `usage` to the turn, reserves its bytes in `budget`, and calls `wait` to suspend the fiber until
+/// a later turn. Returns `None` instead while the instance's state is borrowed.
+///
+/// # Errors
+/// `53200` if the bytes do not fit, or the error of `wait`.
 pub fn yield_turn(
     instance: &InstanceHandle,
-    steps: u64,
+    budget: &Rc<Budget>,
+    usage: Usage,
     wait: impl FnOnce() -> SqlResult<()>,
-) -> Result<bool, StopReason> {
-    let Ok(state) = instance.try_borrow_mut() else { return Ok(false) };
+) -> SqlResult<Option<Reservation>> {
+    let memory = Memory::new(usize::MAX, budget);
+    if usage.bytes > UNCOUNTED_BYTES {
+        memory.reserve(usage.bytes)?;
+    }
+    let Ok(state) = instance.try_borrow_mut() else { return Ok(None) };
     basalt_runtime::sometimes!("statement: evaluation yields within a row");
-    state.charge_steps(steps);
+    state.charge_steps(usage.steps);
     drop(state);
-    wait().map(|()| true).map_err(|error| Box::new(error) as StopReason)
+    wait()?;
+    Ok(Some(Box::new(move |bytes| memory.shrink_to(bytes))))
 }
 
 /// The handle through which a running statement waits.

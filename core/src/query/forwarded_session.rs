@@ -120,10 +120,10 @@ pub async fn resolve(
         (resolved.clone(), session_context(state, forwarded, template, resolved)?)
     };
     let (sql, types) = (&template.sql, &template.parameter_types);
-    let planned = if basalt_session::is_long_text(sql) {
-        boxed(|| prepare_long(instance, &context, sql, types, interrupt)).await
-    } else {
-        instance.borrow_mut().prepare(&context, sql, types)
+    let attempt = instance.borrow_mut().prepare_in_turn(&context, sql, types);
+    let planned = match attempt {
+        Some(planned) => planned,
+        None => boxed(|| prepare_long(instance, &context, sql, types, interrupt)).await,
     };
     let prepared = check_plan(planned, template)?;
     if let Some(place) = instance.borrow_mut().rpc.received_templates.resolved(forwarded)

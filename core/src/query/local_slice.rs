@@ -42,7 +42,8 @@ pub async fn run(
         return Poll::Ready(outcome);
     }
     let slice = LocalSlice { instance, attempt, outcome: RefCell::default() };
-    let host = FiberHost { instance, interrupt, hooks: Some(&slice) };
+    let budget = &attempt.borrow().statement.context.memory.clone();
+    let host = FiberHost { instance, interrupt, budget, hooks: Some(&slice) };
     let advanced = host.run(|fiber| slice.advance(fiber, sink)).await;
     if let Some(outcome) = slice.outcome.take() {
         return Poll::Ready(outcome);

@@ -3,6 +3,7 @@
 //! A megabyte of SQL, such as an `INSERT` of 30,000 rows, takes longer to plan than an election
 //! timeout. The parser and the planner therefore run on a fiber, and yield at their
 //! [preemption points](basalt_fiber::preemption). Their memory is charged to the session meanwhile.
+//! A short text gets here if an attempt to plan it within one turn has used up its steps.
 //!
 //! An instance handles one long text at a time, in the order of arrival, so that concurrent bulk
 //! loads wait instead of exhausting the memory. sqlparser depends on that too: it keeps the limit
@@ -11,6 +12,7 @@
 use std::rc::{Rc, Weak};
 
 use basalt_base::SqlResult;
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{Memory, Slice};
 use basalt_session::{Interrupt, SessionContext};
 
@@ -38,17 +40,25 @@ pub async fn run<T>(
     };
     interrupt.check()?;
     let memory = Memory::new(usize::MAX, &context.memory);
-    let slice = Slice::new(instance.borrow().config.limits.slice_rows);
+    // The parser and the planner charge only a part of their work, so their slices are shorter.
+    let slice = Slice::new(instance.borrow().config.limits.slice_rows.min(SLICE_ROWS / 4));
     let sliced = || {
         let needed = planning_bytes(sql);
         instance.borrow().admit_planning(needed, Some(&memory))?;
         work()
     };
-    let host = FiberHost { instance, interrupt, hooks: None };
+    let host = FiberHost { instance, interrupt, budget: &context.memory, hooks: None };
     let output = host.run(|_| slice.work().track(sliced)).await;
     instance.borrow().charge_slice(&slice);
     drop(ticket);
     output?
+}
+
+/// Returns the longest statement in the `body` of a routine. Only one syntax tree exists at a time
+/// while a body is parsed, so this statement determines the memory.
+pub fn longest_statement(body: &str) -> &str {
+    let ranges = basalt_parser::StatementSplitter::new(body).map(|span| span.range);
+    ranges.max_by_key(ExactSizeIterator::len).map_or(body, |range| &body[range])
 }
 
 /// Joins the queue, and returns the ticket once no earlier one is left.

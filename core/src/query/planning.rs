@@ -9,6 +9,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_exec::time_slice::{ATTEMPT_STEPS, TURN_STEPS};
+use basalt_expr::step_budget::StepBudget;
 use basalt_parser::{SessionStmt, Stmt};
 use basalt_plan::basis::Basis;
 use basalt_plan::definition_reads::DefinitionReads;
@@ -17,11 +19,12 @@ use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::{BindContext, DefinitionContext};
 use basalt_planner::cache::CacheKey;
 use basalt_planner::{prepare, with_canonical_literals};
-use basalt_session::{Interrupt, SessionContext};
+use basalt_session::{Interrupt, SessionContext, is_long_text};
 use basalt_types::{Datum, SqlType};
 
 use super::catalog_view::{CatalogView, StateRef};
 use super::long_text;
+use super::routine_check::{check_routine, new_routine};
 use crate::errors::stale_catalog;
 use crate::membership::readiness;
 use crate::state::{InstanceHandle, State};
@@ -40,7 +43,25 @@ impl State {
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
-        self.prepare_for(context, sql, types, Vec::new(), &[])
+        let key = self.plan_key(context, sql, types)?;
+        self.prepare_for(context, &key, &[], u64::MAX).expect("planning has no limit")
+    }
+
+    /// Like [`State::prepare`], but returns `None` if planning is too costly for one turn. The
+    /// caller must then use [`prepare_long`].
+    pub fn prepare_in_turn(
+        &mut self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+    ) -> Option<SqlResult<Arc<Prepared>>> {
+        if is_long_text(sql) {
+            return None;
+        }
+        match self.plan_key(context, sql, types) {
+            Ok(key) => self.prepare_for(context, &key, &[], ATTEMPT_STEPS),
+            Err(error) => Some(Err(error)),
+        }
     }
 
     /// Returns a better plan than `prepared` for the parameter values `params`, the current
@@ -65,7 +86,7 @@ impl State {
         let is_current =
             self.has_statistics_of(basis) && basis.settings == context.settings.borrow().planner();
         // A long text is not cached, so it would be planned for each execution, and in one turn.
-        if is_current && basis.guards.is_empty() || basalt_session::is_long_text(&prepared.text) {
+        if is_current && basis.guards.is_empty() || is_long_text(&prepared.text) {
             return None;
         }
         // Planning the text again must not change its meaning.
@@ -85,7 +106,13 @@ impl State {
         if class.is_empty() {
             return Some(generic);
         }
-        self.prepare_for(context, sql, types, class, params).ok()
+        let key = CacheKey { class, ..self.plan_key(context, sql, types).ok()? };
+        if let Some(planned) = self.prepare_for(context, &key, params, 2 * TURN_STEPS) {
+            return planned.ok();
+        }
+        // A better plan for these values is not worth a stall, now or at the next execution.
+        self.query.resources.plans.insert(key, generic.clone());
+        Some(generic)
     }
 
     /// Returns whether the statistics that `basis` refers to are still the current ones.
@@ -93,59 +120,72 @@ impl State {
         basis.tables.iter().all(|(table, version)| self.statistics_version(*table) == *version)
     }
 
-    /// Returns the plan of [`State::prepare`] for the parameter values `params`, whose class is
-    /// `class`. Both are empty for a plan for any values.
-    fn prepare_for(
-        &mut self,
+    /// Returns the key in the plan cache of the plan for any parameter values.
+    #[inline]
+    fn plan_key(
+        &self,
         context: &SessionContext,
         sql: &str,
         types: &[SqlType],
-        class: Vec<u8>,
-        params: &[Datum],
-    ) -> SqlResult<Arc<Prepared>> {
-        let (ring, settings) = (self.ring_for(context)?, context.settings.borrow());
-        let is_restoring = ring.slots.restore.is_some();
-        let key = CacheKey {
+    ) -> SqlResult<CacheKey> {
+        let settings = context.settings.borrow();
+        Ok(CacheKey {
             text: sql.into(),
             params: types.to_vec(),
             search_path: context.search_path.clone(),
-            catalog_version: ring.catalog.version,
+            catalog_version: self.ring_for(context)?.catalog.version,
             database: context.database,
             user: context.user,
             style: context.values.style.clone(),
             is_replica_session: settings.is_replica_session(),
             settings: settings.planner(),
-            class,
-        };
-        drop((ring, settings));
-        let known = self.query.resources.plans.get(&key);
+            class: Vec::new(),
+        })
+    }
+
+    /// Returns the plan with `key` for the parameter values `params`, which are empty for the plan
+    /// for any values. Returns `None` if it is not cached and takes more than `steps_max` to make.
+    #[inline]
+    fn prepare_for(
+        &mut self,
+        context: &SessionContext,
+        key: &CacheKey,
+        params: &[Datum],
+        steps_max: u64,
+    ) -> Option<SqlResult<Arc<Prepared>>> {
+        let known = self.query.resources.plans.get(key);
         let is_current = |plan: &Arc<Prepared>| {
             plan.basis.0.as_ref().is_none_or(|basis| self.has_statistics_of(basis))
         };
-        let plan = match known.filter(is_current) {
-            Some(plan) => {
-                self.monitor.collector.metrics.plan_cache_hits += 1;
-                plan
-            }
-            None => {
-                self.monitor.collector.metrics.plan_cache_misses += 1;
-                // The text may have been built by a routine, or forwarded by another instance.
-                self.admit_text(sql)?;
-                let state = StateRef::Borrowed(self);
-                let plan = Arc::new(plan(state, context, &key.text, types, params)?);
-                self.request_statistics(&plan);
-                // Do not cache DDL plans, because they can embed the session user and are rarely
-                // repeated.
-                if !matches!(plan.plan, Plan::Ddl(..)) && !is_draft_version(key.catalog_version) {
-                    self.query.resources.plans.insert(key, plan.clone());
-                }
-                plan
-            }
-        };
-        if is_restoring {
-            self.check_restore(context, &plan)?;
+        if let Some(plan) = known.filter(is_current) {
+            self.monitor.collector.metrics.plan_cache_hits += 1;
+            return Some(self.check_restore(context, &plan).map(|()| plan));
         }
-        Ok(plan)
+        let budget = StepBudget::for_one_turn(steps_max);
+        let planned = budget.track(|| {
+            // The text may have been built by a routine, or forwarded by another instance.
+            self.admit_text(&key.text)?;
+            plan(StateRef::Borrowed(self), context, &key.text, &key.params, params)
+        });
+        self.query.scheduler.count_steps(budget.spent());
+        (!budget.is_exceeded()).then(|| self.add_plan(context, key.clone(), planned))
+    }
+
+    /// Caches the result `planned` of planning the statement with `key`, and returns it.
+    fn add_plan(
+        &mut self,
+        context: &SessionContext,
+        key: CacheKey,
+        planned: SqlResult<Prepared>,
+    ) -> SqlResult<Arc<Prepared>> {
+        self.monitor.collector.metrics.plan_cache_misses += 1;
+        let plan = Arc::new(planned?);
+        self.request_statistics(&plan);
+        // Do not cache DDL plans, because they can embed the session user and are rarely repeated.
+        if !matches!(plan.plan, Plan::Ddl(..)) && !is_draft_version(key.catalog_version) {
+            self.query.resources.plans.insert(key, plan.clone());
+        }
+        self.check_restore(context, &plan).map(|()| plan)
     }
 
     /// Returns the result `planned` for a session, after checking the body of a routine that it
@@ -156,14 +196,22 @@ impl State {
         context: &SessionContext,
         planned: SqlResult<Arc<Prepared>>,
     ) -> SqlResult<Arc<Prepared>> {
-        let checked =
-            planned.and_then(|prepared| self.check_routine(context, &prepared).map(|()| prepared));
-        // With a stale catalog, any error other than a syntax error may be spurious.
-        checked.map_err(|error| match error.state {
-            SqlState::SyntaxError => error,
-            _ if self.membership.caught_up => error,
-            _ => stale_catalog_error(&error),
-        })
+        let checked = planned.and_then(|prepared| {
+            check_routine(context, &prepared, |context, sql| {
+                self.prepare(context, sql, &[]).map(drop)
+            })?;
+            Ok(prepared)
+        });
+        checked.map_err(|error| self.planning_error(error))
+    }
+
+    /// Returns the error that a session gets if planning has failed with `error`. With a stale
+    /// catalog, any error other than a syntax error may be spurious.
+    pub fn planning_error(&self, error: SqlError) -> SqlError {
+        if error.state == SqlState::SyntaxError || self.membership.caught_up {
+            return error;
+        }
+        stale_catalog_error(&error)
     }
 
     /// Requests the statistics of the tables in the new `plan`.
@@ -173,7 +221,11 @@ impl State {
     }
 
     /// Fails if a restore is in progress, unless `plan` may run meanwhile.
+    #[inline]
     fn check_restore(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
+        if self.ring.as_ref().is_some_and(|ring| ring.state.slots.restore.is_none()) {
+            return Ok(());
+        }
         let ring = self.ring_for(context)?;
         match is_allowed_during_restore(plan, &ring.catalog) {
             true => Ok(()),
@@ -221,8 +273,8 @@ impl State {
     }
 }
 
-/// Plans a [long text](long_text) as [`State::prepare`] does, but in time slices and without the
-/// cache. The plan is for the catalog at the start, as if it had been prepared then.
+/// Plans a statement as [`State::prepare`] and [`State::finish_planning`] do, but in [time
+/// slices](long_text). The plan is for the catalog at the start, as if it had been prepared then.
 pub async fn prepare_long(
     instance: &InstanceHandle,
     context: &SessionContext,
@@ -230,13 +282,33 @@ pub async fn prepare_long(
     types: &[SqlType],
     interrupt: &Interrupt,
 ) -> SqlResult<Arc<Prepared>> {
-    instance.borrow_mut().monitor.collector.metrics.plan_cache_misses += 1;
-    let work = || plan(StateRef::Shared(instance), context, &sql.into(), types, &[]);
-    let prepared = long_text::run(instance, context, sql, interrupt, work).await?;
-    let state = &mut *instance.borrow_mut();
-    state.request_statistics(&prepared);
-    state.check_restore(context, &prepared)?;
-    Ok(Arc::new(prepared))
+    let state = StateRef::Shared(instance);
+    let work = || {
+        let tokens = basalt_session::count_tokens(sql);
+        // Nothing may yield between this key and the catalog that the planner takes.
+        let key = instance.borrow().plan_key(context, sql, types)?;
+        Ok((plan(state, context, &key.text, types, &[]), key, tokens))
+    };
+    let (planned, key, tokens) = long_text::run(instance, context, sql, interrupt, work).await?;
+    let prepared = instance.borrow_mut().add_plan(context, key, planned)?;
+    if is_long_text(sql) {
+        instance.borrow().budgets.plans.reserve_uncached(&context.memory, &prepared, tokens)?;
+    }
+    if let Some(def) = new_routine(&prepared) {
+        let check_type = |context: &SessionContext, sql: &str| {
+            plan(state, context, &sql.into(), &[], &[]).map(drop)
+        };
+        let check = || check_routine(context, &prepared, check_type);
+        long_text::run(
+            instance,
+            context,
+            long_text::longest_statement(&def.query),
+            interrupt,
+            check,
+        )
+        .await?;
+    }
+    Ok(prepared)
 }
 
 /// Plans `sql` for the declared parameter `types` and the values `params`, and checks the user's

@@ -51,6 +51,17 @@ impl SliceScheduler {
         tables
     }
 
+    /// Counts `steps` of evaluation or planning toward the rows of this turn.
+    #[inline]
+    pub fn count_steps(&self, steps: u64) {
+        self.rows_this_turn.update(|rows| rows.saturating_add((steps / STEPS_PER_ROW) as usize));
+    }
+
+    /// Returns whether the last turn exhausted its row budget.
+    pub fn was_overloaded(&self) -> bool {
+        self.rows_last_turn >= TURN_ROWS
+    }
+
     /// Returns whether a full time slice's worth of rows has been processed in this turn.
     pub fn is_slice_spent(&self) -> bool {
         self.rows_this_turn.get() >= SLICE_ROWS
@@ -75,3 +86,5 @@ impl SliceScheduler {
 /// The number of rows that short statements may process in one turn before further statements are
 /// deferred to the next. This is a few milliseconds of work.
 const TURN_ROWS: usize = 4 * SLICE_ROWS;
+/// The number of steps that count as one row, so that about 16 ms of them fill a turn.
+const STEPS_PER_ROW: u64 = 1_024;

@@ -36,7 +36,8 @@ pub async fn run(
         // The dry run checks the user's privileges, so that a forbidden call uses up no value.
         let missing = instance.borrow().first_missing_sequence(&statement);
         let Some((id, count)) = missing.and_then(|id| calls.remove_entry(&id)) else { break };
-        let host = FiberHost { instance, interrupt, hooks: None };
+        let host =
+            FiberHost { instance, interrupt, budget: &statement.context.memory, hooks: None };
         let values = remote_sequences::next_values(host, statement.context, id, count);
         match unless_interrupted(interrupt, values).await {
             None => return interrupt.check(),

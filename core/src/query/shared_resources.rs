@@ -23,10 +23,14 @@ pub struct StatementResources {
 }
 
 impl StatementResources {
-    pub fn new(rng: Rng) -> StatementResources {
+    /// Creates the resources of an instance that has `memory` bytes.
+    pub fn new(rng: Rng, memory: u64) -> StatementResources {
+        // A plan takes tens of times the size of its text.
+        let limits = CacheLimits::default();
+        let text_bytes = ((memory / 512) as usize).clamp(limits.longest_text, limits.text_bytes);
         StatementResources {
-            plans: PlanCache::new(CacheLimits::default()),
             key: Vec::new(),
+            plans: PlanCache::new(CacheLimits { text_bytes, ..limits }),
             point: PointScratch::default(),
             rng: Rc::new(RefCell::new(rng)),
             last_barrier: None,

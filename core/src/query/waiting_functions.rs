@@ -16,6 +16,10 @@ use crate::advisory::service;
 use crate::feed::{self, service::Caller};
 use crate::monitor::{signals, statistics};
 use crate::rpc::message::Signal;
+use crate::wait;
+
+/// The cost of acquiring an advisory lock, in rows of a time slice.
+const ROWS_PER_LOCK: usize = 8;
 
 /// The longest sleep, in seconds (about 30 years).
 const SLEEP_SECONDS_MAX: f64 = 1e9;
@@ -63,6 +67,9 @@ impl CallContext<'_> {
             (context.values.backend_pid, context.settings.borrow().timeouts().lock);
         let FiberHost { instance, interrupt, .. } = fiber.host;
         fiber.wait(async {
+            // The ring's leader grants its own requests without a wait.
+            instance.borrow().charge_rows(ROWS_PER_LOCK);
+            wait::yield_if_slice_spent(instance).await;
             let succeeded =
                 service::acquire(instance, pid, lock, scope, waits, timeout, interrupt).await?;
             // Record the lock before the wait returns, because the attempt may be found invalid.

@@ -8,7 +8,6 @@ use basalt_base::{
     BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, TransactionId,
 };
 use basalt_consensus::group::commit_waiters::{CommitWaiter, EntryOutcome};
-use basalt_exec::time_slice::STEPS_PER_ROW;
 use basalt_exec::{CteRows, ExecContext, Memory, Reader, Slice, VirtualRows};
 use basalt_expr::regex::RegexCache;
 use basalt_expr::{EvalContext, SessionValues};
@@ -280,8 +279,7 @@ impl State {
     /// Charges `steps` of expression evaluation or planning to the current turn. They count toward
     /// its rows, so that further statements are deferred after a costly one.
     pub fn charge_steps(&self, steps: u64) {
-        let rows = (steps / STEPS_PER_ROW) as usize;
-        self.query.scheduler.rows_this_turn.update(|used| used.saturating_add(rows));
+        self.query.scheduler.count_steps(steps);
         self.work.add(WorkKind::Evaluate, steps as usize);
     }
 

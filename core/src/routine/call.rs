@@ -6,7 +6,9 @@
 use std::pin::Pin;
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{Host, RowSink, Slice};
+use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
 use basalt_session::{
@@ -23,6 +25,7 @@ use crate::errors::{failed, not_retried, outcome_unknown};
 use crate::plugin::{self, remote_call};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::engine::InstanceEngine;
+use crate::query::fiber::FiberHost;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::state::InstanceHandle;
@@ -152,15 +155,13 @@ async fn run(
     let is_autocommit = call.context.transaction.is_none();
     let arguments = match &plan.arguments {
         CallArguments::Pure(exprs) => {
-            let state = instance.borrow();
-            let Call { prepared, params, context, .. } = *call;
-            let side_effects = &SideEffects::default();
-            let statement = Statement { prepared, params, context, side_effects, receipt: None };
-            let slice = Slice::new(state.config.limits.slice_rows);
-            let calls = CallContext::new(CallMode::FastPath(&state), statement);
-            calls.evaluate(state.now.wall.since_2000(), &slice, |eval| {
-                exprs.iter().map(|expr| expr.eval(&NoRow, &eval)).collect::<SqlResult<_>>()
-            })?
+            let slice = &Slice::for_one_turn(SLICE_ROWS);
+            let values = evaluate(CallMode::FastPath(&instance.borrow()), call, exprs, slice);
+            if slice.work().is_exceeded() {
+                Box::pin(evaluate_in_slices(instance, call, exprs)).await?
+            } else {
+                values?
+            }
         }
         // The procedure's transaction may run in another tier.
         CallArguments::Query(prepared)
@@ -206,6 +207,34 @@ async fn run(
         body::run(host, plan, &arguments).inspect(|_| routed::review(host, call, 1))
     })
     .await
+}
+
+/// Evaluates the arguments `exprs` of `call`, which have no side effects.
+#[inline]
+fn evaluate(
+    mode: CallMode<'_>,
+    call: &Call<'_>,
+    exprs: &[Expr],
+    slice: &Slice,
+) -> SqlResult<Vec<Datum>> {
+    let Call { prepared, params, context, .. } = *call;
+    let side_effects = &SideEffects::default();
+    let statement = Statement { prepared, params, context, side_effects, receipt: None };
+    let calls = CallContext::new(mode, statement);
+    calls.evaluate(calls.with_state(|state| state.now.wall.since_2000()), slice, |eval| {
+        exprs.iter().map(|expr| expr.eval(&NoRow, &eval)).collect()
+    })
+}
+
+/// Like [`evaluate`], for arguments that are too costly for one turn.
+async fn evaluate_in_slices(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    exprs: &[Expr],
+) -> SqlResult<Vec<Datum>> {
+    let Call { context, interrupt, .. } = *call;
+    let host = FiberHost { instance, interrupt, budget: &context.memory, hooks: None };
+    host.run(|_| evaluate(CallMode::Pure(instance), call, exprs, &Slice::new(SLICE_ROWS))).await?
 }
 
 /// Evaluates arguments with the hosted query of `call` in a transaction of its own. Fails with

@@ -19,6 +19,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::frames::{Frame, Routine};
 use super::host::SqlHost;
+use crate::query::long_text;
 use crate::query::state::{CachedProgram, ProgramKey};
 
 /// The maximum number of nested calls.
@@ -165,7 +166,13 @@ impl SqlHost<'_> {
         if let Some(cached) = cached.filter(|cached| Arc::ptr_eq(&cached.def, def)) {
             return Ok(cached.program.clone());
         }
-        let program = Rc::new(Program::parse(def).map_err(|mut error| {
+        let parsed = if basalt_session::is_long_text(&def.query) {
+            let (sql, parse) = (long_text::longest_statement(&def.query), || Program::parse(def));
+            self.block_on(long_text::run(self.instance, &self.context, sql, self.interrupt, parse))
+        } else {
+            Program::parse(def)
+        };
+        let program = Rc::new(parsed.map_err(|mut error| {
             error.fields.position = None;
             error
         })?);

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Host, NullSink, RowSink};
-use basalt_fiber::preemption::with_scheduler;
+use basalt_fiber::preemption::{StopReason, with_scheduler};
 use basalt_fiber::{Fiber, Suspender};
 use basalt_parser::SessionStmt;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
@@ -104,6 +104,11 @@ impl SqlHost<'_> {
                 suspender.wait(unless_interrupted(interrupt, wait::next_turn(instance)));
                 interrupt.check()
             };
+            let budget = context.memory.clone();
+            let scheduler = |usage| {
+                yield_turn(instance, &budget, usage, wait_for_turn)
+                    .map_err(|error| Box::new(error) as StopReason)
+            };
             let host = &mut SqlHost {
                 instance,
                 interrupt,
@@ -118,7 +123,7 @@ impl SqlHost<'_> {
                 notifications_before: 0,
                 steps: 0,
             };
-            with_scheduler(&|steps| yield_turn(instance, steps, wait_for_turn), || body(host))
+            with_scheduler(&scheduler, || body(host))
         });
         fiber.map_err(|error| exhausted().with_detail(error.to_string()))?.await
     }
@@ -657,10 +662,8 @@ impl Host for SqlHost<'_> {
     fn prepare(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
         let plan = |host: &SqlHost<'_>| {
             let SqlHost { engine, context, interrupt, .. } = host;
-            match basalt_session::is_long_text(sql) {
-                true => host.block_on(engine.prepare_long(context, sql, types, interrupt)),
-                false => engine.prepare(context, sql, types),
-            }
+            let in_slices = || host.block_on(engine.prepare_long(context, sql, types, interrupt));
+            engine.prepare_in_turn(context, sql, types).unwrap_or_else(in_slices)
         };
         let mut planned = plan(self);
         if let Some(doubt) = runner::catalog_doubt(&planned) {

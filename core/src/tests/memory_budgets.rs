@@ -3,6 +3,7 @@
 use basalt_runtime::AllocatorMemory;
 
 use super::memory_limit::{prepare_large, set_memory};
+use super::preemption::message;
 use super::privileges::{log_in, with_ann};
 use super::*;
 
@@ -10,6 +11,7 @@ const ADMIN: ConnId = ConnId(1);
 const ANN: ConnId = ConnId(2);
 const OTHER: ConnId = ConnId(3);
 const REVOKED: &str = "This session held the most memory";
+const ROLE_IS_FULL: &str = "The role's sessions hold";
 
 /// Returns a statement that writes `count` rows of 100 kB to `t`, with keys from `first` on.
 fn insert(first: usize, count: usize) -> String {
@@ -132,7 +134,6 @@ fn clients_that_do_not_read_leave_memory_for_others() {
 fn a_plan_that_sessions_share_is_charged_once() {
     let mut world = with_ann(&[]);
     assert_eq!(log_in(&mut world, 0, OTHER), Ok(()));
-    let used = |world: &World| world.state(0, |state| state.budgets.instance.used());
     world.expect(0, ANN, &[(&prepare_large(0), "PREPARE")]);
     let once = used(&world);
     world.expect(0, OTHER, &[(&prepare_large(0), "PREPARE")]);
@@ -152,4 +153,112 @@ fn only_a_superuser_can_log_in_to_a_full_instance() {
     world.expect(0, ADMIN, &[("alter role ann superuser", "ALTER ROLE")]);
     assert_eq!(log_in(&mut world, 0, ConnId(4)), Ok(()));
     world.expect(0, ConnId(4), &[("select usename from pg_stat_activity order by 1", "SELECT 3")]);
+}
+
+/// Returns a world in which Ann's sessions may hold 4 MB, and time slices are short.
+fn with_limited_ann() -> World {
+    let limit = ("alter role ann set basalt.memory_limit = '4MB'", "ALTER ROLE");
+    let world = with_ann(&[CREATE, (&insert(1, 1), "INSERT 0 1"), limit]);
+    world.nodes[0].instance.as_ref().unwrap().state.borrow_mut().config.limits.slice_rows = 64;
+    world
+}
+
+fn used(world: &World) -> usize {
+    world.state(0, |state| state.budgets.instance.used())
+}
+
+#[test]
+fn the_memory_of_an_expression_is_charged_while_it_is_in_use() {
+    let mut world = with_limited_ann();
+    let list = |item: &str, separator: &str| vec![item; 60].join(separator);
+    let nested = format!("{}v{}", "least(v || v || id, ".repeat(30), ")".repeat(30));
+    for expression in [
+        format!("cardinality(array[{}])", list("v || id", ", ")),
+        format!("num_nulls({})", list("v || id", ", ")),
+        format!("length({nested})"),
+        "jsonb_array_length(('[' || repeat('[1],', 20000 + id) || '1]')::jsonb)".to_owned(),
+        "cardinality(string_to_array(v, null))".to_owned(),
+    ] {
+        let block = "do $$ declare v text = repeat('x', 100000); id int = 1; begin id = ";
+        for sql in [format!("select {expression} from t"), format!("{block}{expression}; end $$")] {
+            world.expect(0, ANN, &[(&sql, ROLE_IS_FULL)]);
+        }
+    }
+    let one_at_a_time = format!("select 'n' || {} from t", list("octet_length(v || id)", " + "));
+    world.expect(0, ANN, &[(&one_at_a_time, "n6000060")]);
+    assert_eq!(used(&world), 0);
+}
+
+#[test]
+fn a_value_cannot_be_multiplied_by_sharing_it() {
+    let mut world = with_limited_ann();
+    let copies = vec!["v"; 300].join(", ");
+    let source = "(select v || id as v from t offset 0) s";
+    world.expect(0, ANN, &[(&format!("select array[{copies}] is null from {source}"), "C54000")]);
+    let expanded = format!("select v, unnest(array_fill(1, array[1000])) from {source}");
+    world.state(0, |state| state.budgets.instance.set_limit(6 << 20));
+    world.expect(0, ADMIN, &[(&format!("{expanded} limit 64"), "SELECT 64")]);
+}
+
+#[test]
+fn a_message_is_admitted_before_it_is_buffered() {
+    let mut world = with_limited_ann();
+    let mut send = |bytes: &[u8]| {
+        world.send(0, ANN, bytes.to_vec());
+        world.run(Duration::from_secs(1));
+        used(&world)
+    };
+    let small = message(b'C', &[b"P", &vec![b'x'; 1 << 20], b"\0"]);
+    assert_eq!(send(&small[..100]), small.len());
+    assert_eq!(send(&small[100..]), 0);
+    let large = message(b'Q', &[&vec![b' '; 5 << 20], b"\0"]);
+    assert_eq!(send(&large[..100]), 0);
+    assert!(world.received(0, ANN, ROLE_IS_FULL));
+    world.send(0, ANN, [&large[100..], &message(b'Q', &[b"select 'n' || 1\0"])].concat());
+    world.run(Duration::from_secs(1));
+    assert!(world.received(0, ANN, "n1"));
+}
+
+#[test]
+fn portals_pipelined_input_and_long_plans_are_charged() {
+    let mut world = with_limited_ann();
+    let value = vec![b'x'; 60_000];
+    let sql = [b"\0select $1 || '", &value[..], &value, b"'\0\0\0"];
+    world.send(0, ANN, message(b'P', &sql));
+    world.run(Duration::from_secs(1));
+    assert!(used(&world) > 4 * value.len(), "the unnamed statement has a text and a constant");
+    let admitted = (0..80).take_while(|portal| {
+        let (name, length) = (format!("p{portal}"), (value.len() as u32).to_be_bytes());
+        world.send(
+            0,
+            ANN,
+            message(b'B', &[name.as_bytes(), b"\0\0\0\0\0\x01", &length, &value, b"\0\0"]),
+        );
+        world.run(Duration::from_millis(1));
+        !world.received(0, ANN, ROLE_IS_FULL)
+    });
+    assert!((50..70).contains(&admitted.count()));
+    world.send(0, ANN, message(b'S', &[]));
+    world.run(Duration::from_secs(1));
+    world.query(0, ANN, "select pg_sleep(2)");
+    world.run(Duration::from_secs(1));
+    world.send(0, ANN, message(b'd', &[&value]).repeat(10));
+    world.run(Duration::from_millis(1));
+    assert!((8..10).contains(&(used(&world) / value.len())));
+    world.run(Duration::from_secs(2));
+    assert_eq!(used(&world), 0);
+}
+
+#[test]
+fn the_limit_of_a_role_applies_to_its_fragments() {
+    let mut world = distributed::replica_sets(3);
+    let (admin, ann) = (ConnId(7), ConnId(8));
+    world.connect(0, admin);
+    let role = "create user ann password 'Secret-word1'; grant select on account to ann;
+                alter role ann set basalt.memory_limit = '4MB'";
+    let sql = "select 'n' || count(*) from account
+               where owner <> repeat('x', case id when 5 then 7000000 else 9 end)";
+    world.expect(0, admin, &[(role, "ALTER ROLE"), (sql, "n1000")]);
+    assert_eq!(log_in(&mut world, 0, ann), Ok(()));
+    world.expect(0, ann, &[(sql, ROLE_IS_FULL)]);
 }

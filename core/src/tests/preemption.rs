@@ -135,12 +135,52 @@ fn a_long_text_is_planned_in_slices() {
 }
 
 #[test]
+fn costly_work_outside_queries_runs_in_slices() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, LONG);
+    let setup = "create extension pgcrypto;
+                 create procedure p(inout n int) language plpgsql as $$ begin end $$";
+    world.expect(0, LONG, &[(setup, "CREATE PROCEDURE")]);
+    world.turn_time = MS;
+    let lengths = ["octet_length(repeat('x', 4000000))"; 4].join(" + ");
+    let statements = "null;".repeat(30_000);
+    for (sql, expected) in [
+        (format!("call p({lengths})"), "16000000"),
+        (format!("explain select {lengths}"), "EXPLAIN"),
+        (format!("do $$ begin return; {statements} end $$"), "DO"),
+        ("select crypt('secret', '$2a$10$abcdefghijklmnopqrstuu')".to_owned(), "$2a$10$"),
+    ] {
+        expect_in_slices(&mut world, &sql, expected);
+    }
+    let endless = "select crypt('secret', gen_salt('bf', 31))";
+    world.expect(0, LONG, &[("set statement_timeout = 3", "SET"), (endless, "57014")]);
+}
+
+#[test]
+fn copy_parses_a_large_value_in_slices() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, LONG);
+    world.expect(0, LONG, &[("create table documents (body jsonb)", "CREATE TABLE")]);
+    world.query(0, LONG, "copy documents from stdin");
+    world.run(Duration::from_secs(1));
+    world.turn_time = MS;
+    world.send(0, LONG, message(b'd', &[b"[", &b"1,".repeat(200_000), b"1]\n[]\n"]));
+    world.run(Duration::from_micros(500));
+    assert_eq!(world.state(0, |state| state.query.stacks.in_use()), 1);
+    world.send(0, LONG, message(b'c', &[]));
+    world.run(Duration::from_secs(1));
+    assert!(world.received(0, LONG, "COPY 2"));
+}
+
+/// Returns the protocol message with `tag` whose body consists of `parts`.
+pub(super) fn message(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let body = parts.concat();
+    [&[tag][..], &(body.len() as u32 + 4).to_be_bytes(), &body].concat()
+}
+
+#[test]
 fn large_parameters_are_decoded_in_slices() {
     on_one_and_three_replica_sets(|world| {
-        let message = |tag: u8, parts: &[&[u8]]| {
-            let body = parts.concat();
-            [&[tag][..], &(body.len() as u32 + 4).to_be_bytes(), &body].concat()
-        };
         for (last, expected) in [("1]", "n300001"), ("", "22P02")] {
             let value = format!("[{}{last}", "1,".repeat(300_000));
             let length = (value.len() as u32).to_be_bytes();

@@ -7,6 +7,7 @@ use basalt_plan::fragment::EncodedFragment;
 use basalt_session::horizon::ReadReport;
 use bytes::Bytes;
 
+use crate::budgets::ChargedSession;
 use crate::rpc::stream_message::Shipment;
 
 /// A fragment, with everything that one replica set needs to run it.
@@ -22,6 +23,7 @@ pub struct FragmentRequest {
     pub settings: Vec<(String, String)>,
     /// Whether to report the statistics of the plan nodes.
     pub is_instrumented: bool,
+    pub session: ChargedSession,
 }
 
 /// The rows that one motion has for the recipient.
@@ -52,7 +54,15 @@ pub struct FragmentResponse {
     pub report: Option<ReadReport>,
 }
 
-wire_struct!(FragmentRequest { fragment, receivers, position, inputs, settings, is_instrumented });
+wire_struct!(FragmentRequest {
+    fragment,
+    receivers,
+    position,
+    inputs,
+    settings,
+    is_instrumented,
+    session
+});
 wire_struct!(FragmentInput { shipments, error });
 wire_struct!(FragmentResponse {
     buckets,

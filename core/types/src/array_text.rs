@@ -7,7 +7,7 @@
 //! Source: PostgreSQL manual, section 8.15.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_fiber::preemption::{Charging, charge};
+use basalt_fiber::preemption::{Charging, charge, retain};
 
 use super::array::{ArrayDims, DIMENSIONS_MAX, check_element_count, too_many_dimensions};
 
@@ -145,6 +145,7 @@ impl Parser<'_> {
                 }
                 self.items(dimension + 1)?;
             } else {
+                retain(size_of::<String>());
                 charge(40);
                 let element = self.element()?;
                 self.elements.push(element);

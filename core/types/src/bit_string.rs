@@ -11,7 +11,7 @@
 //! Rows store PostgreSQL's binary format: the number of bits, and then the bits, padded with zeros.
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
-use basalt_fiber::preemption::Charging;
+use basalt_fiber::preemption::{Charging, retain};
 
 use crate::byte_codec::{ByteCodec, take_word, wrong_length};
 use crate::{Datum, SqlType};
@@ -52,6 +52,7 @@ fn pack(bits: &[bool]) -> Vec<u8> {
 
 /// Returns the bits in the bytes of a value.
 pub fn unpack(bytes: &[u8]) -> Vec<bool> {
+    retain(bytes.len() * GROUP_BITS);
     let mut bits = Vec::with_capacity(bytes.len() * GROUP_BITS);
     for mut rank in bytes.iter().copied().charging(10) {
         for depth in 0..GROUP_BITS {

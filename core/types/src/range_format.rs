@@ -4,7 +4,7 @@
 //! multirange is the number of its ranges, and then the length and value of each.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 
 use crate::byte_codec::{take, take_word, too_short, wrong_length};
 use crate::range::{self, Bound, Bounds};
@@ -29,6 +29,7 @@ pub fn parse(ty: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Da
     }
     let mut ranges = Vec::new();
     for part in split_multirange(text)? {
+        retain(size_of::<range::Bounds>());
         charge(300);
         ranges.extend(parse_range(subtype(ty), part, context)?);
     }
@@ -50,6 +51,7 @@ fn split_multirange(text: &str) -> SqlResult<Vec<&str>> {
     let mut rest = rest.ok_or_else(|| malformed("Missing left brace."))?.trim_ascii_start();
     let mut parts = Vec::new();
     while !(parts.is_empty() && rest.starts_with('}')) {
+        retain(size_of::<&str>());
         charge(40);
         let length = match rest.chars().next().ok_or_else(too_short)? {
             '[' | '(' => range_length(rest).ok_or_else(too_short)?,

@@ -438,10 +438,11 @@ fn write_uuid(uuid: &[u8; 16], out: &mut Vec<u8>) {
 
 fn parse_array(element: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Datum> {
     let (lengths, parts) = array_text::split(text)?;
-    let values = parts.into_iter().charging(50).map(|part| match part {
-        Some(text) => parse_plain(element, -1, &text, context),
-        None => Ok(Datum::Null),
-    });
+    let values =
+        parts.into_iter().charging(50).retaining(size_of::<Datum>()).map(|part| match part {
+            Some(text) => parse_plain(element, -1, &text, context),
+            None => Ok(Datum::Null),
+        });
     Ok(Datum::Array(Array::new(lengths, values.collect::<SqlResult<Vec<Datum>>>()?)))
 }
 

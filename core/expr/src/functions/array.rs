@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
-use basalt_fiber::preemption::{Charging, charge};
+use basalt_fiber::preemption::{Charging, charge, retain};
 use basalt_types::array::{ArrayDims, check_element_count, too_many_elements};
 use basalt_types::{Array, Datum, FormatSettings, SqlType, compare, text_format};
 
@@ -483,17 +483,20 @@ fn from_text(args: &[Datum]) -> SqlResult<Datum> {
         None | Some(Datum::Null) => None,
         Some(_) => Some(text(args, 2)?),
     };
-    let element = |part: &str| if Some(part) == null { Datum::Null } else { Datum::text(part) };
+    let element = |part: &str| {
+        retain(super::ELEMENT_BYTES);
+        if Some(part) == null { Datum::Null } else { Datum::text(part) }
+    };
     // Taking one element more than the limit is enough to detect that it is exceeded.
     let limit = limits::ARRAY_ELEMENTS_MAX + 1;
     let parts: Vec<Datum> = match &args[1] {
         _ if s.is_empty() => Vec::new(),
         Datum::Null => {
-            let chars = s.chars().take(limit).charging(60);
+            let chars = s.chars().take(limit).charging(45);
             chars.map(|c| element(c.encode_utf8(&mut [0; 4]))).collect()
         }
         _ if text(args, 1)?.is_empty() => vec![element(s)],
-        _ => s.split(text(args, 1)?).take(limit).charging(60).map(element).collect(),
+        _ => s.split(text(args, 1)?).take(limit).charging(45).map(element).collect(),
     };
     check_element_count(parts.len())?;
     Ok(Datum::Array(parts.into()))

@@ -194,6 +194,9 @@ fn count(length: usize) -> SqlResult<Datum> {
     }
 }
 
+/// The memory of a short string in an array, in bytes.
+const ELEMENT_BYTES: usize = size_of::<Datum>() + 32;
+
 /// Fails with 54000 if a value of `bytes` bytes would exceed the size limit. Call it before
 /// allocating the value.
 fn check_length(bytes: usize) -> SqlResult<()> {

@@ -1,6 +1,7 @@
 //! The row types of the built-in functions that return a set of records as an array.
 
 use basalt_base::SqlResult;
+use basalt_fiber::preemption::retain;
 use basalt_types::array::check_element_count;
 use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::{Datum, Record, SqlType};
@@ -45,7 +46,9 @@ pub(super) fn collect(
     let records = rows.enumerate().map(|(at, fields)| {
         check_element_count(at + 1)?;
         context.budget.charge(STEPS_PER_FIELD * ty.def().fields.len() as u64)?;
-        Ok(Datum::Record(Record::new(ty, fields?)))
+        let record = Datum::Record(Record::new(ty, fields?));
+        retain(record.memory_bytes());
+        Ok(record)
     });
     records.collect::<SqlResult<_>>().map(Datum::Array)
 }

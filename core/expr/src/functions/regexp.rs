@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use basalt_base::SqlResult;
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 use basalt_types::array::check_element_count;
 use basalt_types::{Datum, SqlType};
 
@@ -276,7 +276,9 @@ fn regexp_matches(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let mut rows = Vec::new();
     each_match(&regex, s, 0, context, |matches, found| {
         check_element_count(rows.len() + 1)?;
-        rows.push(captures_array(&regex, matches, found, s, context)?);
+        let captures = captures_array(&regex, matches, found, s, context)?;
+        retain(super::ELEMENT_BYTES + captures.memory_bytes());
+        rows.push(captures);
         Ok(if is_global { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(Datum::Array(rows.into()))
@@ -290,6 +292,7 @@ fn regexp_split(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     each_match(&regex, s, 0, context, |_, found| {
         // An empty match at either end of the string, or right after another match, does not split.
         if found.start < s.len() && found.end > last_end {
+            retain(super::ELEMENT_BYTES);
             pieces.push(Datum::text(&s[start..found.start]));
             start = found.end;
         }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 use regex_automata::util::look::Look as AutomataLook;
 use regex_syntax::hir::{Class, ClassUnicode, Hir, Look, Repetition};
 
@@ -177,6 +177,7 @@ pub fn parse(pattern: &str, flags: Flags) -> SqlResult<ParsedRegex> {
         return Err(too_complex());
     }
     let (pattern, flags) = directives(pattern, flags)?;
+    retain(pattern.len() * size_of::<char>());
     let chars = pattern.chars().collect();
     let (groups, lookarounds) = (Vec::new(), Vec::new());
     let mut parser =
@@ -318,7 +319,9 @@ impl Parser {
     }
 
     fn next(&mut self) -> Option<char> {
-        charge(100);
+        // A character takes a node of the tree, and then states of several automata.
+        retain(128);
+        charge(70);
         let c = self.peek();
         self.at += usize::from(c.is_some());
         c
@@ -479,6 +482,7 @@ impl Parser {
     }
 
     fn class(&mut self, class: ClassUnicode) -> SqlResult<Rc<Node>> {
+        retain(2 * size_of_val(class.ranges()));
         self.add_size(class.ranges().len() / RANGES_PER_SIZE)?;
         Ok(Rc::new(Node::Chars(class)))
     }

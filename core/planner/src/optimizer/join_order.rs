@@ -420,6 +420,7 @@ impl Graph {
     /// order.
     fn step(&self, left: InputSet, right: InputSet) -> Option<Step> {
         assert_eq!(left & right, 0, "an input is on both sides of a join");
+        basalt_fiber::preemption::charge(100 + 4 * self.conditions.len());
         if let Some((_, Role::Dependent { .. })) = self.single_input(left) {
             return None;
         }

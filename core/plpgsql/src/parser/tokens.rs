@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::preemption::charge;
 
 use super::Parser;
 use crate::lexer::{self, Token, TokenKind};
@@ -10,6 +11,7 @@ use crate::lexer::{self, Token, TokenKind};
 impl<'a> Parser<'a> {
     /// Returns the token at position `at`, or `End` if that is past the last one.
     pub(super) fn token(&self, at: usize) -> &Token {
+        charge(4);
         &self.tokens[at.min(self.tokens.len() - 1)]
     }
 

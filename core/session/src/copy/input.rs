@@ -74,6 +74,14 @@ impl CopyParser {
         }
     }
 
+    /// Returns the number of bytes that have been pushed and not parsed.
+    pub fn buffered_bytes(&self) -> usize {
+        match &self.source {
+            Source::Lines { lines, .. } => lines.buffered_bytes(),
+            Source::Binary(binary) => binary.buffer.len() - binary.at,
+        }
+    }
+
     /// Marks the end of the input.
     pub fn finish(&mut self) {
         match &mut self.source {

@@ -65,6 +65,11 @@ impl Lines {
         }
     }
 
+    /// Returns the number of bytes after the last line that was returned.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.len() - self.start
+    }
+
     pub fn push(&mut self, bytes: &[u8]) {
         if self.saw_end_marker {
             return;

@@ -66,6 +66,8 @@ const ROWS_MAX: usize = 512;
 const VALUES_MAX: usize = 4_096;
 /// The input size at which a batch ends, regardless of its row count.
 const BATCH_BYTES: usize = 1 << 20;
+/// The size of the buffered input, in bytes, above which it is reserved and parsed in time slices.
+const LONG_INPUT_BYTES: usize = 256 << 10;
 /// The number of result bytes written before yielding to other sessions.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The size in bytes of the packed rows at which they are inserted.
@@ -139,6 +141,7 @@ impl<E: Engine> Session<E> {
         let mut input = CopyParser::new(copy, encoding);
         let mut loader = CopyLoader::new(copy, Memory::new(usize::MAX, &self.context.memory));
         let mut batch = BatchBuilder::new(copy);
+        let input_memory = Memory::new(usize::MAX, &self.context.memory);
         let mut is_done = false;
         while !is_done {
             let frame = self.client.copy_frame(&*self.engine, self.copy_deadline).await?;
@@ -166,27 +169,25 @@ impl<E: Engine> Session<E> {
                     )));
                 }
             }
-            let now = self.text_context().now();
+            input_memory.shrink_to(0);
+            if input.buffered_bytes() > LONG_INPUT_BYTES {
+                input_memory.reserve(input.buffered_bytes())?;
+            }
             loop {
-                let style = &self.context.values.style;
-                let context = TextContext::new(style, now);
-                let has_row = match input.next_row(copy, &context, &mut batch) {
-                    Ok(has_row) => has_row,
+                let is_full = match self.fill_batch(&mut input, &loader, &mut batch).await {
+                    Ok(is_full) => is_full,
                     // An error in an earlier batch takes precedence.
                     Err(error) => return self.insert_pending(&mut loader).await.and(Err(error)),
                 };
-                if !has_row && !is_done {
-                    break;
-                }
-                if !has_row || loader.is_full(&batch) {
+                if is_full || is_done {
                     self.yield_if_needed(batch.text_bytes).await?;
                     if loader.add(batch.take(), self.client.sessions.limits.result_bytes)
-                        || !has_row
+                        || !is_full
                     {
                         self.insert_pending(&mut loader).await?;
                     }
                 }
-                if !has_row {
+                if !is_full {
                     break;
                 }
             }
@@ -207,6 +208,29 @@ impl<E: Engine> Session<E> {
         }
         self.queue_channel_actions().await?;
         Ok(loader.inserted)
+    }
+
+    /// Parses the complete rows of `input` until `batch` is full, and returns whether it is.
+    async fn fill_batch(
+        &mut self,
+        input: &mut CopyParser,
+        loader: &CopyLoader<'_>,
+        batch: &mut BatchBuilder,
+    ) -> SqlResult<bool> {
+        let may_have_large_value = input.buffered_bytes() > LONG_INPUT_BYTES;
+        let mut fill = |context: &TextContext<'_>| {
+            while input.next_row(loader.copy, context, batch)? {
+                if loader.is_full(batch) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        if !may_have_large_value {
+            return fill(&self.text_context());
+        }
+        let (style, now) = (self.context.values.style.clone(), self.text_context().now());
+        Box::pin(self.parse_in_slices("", || fill(&TextContext::new(&style, now)))).await
     }
 
     /// Inserts the batches that `loader` has collected.

@@ -545,7 +545,8 @@ async fn execute(
     loop {
         interrupt.check()?;
         let slice = Slice::new(instance.borrow().config.limits.slice_rows);
-        let advanced = FiberHost { instance, interrupt, hooks: None }.run(|fiber| {
+        let budget = &statement.context.memory;
+        let advanced = FiberHost { instance, interrupt, budget, hooks: None }.run(|fiber| {
             let reader =
                 DistributedReader { fiber, executor, cache, statement: Some((statement, time)) };
             CallContext::new(CallMode::Distributed(fiber, transaction), statement).evaluate(

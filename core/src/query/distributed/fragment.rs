@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::task::Poll;
 
 use basalt_base::{
@@ -15,7 +16,7 @@ use basalt_base::{
     TransactionProgress, UserId,
 };
 use basalt_exec::motion::{BlockSource, MotionSender, MotionSink};
-use basalt_exec::{ExecOutcome, Execution, Reader, Slice, is_deferrable_error};
+use basalt_exec::{Budget, ExecOutcome, Execution, Reader, Slice, is_deferrable_error};
 use basalt_expr::{EvalContext, SessionValues};
 use basalt_parser::SetScope;
 use basalt_plan::fragment::Fragment;
@@ -60,7 +61,8 @@ pub async fn run(
     request: &FragmentRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let runner = FragmentRunner { instance, progress, request, interrupt };
+    let budget = &instance.borrow().budget_of(&request.session);
+    let runner = FragmentRunner { instance, progress, request, interrupt, budget };
     let finished = match runner.run_until_settled(waiter).await {
         Ok(Some(finished)) => finished,
         Ok(None) => return ResponseKind::NotLeader(None),
@@ -68,10 +70,12 @@ pub async fn run(
     };
     let index = instance.borrow().uncommitted_index(finished.observed);
     match respond_when_committed(instance, index, ResponseKind::Done).await {
-        ResponseKind::Done => match instance.borrow_mut().respond_with(progress, finished) {
-            Ok(response) => ResponseKind::Fragment(Box::new(response)),
-            Err(error) => ResponseKind::Failed(error),
-        },
+        ResponseKind::Done => {
+            match instance.borrow_mut().respond_with(progress, finished, budget) {
+                Ok(response) => ResponseKind::Fragment(Box::new(response)),
+                Err(error) => ResponseKind::Failed(error),
+            }
+        }
         refusal => refusal,
     }
 }
@@ -82,6 +86,7 @@ struct FragmentRunner<'a> {
     progress: TransactionProgress,
     request: &'a FragmentRequest,
     interrupt: &'a Interrupt,
+    budget: &'a Rc<Budget>,
 }
 
 /// The snapshot that a fragment reads, and the versions that must not change while it runs.
@@ -129,7 +134,7 @@ impl FragmentRunner<'_> {
         self,
         waiter: WaitingSession,
     ) -> SqlResult<Option<FinishedFragment>> {
-        let FragmentRunner { instance, progress, request, interrupt } = self;
+        let FragmentRunner { instance, progress, request, interrupt, .. } = self;
         let deadline = instance.borrow().leader_wait_deadline();
         let mut shipments = request.inputs.iter().flat_map(|input| &input.shipments);
         let is_repeatable = shipments.all(|shipment| shipment.rest.is_none());
@@ -198,8 +203,7 @@ impl FragmentRunner<'_> {
         fragment: &Fragment,
         snapshot: &FragmentSnapshot,
     ) -> SqlResult<FinishedFragment> {
-        let FragmentRunner { instance, request, .. } = self;
-        let budget = &instance.borrow().budgets.instance.clone();
+        let FragmentRunner { instance, request, budget, .. } = self;
         let (memory, space) =
             (instance.borrow().statement_memory(budget), instance.borrow().spool_space(budget));
         let mut execution = Execution::of_fragment(fragment, memory, request.is_instrumented)?;
@@ -271,7 +275,8 @@ impl FragmentRunner<'_> {
         let slice_rows = instance.borrow().config.limits.slice_rows;
         loop {
             self.interrupt.check()?;
-            let host = FiberHost { instance, interrupt: self.interrupt, hooks: None };
+            let host =
+                FiberHost { instance, interrupt: self.interrupt, budget: self.budget, hooks: None };
             let advanced = running.advance(host, execution, &Slice::new(slice_rows)).await?;
             if let Poll::Ready(result) = advanced {
                 return result;
@@ -485,6 +490,7 @@ impl State {
         &mut self,
         progress: TransactionProgress,
         finished: FinishedFragment,
+        budget: &Rc<Budget>,
     ) -> SqlResult<FragmentResponse> {
         let FinishedFragment { mut response, mut sender, is_gathered, outcome, .. } = finished;
         let Some(outcome) = outcome else { return Ok(response) };
@@ -493,8 +499,7 @@ impl State {
         }
         (response.count, response.sent) = (outcome.tag.to_wire().1, sender.traffic());
         if !outcome.writes.is_empty() {
-            let held =
-                HeldWrites::new(progress, outcome, self.statement_memory(&self.budgets.instance))?;
+            let held = HeldWrites::new(progress, outcome, self.statement_memory(budget))?;
             response.writes = held.size;
             self.query.held_writes.insert(progress.id, held);
         }

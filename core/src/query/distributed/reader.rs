@@ -42,11 +42,12 @@ impl RemoteExecutor<'_> {
         cache: &RemoteRowCache,
         body: impl FnOnce(&ExecContext<'_>) -> T,
     ) -> SqlResult<T> {
-        let host = FiberHost { instance: self.instance, interrupt: self.interrupt, hooks: None };
         let (internal, memory) = {
             let state = self.instance.borrow();
             (state.internal_context(), state.statement_memory(&state.budgets.instance))
         };
+        let RemoteExecutor { instance, interrupt, .. } = *self;
+        let host = FiberHost { instance, interrupt, budget: memory.budget(), hooks: None };
         let output = host.run_unlimited(|fiber| {
             let reader = DistributedReader { fiber, executor: self, cache, statement: None };
             internal.with_reader(&reader, &memory, &Slice::unlimited(), body)

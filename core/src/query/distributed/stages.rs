@@ -24,6 +24,7 @@ use basalt_types::schema::TableDef;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::{RemoteRowCache, covers_all_buckets};
+use crate::budgets::ChargedSession;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::stream_message::Shipment;
 use crate::rpc::stream_reader::{StreamGuard, StreamReader};
@@ -153,6 +154,7 @@ impl StageRunner<'_> {
             inputs: Vec::new(),
             settings,
             is_instrumented: stage.instrumentation.is_some(),
+            session: ChargedSession::of(self.context),
         };
         let at = |position| FragmentRequest {
             position: receives.then_some(position),

@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 pub use parse::{check, parse, parse_canonical, unescape};
 
 use basalt_base::SqlResult;
-use basalt_fiber::preemption::{Charging, charge};
+use basalt_fiber::preemption::{Charging, charge, retain};
 
 /// The maximum nesting depth of arrays and objects (error 54001). Bounds the recursion of JSON
 /// functions.
@@ -27,6 +27,8 @@ pub const JSON_DEPTH_MAX: usize = 512;
 /// The maximum number of nodes in a parsed [`Json`] tree (error 54000). Bounds memory, because each
 /// node takes tens of bytes.
 pub const JSON_NODES_MAX: usize = 2 << 20;
+/// The memory of a node or a key without its text, in bytes.
+const NODE_BYTES: usize = 48;
 
 /// A parsed JSON value.
 #[derive(Debug, PartialEq, Eq)]
@@ -126,7 +128,8 @@ impl Json {
 
     fn write_pretty(&self, level: usize, out: &mut String) {
         let line = |level: usize, out: &mut String| {
-            charge(10 + level);
+            retain(4 * level);
+            charge(10 + 4 * level);
             out.push('\n');
             out.extend(std::iter::repeat_n("    ", level));
         };
@@ -158,10 +161,14 @@ impl Json {
     }
 }
 
-/// Formats the value with the spacing of canonical `jsonb` text.
 // A document can have millions of nodes, so its copy needs preemption points.
 impl Clone for Json {
     fn clone(&self) -> Json {
+        retain(match self {
+            Json::Number(text) | Json::String(text) => NODE_BYTES + text.len(),
+            Json::Object(fields) => fields.iter().map(|(key, _)| NODE_BYTES + key.len()).sum(),
+            _ => NODE_BYTES,
+        });
         charge(30);
         match self {
             Json::Null => Json::Null,
@@ -174,6 +181,7 @@ impl Clone for Json {
     }
 }
 
+/// Formats the value with the spacing of canonical `jsonb` text.
 impl std::fmt::Display for Json {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut out = String::new();

@@ -1,9 +1,9 @@
 //! A JSON parser whose error messages match PostgreSQL's `jsonapi.c`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 
-use super::{JSON_DEPTH_MAX, JSON_NODES_MAX, Json};
+use super::{JSON_DEPTH_MAX, JSON_NODES_MAX, Json, NODE_BYTES};
 use crate::Numeric;
 
 /// Validates JSON syntax without building a tree. As in PostgreSQL, `\u` may be followed by any
@@ -87,6 +87,15 @@ struct Parser<'t> {
     at: usize,
     mode: ParseMode,
     nodes: usize,
+}
+
+/// Returns the memory of the node that starts with the token `first`, without its children.
+fn node_bytes(first: Token<'_>) -> usize {
+    match first.kind {
+        // A vector starts with room for four elements.
+        TokenKind::Punctuation(_) => 4 * NODE_BYTES,
+        _ => NODE_BYTES + first.text.len(),
+    }
 }
 
 fn is_word(byte: u8) -> bool {
@@ -210,7 +219,10 @@ impl<'t> Parser<'t> {
     }
 
     fn value(&mut self, first: Token<'t>, depth: usize) -> SqlResult<Json> {
-        self.nodes += usize::from(self.mode != ParseMode::Validate);
+        if self.mode != ParseMode::Validate {
+            self.nodes += 1;
+            retain(node_bytes(first));
+        }
         if self.nodes > JSON_NODES_MAX {
             let message = format!("number of JSON values exceeds the maximum ({JSON_NODES_MAX})");
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
@@ -273,6 +285,7 @@ impl<'t> Parser<'t> {
                 token = self.next()?;
                 let value = self.value(token, depth + 1)?;
                 if self.mode != ParseMode::Validate {
+                    retain(NODE_BYTES + key.len());
                     fields.push((key, value));
                 }
                 token = self.next()?;
@@ -365,6 +378,7 @@ fn number(digits: &str) -> SqlResult<String> {
         return Ok(digits.to_owned());
     }
     let canonical = Numeric::parse(digits)?.to_string();
+    retain(canonical.len());
     charge(10 * canonical.len());
     Ok(canonical)
 }

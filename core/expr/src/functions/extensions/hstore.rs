@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_fiber::preemption::{Charging, charge};
+use basalt_fiber::preemption::{self, Charging, charge};
 use basalt_search::hstore::{self, Pair, find};
 use basalt_types::array::ArrayDims;
 use basalt_types::json::{self, Json};
@@ -114,7 +114,8 @@ fn retain(args: &[Datum], is_kept: &dyn Fn(Pair<'_>) -> bool) -> SqlResult<Datum
 }
 
 fn fields(pair: Pair<'_>) -> [Datum; 2] {
-    charge(60);
+    preemption::retain(2 * crate::functions::ELEMENT_BYTES);
+    charge(30);
     [Datum::text(pair.0), pair.1.map_or(Datum::Null, Datum::text)]
 }
 
@@ -217,7 +218,7 @@ fn populate_record(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
 /// Returns a JSON object with the keys of `pairs`, whose values `convert` has converted.
 fn json_text(pairs: &[Pair<'_>], convert: fn(&str) -> Json) -> String {
     let field = |(key, value): &Pair<'_>| ((*key).to_owned(), value.map_or(Json::Null, convert));
-    Json::Object(pairs.iter().charging(80).map(field).collect()).to_string()
+    Json::Object(pairs.iter().charging(60).retaining(96).map(field).collect()).to_string()
 }
 
 /// Returns a stored value as JSON. This is also canonical `jsonb`, which orders keys in the same way.

@@ -4,11 +4,13 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
 use base64::Engine;
 use base64::engine::{GeneralPurpose, general_purpose};
+use blowfish::Blowfish;
 
 use crate::context::EvalContext;
 use crate::function::{Function, row};
 use crate::functions::session::random_bytes;
 use crate::functions::{bytes, encode, integer, invalid_parameter, text};
+use crate::step_budget::StepBudget;
 
 const TEXT: SqlType = SqlType::Text;
 const BYTEA: SqlType = SqlType::Bytea;
@@ -18,9 +20,8 @@ const RANDOM_BYTES_MAX: i64 = 1_024;
 const BCRYPT_PREFIX: &str = "$2a$";
 const BCRYPT_DEFAULT_COST: i64 = 6;
 const BCRYPT_COSTS: std::ops::RangeInclusive<i64> = 4..=31;
-/// The steps to charge for each of the 2^cost rounds of bcrypt. The default budget allows a cost of
-/// 12.
-const BCRYPT_ROUND_STEPS: u64 = 25_000;
+/// The steps to charge for each of the 2^cost rounds of bcrypt.
+const BCRYPT_ROUND_STEPS: u64 = 35_000;
 /// The encoding of bcrypt's salts and hashes. The last character of a salt has four unused bits.
 const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::BCRYPT,
@@ -107,10 +108,26 @@ fn crypt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     };
     let (cost, salt) =
         parse_bcrypt(setting).ok_or_else(|| invalid_parameter("invalid salt".to_owned()))?;
-    context.budget.charge(BCRYPT_ROUND_STEPS << cost)?;
     let password: Vec<u8> = text(args, 0)?.bytes().chain([0]).take(72).collect();
-    let hash = BCRYPT_BASE64.encode(&bcrypt::bcrypt(cost, salt, &password)[..23]);
+    let hash = BCRYPT_BASE64.encode(&bcrypt(cost, salt, &password, context.budget)?[..23]);
     Ok(Datum::text(format_bcrypt_salt(cost.into(), salt) + &hash))
+}
+
+/// Returns the 24 bytes of a bcrypt hash (Provos and Mazières, "A Future-Adaptable Password
+/// Scheme"). A usual cost takes longer than an election timeout, so each round charges `budget`.
+fn bcrypt(cost: u32, salt: [u8; 16], password: &[u8], budget: &StepBudget) -> SqlResult<Vec<u8>> {
+    let mut cipher = Blowfish::bc_init_state();
+    cipher.salted_expand_key(&salt, password);
+    for _ in 0..1_u64 << cost {
+        budget.charge(BCRYPT_ROUND_STEPS)?;
+        cipher.bc_expand_key(password);
+        cipher.bc_expand_key(&salt);
+    }
+    let blocks = [[*b"Orph", *b"eanB"], [*b"ehol", *b"derS"], [*b"cryD", *b"oubt"]];
+    let encrypt = |block: [[u8; 4]; 2]| {
+        (0..64).fold(block.map(u32::from_be_bytes), |words, _| cipher.bc_encrypt(words))
+    };
+    Ok(blocks.into_iter().flat_map(encrypt).flat_map(u32::to_be_bytes).collect())
 }
 
 /// Returns the cost and the salt that follow [`BCRYPT_PREFIX`], or `None` if they are malformed.

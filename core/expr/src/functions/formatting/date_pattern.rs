@@ -6,7 +6,7 @@
 //!
 //! See the PostgreSQL manual, section 9.8, "Data Type Formatting Functions".
 
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 
 /// The date or time field that a template keyword denotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,7 +211,8 @@ pub fn parse(pattern: &str) -> Vec<DateToken> {
     let mut parts = Vec::new();
     let mut rest = pattern;
     while !rest.is_empty() {
-        charge(64);
+        retain(16);
+        charge(60);
         let without_fill = strip(rest, &["FM", "fm"]);
         let has_fill_mode = without_fill.is_some();
         // Names are always English, so the only effect of `TM` is to suppress their trailing

@@ -5,7 +5,7 @@
 //! manual, section 9.8.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 
 use super::date_pattern::LetterCase;
 
@@ -96,7 +96,8 @@ impl NumberFormat {
         let mut format = NumberFormat::default();
         let mut rest = pattern;
         while let Some(first) = rest.chars().next() {
-            charge(32);
+            retain(8);
+            charge(30);
             let keyword = KEYWORDS.iter().find_map(|name| {
                 let case = super::keyword_case(rest, name)?;
                 (case != LetterCase::Capitalized).then_some((*name, case == LetterCase::Upper))

@@ -56,7 +56,8 @@ fn top_level_strings(json: &str) -> SqlResult<Vec<String>> {
     strings
         .into_iter()
         .filter(|contained| contained.starts_with('"'))
-        .charging(30)
+        .charging(20)
+        .retaining(size_of::<String>() + 16)
         .map(unescape)
         .collect()
 }

@@ -4,7 +4,7 @@
 //! The text was validated on input, so [`Scanner`] only finds the boundaries of values.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 use basalt_types::json::unescape;
 
 pub fn malformed() -> SqlError {
@@ -58,6 +58,7 @@ pub fn fields(json: &str) -> SqlResult<Option<Vec<(&str, &str)>>> {
         if !scanner.accept(b':') {
             return Err(malformed());
         }
+        retain(2 * size_of::<&str>());
         fields.push((name, scanner.value()?));
         if !scanner.accept(b',') {
             return Ok(Some(fields));
@@ -76,6 +77,7 @@ pub fn elements(json: &str) -> SqlResult<Option<Vec<&str>>> {
         return Ok(Some(values));
     }
     loop {
+        retain(size_of::<&str>());
         values.push(scanner.value()?);
         if !scanner.accept(b',') {
             return Ok(Some(values));

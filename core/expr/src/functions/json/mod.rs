@@ -144,7 +144,8 @@ fn array_of<T>(
     parts: impl IntoIterator<Item = T>,
     convert: impl Fn(T) -> SqlResult<Datum>,
 ) -> SqlResult<Datum> {
-    Ok(Datum::Array(parts.into_iter().charging(50).map(convert).collect::<SqlResult<_>>()?))
+    let parts = parts.into_iter().charging(40).retaining(super::ELEMENT_BYTES);
+    Ok(Datum::Array(parts.map(convert).collect::<SqlResult<_>>()?))
 }
 
 /// Implements `json_array_elements` and its variants: returns a SQL array with one entry per

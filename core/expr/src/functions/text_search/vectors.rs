@@ -79,5 +79,6 @@ fn from_array(args: &[Datum]) -> SqlResult<Datum> {
         }
         Some(text) => Ok(Lexeme { text: text.into(), positions: Vec::new() }),
     });
+    basalt_fiber::preemption::retain(lexemes.len() * size_of::<Lexeme>());
     stored(tsvector::build(lexemes.collect::<SqlResult<_>>()?))
 }
