@@ -473,7 +473,7 @@ fn limits(identity: &NodeConfig) -> Limits {
         temporary: default.temporary,
         // As in the default configuration, two maximal statements fit at a time. Prepared
         // statements do not shrink with the limit, so they get an allowance.
-        working_memory: statement_memory / 2 * 5 + (256 << 10),
+        working_memory: size(Limit::WorkingBytes, statement_memory / 2 * 5 + (256 << 10)),
         wal_segment: segment,
         log_before_snapshot,
         catch_up_log: default.catch_up_log,

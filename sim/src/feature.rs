@@ -162,7 +162,7 @@ features! {
     }
     Limits {
         Buggify "buggify" 22 [] "legal but unlikely paths";
-        SmallSlices "small-slices" 25 [] "time slices of a few rows";
+        SmallSlices "small-slices" 25 [] "time slices of a few rows, often beside a greedy client";
         SmallEntries "small-entries" 45 [] "log entries of a few rows";
         SmallFiles "small-files" 35 [] "frequent snapshots and new WAL segments";
         QuerySpills "query-spills" 20 [] "sorts and joins that spill a few rows";

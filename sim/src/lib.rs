@@ -27,6 +27,7 @@ pub mod failure_report;
 pub mod faults;
 pub mod feature;
 pub mod generator;
+pub mod heap;
 mod light_cluster;
 pub mod mutants;
 pub mod network;

@@ -220,10 +220,8 @@ const SHRUNK_PER_SWEEP: u64 = 8;
 /// The exit status for a usage error.
 const USAGE_EXIT_STATUS: u8 = 64;
 
-/// The global allocator. Simulations allocate many small objects, so mimalloc increases throughput
-/// by about 10%.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: basalt_sim::heap::CountingAllocator = basalt_sim::heap::CountingAllocator;
 
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {

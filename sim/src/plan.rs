@@ -48,6 +48,8 @@ pub enum Limit {
     PageRows,
     /// The rows per time slice.
     SliceRows,
+    /// The memory of all sessions together.
+    WorkingBytes,
     /// The memory use at which a statement starts to spill.
     SpillBytes,
     /// The size at which cold tables are flushed. It also makes their blocks and cache small.

@@ -126,7 +126,23 @@ fn unowned_rows(shard: &ShardReplica) -> u64 {
     buckets.filter(|at| !shard.ledger.owns(*at)).map(|at| shard.store.bucket_keys(at)).sum()
 }
 
+/// The bytes that all sessions of an instance have reserved, and their configured limit.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryView {
+    pub session_bytes: u64,
+    pub session_limit: u64,
+}
+
 impl Instance {
+    /// Returns the state of the root of the instance's memory budgets.
+    pub fn memory_view(&self) -> MemoryView {
+        let state = self.state.borrow();
+        MemoryView {
+            session_bytes: state.budgets.instance.used() as u64,
+            session_limit: state.config.limits.working_memory as u64,
+        }
+    }
+
     /// Returns the counts of the resources that the instance currently holds.
     pub fn held_resources(&self) -> HeldResources {
         let state = self.state.borrow();

@@ -18,6 +18,7 @@ mod handovers;
 mod indexes;
 mod leases;
 mod linearizability;
+mod memory;
 mod outcomes;
 mod possible_states;
 mod private_rows;
@@ -78,7 +79,7 @@ checks! {
     Upgrade "upgrade" "the old release can run until every member has had the new one";
     Liveness "liveness" "all clients finish once the cluster or a quorum has healed";
     ResponseTime "answers" "responses arrive in time after healing, and from spared replica sets";
-    Resources "resources" "queues and memory return to their bounds when idle";
+    Resources "resources" "memory is within its limits in every turn; queues are empty when idle";
     Turns "turns" "turns are short; leaders do not change without faults";
     Crash "crash" "no assertion fails";
     Determinism "determinism" "the same plan yields the same trace in another process";
@@ -145,6 +146,14 @@ impl Monitor {
     /// Checks that the work done by `host` in one turn is within the time limit.
     pub fn check_turn(&mut self, host: u16, work: &TurnWork) {
         self.record(Check::Turns, turn_duration::TurnCheck::check_cost(host, work));
+    }
+
+    /// Checks the memory of `instance` on `host`, after a turn in which the heap has grown by
+    /// `growth` bytes.
+    pub fn check_memory(&mut self, host: u16, instance: &basalt_core::Instance, growth: u64) {
+        let checked =
+            memory::check(host, instance.memory_view(), growth, || instance.counted_bytes());
+        self.record(Check::Resources, checked);
     }
 
     /// Runs the Raft, leadership, lease, ownership and outcome checks after a turn of `host`, and

@@ -8,6 +8,7 @@ use basalt_core::runtime::Rng;
 
 use crate::feature::Feature;
 use crate::plan::{ClientPlan, Limit, LimitOverrides, Plan, TIGHT_LIMITS, Topology};
+use crate::workload::greedy;
 use crate::workload::{Op, SETUP_ROWS};
 
 /// The maximum number of log entries and of pages that the largest table may need. Runs would
@@ -72,6 +73,9 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
     }
     if plan.has(Feature::SmallFiles) {
         plan.limits.extend(SMALL_FILES);
+    }
+    if greedy::suits(plan) && plan.seed.is_multiple_of(2) {
+        plan.limits.insert(Limit::WorkingBytes, greedy::WORKING_BYTES);
     }
 }
 

@@ -7,6 +7,7 @@
 //! - [`shared`]: clients that run generated transactions on the same tables.
 //! - [`feed`]: the consumers of logical replication.
 //! - [`locks`]: clients that compete for advisory locks and row locks.
+//! - [`greedy`]: a client that asks for too much memory.
 //! - [`intruder`]: a client that guesses passwords.
 //! - [`operator`]: a client that requests checkpoints and limits the rate of copies.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
@@ -20,6 +21,7 @@ mod ddl;
 mod exported_snapshot;
 pub mod feed;
 mod generate;
+pub mod greedy;
 mod history;
 pub mod intruder;
 pub mod locks;

@@ -8,7 +8,7 @@ use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
-    Client, ClusterView, Input, Problem, intruder, locks, operator, program, shared,
+    Client, ClusterView, Input, Problem, greedy, intruder, locks, operator, program, shared,
 };
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
@@ -61,6 +61,7 @@ impl World<'_> {
         all.extend(
             plan.has(Feature::Controls).then(|| operator::client(plan, root.fork("operator"))),
         );
+        all.extend(greedy::client(plan, root.fork("greedy")));
         all.extend(crate::copies::clients(plan, &self.feed, &self.shared, root));
         for client in all {
             self.add_endpoint(0, Some(client));

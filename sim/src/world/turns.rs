@@ -11,6 +11,7 @@ use super::power_loss::IoPoint;
 use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::basalt::Basalt;
+use crate::heap;
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::{GroupView, Inspectable};
 
@@ -71,6 +72,7 @@ impl World<'_> {
         let mut effects = std::mem::take(&mut self.effects);
         let events_ns = EVENT_NS * events.len() as u64;
         self.trace.number(u64::from(host));
+        heap::start();
         for arrival in events.drain(..) {
             let event = match arrival {
                 InboxItem::Event(event) => {
@@ -93,6 +95,7 @@ impl World<'_> {
             process.node.instance.step(now, event, &mut effects);
         }
         process.node.instance.end_turn(now, &mut effects);
+        self.monitor.check_memory(host, &process.node.instance, heap::growth());
         let work = process.node.instance.take_work();
         let healthy_ns = TURN_NS + events_ns + work.cost_ns();
         let cost_ns = healthy_ns * machine.cpu_factor * machine.base_cpu_factor;

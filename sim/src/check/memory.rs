@@ -1,0 +1,55 @@
+//! Checks after every turn that an instance keeps to its memory limits.
+//!
+//! Budgets see only the memory that is reported to them, so the check also compares the growth of
+//! the [heap](crate::heap) with the memory that the instance accounts for.
+
+use basalt_core::monitor::sim_view::MemoryView;
+
+/// The bytes by which the heap may grow in one turn without being accounted for.
+const TURN_BYTES_MAX: u64 = 32 << 20;
+/// The bytes by which a tiny budget may be exceeded, because it cannot refuse the buffers of
+/// connections or the first megabyte of a superuser.
+const UNREFUSED_BYTES: u64 = 4 << 20;
+
+/// Checks the `memory` of `host` after a turn in which its heap has grown by `growth` bytes.
+/// `counted` returns all the bytes that the instance accounts for.
+pub fn check(
+    host: u16,
+    memory: MemoryView,
+    growth: u64,
+    counted: impl FnOnce() -> u64,
+) -> Result<(), String> {
+    let (MemoryView { session_bytes, session_limit }, number) = (memory, host + 1);
+    // An eighth is granted on credit until revoked memory is freed.
+    if session_bytes > session_limit + UNREFUSED_BYTES.max(session_limit / 8) {
+        return Err(format!(
+            "the sessions of n{number} hold {session_bytes} of {session_limit} bytes"
+        ));
+    }
+    // A vector that is accounted for can double its capacity.
+    if growth > TURN_BYTES_MAX && growth > TURN_BYTES_MAX + counted() {
+        return Err(format!(
+            "a turn of n{number} allocated {growth} bytes that no budget explains"
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::heap;
+
+    #[test]
+    fn exceeded_budgets_and_unaccounted_allocations_are_found() {
+        let holding = |mib: u64| MemoryView { session_bytes: mib << 20, session_limit: 80 << 20 };
+        assert_eq!(check(0, holding(90), 0, || 0), Ok(()));
+        assert!(check(0, holding(91), 0, || 0).is_err());
+        heap::start();
+        let block = std::hint::black_box(Vec::<u8>::with_capacity(40 << 20));
+        assert_eq!(check(0, holding(40), heap::growth(), || 40 << 20), Ok(()));
+        assert!(check(0, holding(0), heap::growth(), || 0).is_err());
+        drop(block);
+        assert_eq!(check(0, holding(0), heap::growth(), || 0), Ok(()));
+    }
+}
