@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use basalt_core::base::OpId;
 use basalt_core::plugin::abi::network::ClientTls;
-use basalt_core::runtime::{DiskOp, DiskResult, Now};
+use basalt_core::runtime::{DiskOp, DiskResult, Mono, Now};
 use bytes::{Buf, Bytes};
 
 use crate::shared_port::DetachedSocket;
@@ -57,6 +57,11 @@ pub trait Platform: Clone + 'static {
     type Disk: Disk;
 
     fn now(&self) -> Now;
+
+    /// Returns the CPU time that the calling thread has used. This may cost a system call.
+    fn cpu_time(&self) -> Duration {
+        self.now().mono.since(Mono(0))
+    }
 
     /// Returns fresh random bytes, for the instance's seed, nonces and reconnect jitter.
     fn seed(&self) -> [u8; 32];

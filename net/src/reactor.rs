@@ -371,11 +371,8 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             self.machine.report_saturation(percent);
         }
         let work = self.machine.take_work();
-        self.inbox.counters.stall_detector.borrow_mut().observe(
-            ended,
-            ended.since(now.mono),
-            &work,
-        );
+        let stalls = &mut *self.inbox.counters.stall_detector.borrow_mut();
+        stalls.observe(ended, ended.since(now.mono), &work, || self.platform.cpu_time());
         stop
     }
 

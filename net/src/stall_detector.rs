@@ -6,12 +6,12 @@
 //! or more is logged with the work counted in it:
 //!
 //! ```text
-//! WARN event loop stalled took_ms=312 work="apply" units=100000
+//! WARN event loop stalled took_ms=312 cpu_ms=305 work="apply" units=100000
 //! ```
 //!
 //! The duration includes any time in which the operating system ran something else on this core.
 //! Such a turn has little counted work for its length and is attributed to `other`, as is work that
-//! is not counted.
+//! is not counted. The CPU time of the turn tells the two apart.
 
 use std::time::Duration;
 
@@ -27,11 +27,17 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// estimated cost must be at least the turn's duration divided by this value. Otherwise the cause
 /// is reported as "other".
 const ATTRIBUTION_DIVISOR: u32 = 8;
+/// The shortest interval between two readings of the CPU time, which is too costly to read in every
+/// turn. The CPU time of a turn may include that of the turns in this interval before it.
+const CPU_READING_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The cumulative turn duration statistics of one reactor.
 #[derive(Debug, Default)]
 pub struct StallDetector {
     all: Histogram,
+    /// The time of the last reading of the thread's CPU time, and its value.
+    cpu_read_at: Mono,
+    cpu_reading: Duration,
     other: StallStats,
     kinds: [StallStats; WorkKind::ALL.len()],
 }
@@ -40,6 +46,7 @@ pub struct StallDetector {
 #[derive(Clone, Copy, Debug, Default)]
 struct StallStats {
     longest: Duration,
+    longest_cpu: Duration,
     /// The time of the last stall warning.
     last_logged: Option<Mono>,
     /// The number of stalls suppressed since the last warning.
@@ -49,8 +56,14 @@ struct StallStats {
 impl StallDetector {
     /// Records an event loop turn that ended at `now` and lasted `took`, and logs a rate-limited
     /// warning if it was a stall. `work`, the work metered during the turn, is used to name the
-    /// likely cause.
-    pub fn observe(&mut self, now: Mono, took: Duration, work: &TurnWork) {
+    /// likely cause. `cpu_time` returns the total CPU time of the thread.
+    pub fn observe(
+        &mut self,
+        now: Mono,
+        took: Duration,
+        work: &TurnWork,
+        cpu_time: impl FnOnce() -> Duration,
+    ) {
         self.all.observe(took);
         let explains = Duration::from_nanos(work.cost_ns()) >= took / ATTRIBUTION_DIVISOR;
         let dominant = work.dominant().filter(|_| explains);
@@ -59,11 +72,18 @@ impl StallDetector {
             None => &mut self.other,
         };
         stats.longest = stats.longest.max(took);
+        if now < self.cpu_read_at + CPU_READING_INTERVAL {
+            return;
+        }
+        let before = std::mem::replace(&mut self.cpu_reading, cpu_time());
+        let cpu = self.cpu_reading.saturating_sub(before).min(took);
+        (self.cpu_read_at, stats.longest_cpu) = (now, stats.longest_cpu.max(cpu));
         if let Some(suppressed) = stats.should_log(now, took) {
             let (kind, units) = dominant.map_or(("other", 0), |(kind, units)| (kind.name(), units));
             let took_ms = took.as_millis() as u64;
             tracing::warn!(
                 took_ms,
+                cpu_ms = cpu.as_millis() as u64,
                 work = kind,
                 units,
                 others_since_last_warning = suppressed,
@@ -83,7 +103,14 @@ impl StallDetector {
             "net_longest_turn_seconds",
             "Longest event loop turn, by dominant kind of work.",
             "work",
-            longest.map(|(kind, turns)| (kind, turns.longest)),
+            longest.clone().map(|(kind, turns)| (kind, turns.longest)),
+        );
+        metrics::seconds_by_label(
+            out,
+            "net_longest_turn_cpu_seconds",
+            "Most CPU time of one event loop turn, by dominant kind of work.",
+            "work",
+            longest.map(|(kind, turns)| (kind, turns.longest_cpu)),
         );
     }
 }
@@ -123,11 +150,11 @@ mod tests {
     #[test]
     fn turns_are_attributed_to_their_dominant_work() {
         let mut times = StallDetector::default();
-        times.observe(Mono(0), ms(300), &work(WorkKind::Apply, ms(200)));
-        times.observe(Mono(0), ms(70), &work(WorkKind::Apply, ms(70)));
-        times.observe(Mono(0), ms(40), &work(WorkKind::Undo, ms(30)));
+        times.observe(Mono(0) + ms(300), ms(300), &work(WorkKind::Apply, ms(200)), || ms(250));
+        times.observe(Mono(0) + ms(370), ms(70), &work(WorkKind::Apply, ms(70)), || ms(320));
+        times.observe(Mono(0) + ms(410), ms(40), &work(WorkKind::Undo, ms(30)), || ms(360));
         // The operating system ran something else during this turn.
-        times.observe(Mono(0), ms(900), &work(WorkKind::Undo, ms(1)));
+        times.observe(Mono(0) + ms(1_310), ms(900), &work(WorkKind::Undo, ms(1)), || ms(361));
         let mut page = String::new();
         times.render(&mut page);
         for line in [
@@ -137,6 +164,8 @@ mod tests {
             "basalt_net_longest_turn_seconds{work=\"undo\"} 0.04",
             "basalt_net_longest_turn_seconds{work=\"other\"} 0.9",
             "basalt_net_longest_turn_seconds{work=\"scan\"} 0",
+            "basalt_net_longest_turn_cpu_seconds{work=\"apply\"} 0.25",
+            "basalt_net_longest_turn_cpu_seconds{work=\"other\"} 0.001",
         ] {
             assert!(page.lines().any(|l| l == line), "{line} is not in\n{page}");
         }

@@ -3,11 +3,11 @@
     cargo build --profile dist -p basalt-server
     tests/python -m tests.bench.hostile [--seconds 600] [--memory-mib 512] [--only KIND ...]
 
-The hostile clients send huge statements and values, leave results unread, idle in transactions and
-leak prepared statements. They may get any error. The script fails if there is an election, if the
-well-behaved client gets an error, if resident memory without the executable exceeds 1.1 times the
-limit, or if a turn takes more than 50 ms. Turns are measured in elapsed time, so each instance
-needs a core of its own.
+The hostile clients send huge statements and values, leave messages unfinished and results unread,
+idle in transactions, and leak prepared statements and portals. They may get any error. All clients
+share one ordinary role. The script fails if there is an election, if the well-behaved client gets
+an error, if a superuser cannot log in, if resident memory without the executable exceeds 1.1 times
+the limit, or if a turn takes more than 50 ms of CPU time.
 """
 
 import argparse
@@ -15,13 +15,14 @@ import collections
 import contextlib
 import itertools
 import re
+import struct
 import sys
 import threading
 import time
 
 from tests.bench.failover import elections
 from tests.bench.servers import BINARY
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import PASSWORD, Cluster
 from tests.harness.process import anonymous_bytes
 from tests.harness.wire import Connection, ServerError, message
 
@@ -34,6 +35,7 @@ SETUP = [
     "CREATE TABLE load (id int PRIMARY KEY, k int, v text)",
     "CREATE TABLE blob (id int PRIMARY KEY, k int, v text)",
     "INSERT INTO blob SELECT g, 0, repeat('x', 100000) FROM generate_series(1, 10) g",
+    "CREATE EXTENSION pgcrypto",
 ]
 COSTLY = [
     "SELECT length(to_tsvector(repeat('quick brown foxes ', 300000)))",
@@ -41,7 +43,25 @@ COSTLY = [
     "SELECT length(md5(upper(repeat('ä', 8000000))))",
     "SELECT j @> j FROM (SELECT jsonb_agg(g) j FROM generate_series(1, 100000) g) z",
     "SELECT repeat('a', 1000000) LIKE '%' || repeat('a_', 20000) || 'b%'",
+    "SELECT " + ", ".join(f"repeat('x', {8_000_000 + n} + k)" for n in range(200)) + " FROM blob",
+    "SELECT jsonb_array_length(('[' || repeat('[1],', 1000000) || '1]')::jsonb)",
+    "SELECT crypt('secret', gen_salt('bf', 12))",
+    "SELECT 1 FROM load " + " ".join(f"JOIN load a{n} ON a{n}.id = load.k" for n in range(200)),
 ]
+
+
+def connect(port):
+    return Connection(port, 120)
+
+
+def send_and_wait(db, count, data, pause):
+    """Sends `data` on `count` new connections to the instance of `db`, and reads nothing."""
+    with contextlib.ExitStack() as stack:
+        for _ in range(count):
+            other = stack.enter_context(connect(db.socket.getpeername()[1]))
+            with contextlib.suppress(OSError):
+                other.socket.sendall(data)
+        pause(10)
 
 
 def huge_statements(db, pause):
@@ -57,17 +77,17 @@ def huge_values(db, pause, statements=itertools.cycle(COSTLY)):
     db.query(next(statements))
 
 
+def unfinished_messages(db, pause):
+    send_and_wait(db, 20, message(b"Q", b" " * 40_000_000)[:-100], pause)
+
+
 def unread_results(db, pause):
-    with contextlib.ExitStack() as stack:
-        for _ in range(30):
-            other = stack.enter_context(Connection(db.socket.getpeername()[1]))
-            other.socket.sendall(message(b"Q", b"SELECT * FROM wide\0"))
-        pause(10)
+    send_and_wait(db, 30, message(b"Q", b"SELECT * FROM wide\0"), pause)
 
 
 def idle_transactions(db, pause):
     db.query("BEGIN; SELECT count(*) FROM blob")
-    with Connection(db.socket.getpeername()[1]) as writer:
+    with connect(db.socket.getpeername()[1]) as writer:
         for _ in range(500):
             writer.query("UPDATE blob SET k = k + 1")
             if pause(0.05):
@@ -83,14 +103,32 @@ def leaked_statements(db, pause):
             return
 
 
-KINDS = [huge_statements, huge_values, unread_results, idle_transactions, leaked_statements]
+def leaked_portals(db, pause):
+    value = struct.pack("!HHI", 0, 1, 4_000_000) + b"x" * 4_000_000 + b"\0\0"
+    db.socket.sendall(message(b"P", b"\0SELECT $1::text\0\0\0"))
+    for number in itertools.count():
+        db.socket.sendall(message(b"B", b"p%d\0\0" % number + value) + message(b"H", b""))
+        db.expect(b"2")
+        if pause(0.1):
+            return
+
+
+KINDS = [
+    huge_statements,
+    huge_values,
+    unfinished_messages,
+    unread_results,
+    idle_transactions,
+    leaked_statements,
+    leaked_portals,
+]
 
 
 def repeat(attack, ports, stop, outcomes):
     """Runs `attack` on a new connection to each of `ports` in turn, and counts its outcomes."""
     for port in itertools.cycle(ports):
         try:
-            with Connection(port, 120) as db:
+            with connect(port) as db:
                 attack(db, stop.wait)
             outcomes[attack.__name__, "completed"] += 1
         except (ServerError, OSError) as error:
@@ -101,7 +139,7 @@ def repeat(attack, ports, stop, outcomes):
 
 def behave(node, stop, latencies, errors):
     """Updates and reads a row a hundred times per second."""
-    with Connection(node.pg, 120) as db:
+    with connect(node.pg) as db:
         while not stop.wait(0.01):
             key, began = 1 + len(latencies) % 100, time.monotonic()
             try:
@@ -115,9 +153,19 @@ def behave(node, stop, latencies, errors):
             latencies.append(time.monotonic() - began)
 
 
+def administer(node, stop, errors):
+    """Logs in as a superuser and lists the sessions once per second."""
+    while not stop.wait(1):
+        try:
+            with Connection(node.pg, 120, user="rescuer") as db:
+                db.query("SELECT count(*) FROM pg_stat_activity")
+        except (ServerError, OSError) as error:
+            errors["superuser " + getattr(error, "code", "disconnected")] += 1
+
+
 def longest_turns(cluster):
-    """Returns the longest turn of any instance, in seconds, by its dominant kind of work."""
-    pattern = re.compile(r'^basalt_net_longest_turn_seconds{work="(\w+)"} (\S+)', re.MULTILINE)
+    """Returns the most CPU time of a turn, in seconds, by its dominant kind of work."""
+    pattern = re.compile(r'^basalt_net_longest_turn_cpu_seconds{work="(\w+)"} (\S+)', re.MULTILINE)
     found = (pair for node in cluster.nodes for pair in pattern.findall(node.get("/metrics")))
     return dict(sorted(((work, float(seconds)) for work, seconds in found), key=lambda p: p[1]))
 
@@ -125,13 +173,15 @@ def longest_turns(cluster):
 def measure(cluster, kinds, seconds, limit):
     """Prints the results of one run, and returns the names of the requirements that it missed."""
     leader = cluster.leader()
-    with Connection(leader.pg, 120) as db:
+    leader.admin(f"CREATE USER rescuer SUPERUSER PASSWORD '{PASSWORD}';")
+    with connect(leader.pg) as db:
         for statement in SETUP:
             db.query(statement)
     stop, latencies, before = threading.Event(), [], elections(cluster)
     outcomes, errors = collections.Counter(), collections.Counter()
     ports = [leader.pg, *(node.pg for node in cluster.nodes)]
     threads = [threading.Thread(target=behave, args=(leader, stop, latencies, errors))]
+    threads += [threading.Thread(target=administer, args=(leader, stop, errors))]
     threads += [threading.Thread(target=repeat, args=(k, ports, stop, outcomes)) for k in kinds]
     for thread in threads:
         thread.start()

@@ -34,11 +34,11 @@ class ServerError(Exception):
 class Connection:
     """A loopback connection authenticated with SCRAM-SHA-256."""
 
-    def __init__(self, port, seconds=30, database="basalt"):
+    def __init__(self, port, seconds=30, database="basalt", user=USER):
         self.socket = socket.create_connection(("127.0.0.1", port), seconds)
         self.buffer = b""
         try:
-            self.socket.sendall(startup(database=database))
+            self.socket.sendall(startup(user, database))
             self.login()
         except BaseException:
             self.socket.close()

@@ -92,6 +92,11 @@ impl Platform for TokioPlatform {
         Now { mono: Mono(mono.as_nanos() as u64), wall: Wall(wall.as_micros() as u64) }
     }
 
+    fn cpu_time(&self) -> Duration {
+        let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+        time.try_into().expect("CPU time is not negative")
+    }
+
     fn seed(&self) -> [u8; 32] {
         fresh_seed()
     }
