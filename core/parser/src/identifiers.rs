@@ -10,11 +10,11 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 pub const NAME_BYTES_MAX: usize = 63;
 
 /// Returns an identifier as the catalog stores it: in lowercase unless quoted, and truncated to
-/// [`NAME_BYTES_MAX`] bytes.
+/// [`NAME_BYTES_MAX`] bytes. As in PostgreSQL, only ASCII letters are folded.
 pub fn fold(ident: &Ident) -> String {
     let name = match ident.quote_style {
         Some(_) => ident.value.clone(),
-        None => ident.value.to_lowercase(),
+        None => ident.value.to_ascii_lowercase(),
     };
     truncate_name(name)
 }

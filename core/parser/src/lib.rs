@@ -206,9 +206,7 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     }
     let (tokens, partitioning) = extract_partitioning(tokens, &source)?;
     let (tokens, actions) = table_actions::extract(tokens, &source)?;
-    let tokens =
-        token_rewrite::rewrite_tokens(sentinels::encode(recursion_clauses::encode(tokens)));
-    let tokens = subscripts::encode_targets(tokens, &source);
+    let tokens = subscripts::encode_targets(encode_clauses(tokens), &source);
     let (tokens, overriding) = insert_overriding::extract(tokens);
     let (tokens, inference) = conflict_target::extract(tokens, &source)?;
     let (tokens, into) = select_into::extract(tokens, &source)?;
@@ -251,6 +249,11 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     Err(explain_error(cursor.unexpected()))
 }
 
+/// Rewrites the clauses of a statement or expression that sqlparser lacks.
+fn encode_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    token_rewrite::rewrite_tokens(sentinels::encode(recursion_clauses::encode(tokens)))
+}
+
 /// Returns `tokens` without the partitioning clauses of a `CREATE TABLE`, and those clauses.
 fn extract_partitioning(
     tokens: Vec<TokenWithSpan>,
@@ -278,7 +281,7 @@ fn parse_attach(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlResult<Opti
 pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
     let source = Source::new(text);
     let tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
-    let tokens = token_rewrite::rewrite_tokens(recursion_clauses::encode(tokens));
+    let tokens = encode_clauses(tokens);
     let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let expression = cursor.with_sqlparser(Parser::parse_expr)?;
     if cursor.at_end() { Ok(expression) } else { Err(cursor.unexpected()) }
@@ -337,7 +340,7 @@ fn keyword_of(token: &Token) -> Keyword {
 }
 
 fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
-    let is_concurrent = cursor.consume_token(&token_rewrite::name(token_rewrite::CONCURRENTLY));
+    let is_concurrent = cursor.consume_token(&sentinels::sentinel(token_rewrite::CONCURRENTLY));
     if let Some(stmt) = grammar::parse(cursor)? {
         return Ok(stmt);
     }

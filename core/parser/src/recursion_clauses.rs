@@ -14,9 +14,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::keyword_of;
-
-/// The quote style of the sentinels. The lexer never produces it.
-const SENTINEL_QUOTE: char = '[';
+use crate::sentinels::{sentinel, sentinel_name};
 /// The most tokens in one clause.
 const CLAUSE_TOKENS_MAX: usize = 256;
 
@@ -66,7 +64,7 @@ impl<'q> RecursionClauses<'q> {
     fn add(&mut self, key: &'q Expr) -> Option<()> {
         let Expr::Function(call) = key else { return None };
         let name = call.name.0.first()?.as_ident()?;
-        let (Some(SENTINEL_QUOTE), FunctionArguments::List(list)) = (name.quote_style, &call.args)
+        let (Some(_), FunctionArguments::List(list)) = (sentinel_name(name), &call.args)
         else {
             return None;
         };
@@ -117,7 +115,7 @@ pub(crate) fn encode(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                         .map(generated),
                 );
                 result.extend(
-                    [Token::make_word(name, Some(SENTINEL_QUOTE)), Token::LParen].map(generated),
+                    [sentinel(name), Token::LParen].map(generated),
                 );
                 result.extend(args.join(&generated(Token::Comma)));
                 result.push(generated(Token::RParen));

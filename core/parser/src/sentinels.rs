@@ -1,5 +1,6 @@
 //! Clauses that sqlparser lacks, encoded as syntax that it accepts. Each encoding contains a
-//! *sentinel*, a name or string that starts with `$`, by which the binder recognizes it.
+//! *sentinel*, a name or string that starts with `$`, by which the binder recognizes it. Such a
+//! name has a quote style that the lexer never produces, so no user's name can be taken for it.
 //!
 //! | input | encoded as |
 //! |---|---|
@@ -14,21 +15,41 @@
 use std::ops::Range;
 
 use sqlparser::ast::{
-    ColumnOption, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    ColumnOption, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName,
 };
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
 use crate::identifiers::fold;
 use crate::lexer::is_word;
-use crate::token_rewrite::name;
 
-/// The name of the function in `FROM` that stands for `ROWS FROM`.
-pub const ROWS_FROM: &str = "$rows from";
+/// The quote style of the names that the parser generates or marks.
+const SENTINEL_QUOTE: char = '`';
+
+/// The name of the function in `FROM` that stands for `ROWS FROM`. It is compared without its quote
+/// style, and so has a character that no query text can have.
+pub const ROWS_FROM: &str = "$rows from\0";
 const FIELDS: &str = "$fields";
 const DISTINCT: &str = "$distinct";
 const NULLS_NOT_DISTINCT: &str = "$nulls not distinct";
 const SEQUENCE: &str = "$sequence ";
 const SET_COLUMN: &str = "$set ";
+
+/// Returns the token of the sentinel `name`.
+pub(crate) fn sentinel(name: &str) -> Token {
+    Token::make_word(name, Some(SENTINEL_QUOTE))
+}
+
+/// Returns the name of `ident` if it is a sentinel.
+pub fn sentinel_name(ident: &Ident) -> Option<&str> {
+    (ident.quote_style == Some(SENTINEL_QUOTE)).then_some(&ident.value)
+}
+
+/// Returns the `name` in `name.*` if it was written as `(name).*`. It then means a column in
+/// preference to a table.
+pub fn parenthesized_name(name: &ObjectName) -> Option<&Ident> {
+    let [part] = &name.0[..] else { return None };
+    part.as_ident().filter(|ident| sentinel_name(ident).is_some())
+}
 
 /// Returns the row of `(row).*`, and the span from its opening parenthesis to the asterisk. Returns
 /// `None` for any other expression.
@@ -36,7 +57,7 @@ pub fn expanded_row(expr: &Expr) -> Option<(&Expr, Span)> {
     let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expr else {
         return None;
     };
-    let first = name.0.first()?.as_ident().filter(|name| name.value == FIELDS)?;
+    let first = name.0.first()?.as_ident().filter(|name| sentinel_name(name) == Some(FIELDS))?;
     match &list.args[..] {
         [
             FunctionArg::Unnamed(FunctionArgExpr::Expr(row)),
@@ -49,7 +70,7 @@ pub fn expanded_row(expr: &Expr) -> Option<(&Expr, Span)> {
 /// Returns the items of `GROUP BY` as written, and whether `DISTINCT` precedes them.
 pub fn group_by_items(items: &[Expr]) -> (&[Expr], bool) {
     match items {
-        [Expr::Identifier(first), rest @ ..] if first.value == DISTINCT => (rest, true),
+        [Expr::Identifier(first), rest @ ..] if sentinel_name(first) == Some(DISTINCT) => (rest, true),
         all => (all, false),
     }
 }
@@ -68,7 +89,7 @@ pub fn sequence_name(option: &ColumnOption) -> Option<&str> {
 /// Divides the parsed list of a foreign key's referenced columns into those columns, and the
 /// columns that `ON DELETE SET NULL` or `SET DEFAULT` names.
 pub fn foreign_key_columns(list: &[Ident]) -> (Vec<String>, Vec<String>) {
-    let set = |column: &Ident| column.value.strip_prefix(SET_COLUMN).map(str::to_owned);
+    let set = |column: &Ident| sentinel_name(column)?.strip_prefix(SET_COLUMN).map(str::to_owned);
     let referenced = list.iter().filter(|column| set(column).is_none());
     (referenced.map(fold).collect(), list.iter().filter_map(set).collect())
 }
@@ -176,7 +197,7 @@ impl<'t> Encoder<'t> {
             }
             Token::Word(_) if self.has_words(at, &["ROWS", "FROM"]) => self.rows_from(at),
             Token::Word(_) if self.has_words(at, &["GROUP", "BY", "DISTINCT"]) => {
-                self.edits.push((at + 2..at + 3, vec![name(DISTINCT), Token::Comma]));
+                self.edits.push((at + 2..at + 3, vec![sentinel(DISTINCT), Token::Comma]));
             }
             _ => {}
         }
@@ -204,9 +225,9 @@ impl<'t> Encoder<'t> {
             || self.is(open - 1, &Token::RParen)
             || self.is_any(open - 1, &["SELECT", "DISTINCT", "ALL", "RETURNING"])
         {
-            self.edits.push((open..open, vec![name(FIELDS), Token::LParen]));
+            self.edits.push((open..open, vec![sentinel(FIELDS), Token::LParen]));
             self.edits.push((close + 1..close + 2, vec![Token::Comma]));
-            self.edits.push((close + 2..close + 3, vec![name(FIELDS), Token::RParen]));
+            self.edits.push((close + 2..close + 3, vec![sentinel(FIELDS), Token::RParen]));
         }
     }
 
@@ -217,7 +238,7 @@ impl<'t> Encoder<'t> {
             && !self.is_any(at + 3, &["SELECT", "VALUES"])
             && self.is(self.after_name(at + 3), &Token::LParen);
         if has_call {
-            self.edits.push((at..at + 2, vec![name(ROWS_FROM)]));
+            self.edits.push((at..at + 2, vec![sentinel(ROWS_FROM)]));
         }
     }
 
@@ -265,7 +286,7 @@ impl<'t> Encoder<'t> {
         };
         let Some(close) = self.closing(on + 4).filter(|close| *close > on + 5) else { return };
         let column = |at: usize| match self.identifier(at) {
-            Some(column) => name(&format!("{SET_COLUMN}{column}")),
+            Some(column) => sentinel(&format!("{SET_COLUMN}{column}")),
             None => self.tokens[at].token.clone(),
         };
         let columns = (on + 5..close).map(column);

@@ -13,10 +13,11 @@
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::ast::{AccessExpr, Expr, Ident};
 use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Word};
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
 use super::{keyword_of, parse_expression};
 use crate::lexer::is_word;
+use crate::sentinels::{sentinel, sentinel_name};
 use crate::span::Source;
 
 const SENTINEL_PREFIX: char = '$';
@@ -53,8 +54,7 @@ pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<To
                     let (Some(first), last) = (first, &tokens[end - 1]) else { continue };
                     let span = Span { start: first.span.start, end: last.span.end };
                     let value = format!("{SENTINEL_PREFIX}{}", source.slice(span));
-                    let part = Word { value, quote_style: Some('"'), keyword: Keyword::NoKeyword };
-                    for token in [Token::Period, Token::Word(part)] {
+                    for token in [Token::Period, sentinel(&value)] {
                         result.push(TokenWithSpan { token, span });
                     }
                     index = end;
@@ -99,7 +99,7 @@ fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
 /// Parses the subscripts encoded in the last part of an assignment target. Returns `None` if the
 /// part is an ordinary field name.
 pub fn decode_target(part: &Ident) -> SqlResult<Option<Vec<AccessExpr>>> {
-    let Some(subscripts) = part.value.strip_prefix(SENTINEL_PREFIX) else { return Ok(None) };
+    let Some(subscripts) = sentinel_name(part).and_then(|name| name.strip_prefix(SENTINEL_PREFIX)) else { return Ok(None) };
     match parse_expression(&format!("x{subscripts}"))? {
         Expr::CompoundFieldAccess { access_chain, .. } => Ok(Some(access_chain)),
         _ => Err(SqlError::internal("invalid encoded subscripts")),
@@ -115,11 +115,11 @@ mod tests {
         for (text, expected) in [
             (
                 "update t set a [b[1]] [2:] = c[3], d = e[1] = f, g[1]=2 where h[1] = 2 returning i, j[1] = 3",
-                r#"UPDATE t SET a."$[b[1]] [2:]" = c[3], d = e[1] = f, g."$[1]" = 2 WHERE h[1] = 2 RETURNING i, j[1] = 3"#,
+                r#"UPDATE t SET a.`$[b[1]] [2:]` = c[3], d = e[1] = f, g.`$[1]` = 2 WHERE h[1] = 2 RETURNING i, j[1] = 3"#,
             ),
             (
                 "insert into t values (1) on conflict do update set a['x'] = (select b, c[1] = 2)",
-                r#"INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET a."$['x']" = (SELECT b, c[1] = 2)"#,
+                r#"INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET a.`$['x']` = (SELECT b, c[1] = 2)"#,
             ),
         ] {
             let parsed = parse(text).unwrap();

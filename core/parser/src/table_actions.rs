@@ -16,7 +16,7 @@ use crate::grammar::{DISTRIBUTION_PARAMETERS, alter_table_prefix_length};
 use crate::lexer::is_word;
 use crate::span::Source;
 use crate::token_cursor::Cursor;
-use crate::token_rewrite::name;
+use crate::sentinels::{sentinel, sentinel_name};
 
 const PLACEHOLDER: &str = "$action";
 
@@ -49,7 +49,8 @@ pub enum TableAction {
 impl TableAction {
     /// Returns whether `operation` is the placeholder of a separately parsed action.
     pub fn is_placeholder(operation: &AlterTableOperation) -> bool {
-        matches!(operation, AlterTableOperation::ValidateConstraint { name } if name.value == PLACEHOLDER)
+        matches!(operation, AlterTableOperation::ValidateConstraint { name }
+            if sentinel_name(name) == Some(PLACEHOLDER))
     }
 }
 
@@ -87,7 +88,7 @@ pub(crate) fn extract(
         let range = index(start)..end.map_or(tokens.len(), index);
         let span = tokens[range.start].span;
         let words =
-            [Token::make_keyword("VALIDATE"), Token::make_keyword("CONSTRAINT"), name(PLACEHOLDER)];
+            [Token::make_keyword("VALIDATE"), Token::make_keyword("CONSTRAINT"), sentinel(PLACEHOLDER)];
         tokens.splice(range, words.map(|token| TokenWithSpan { token, span }));
     }
     Ok((tokens, actions))

@@ -25,7 +25,7 @@
 //! | `operator(pg_catalog.=) any` | `= any` |
 //! | `rollup ((a) + 1)`, and likewise `cube` and `grouping sets` | `rollup (((a) + 1))` |
 //! | `row (a, b)` | `(a, b)` |
-//! | `(t).a`, `(t).*` | `t.a`, `t.*` |
+//! | `(t).*` | `t.*`, see [`parenthesized_name`](crate::sentinels::parenthesized_name) |
 //! | `alter column a type text collate "C"` | `alter column a type table ("$" text collate "C")` |
 //! | `collation for (a)` | `pg_collation_for(a)` |
 //! | `alter column a drop identity if exists` | `alter column a set default "$drop identity if exists"`, see [`DropColumnProperty`] |
@@ -48,6 +48,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use super::keyword_of;
 use crate::Exclusion;
+use crate::sentinels::{sentinel, sentinel_name};
 
 use crate::TOKEN_STEPS;
 
@@ -69,7 +70,7 @@ const LIST_SENTINEL: &str = "$list";
 pub fn in_list_elements(list: &[Expr]) -> &[Expr] {
     match list {
         [Expr::Identifier(sentinel), rest @ ..]
-            if sentinel.value == LIST_SENTINEL && !rest.is_empty() =>
+            if sentinel_name(sentinel) == Some(LIST_SENTINEL) && !rest.is_empty() =>
         {
             rest
         }
@@ -85,7 +86,7 @@ const KEY_LOCK_SENTINEL: &str = "$key";
 pub fn lock_clauses(locks: &[LockClause]) -> impl Iterator<Item = (&LockClause, bool)> {
     let is_sentinel = |lock: &LockClause| {
         let name = lock.of.as_ref().and_then(|name| name.0.first()?.as_ident());
-        name.is_some_and(|name| name.value == KEY_LOCK_SENTINEL)
+        name.and_then(sentinel_name) == Some(KEY_LOCK_SENTINEL)
     };
     let follows_sentinel = std::iter::once(false).chain(locks.iter().map(is_sentinel));
     locks.iter().zip(follows_sentinel).filter(move |(lock, _)| !is_sentinel(lock))
@@ -222,7 +223,7 @@ fn word(keyword: &str) -> Token {
 }
 
 /// Returns the token of a quoted name.
-pub fn name(quoted: &str) -> Token {
+fn name(quoted: &str) -> Token {
     Token::Word(Word { value: quoted.into(), quote_style: Some('"'), keyword: Keyword::NoKeyword })
 }
 
@@ -349,7 +350,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::AS if self.is(at + 1, &Token::LParen) => self.definitions_without_alias(at),
             Keyword::EXPLAIN if at == 0 => self.explain(),
             Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => {
-                self.insert(0, vec![name(CONCURRENTLY)]);
+                self.insert(0, vec![sentinel(CONCURRENTLY)]);
                 self.remove(at);
             }
             Keyword::SELECT => self.select(at),
@@ -387,7 +388,10 @@ impl<'a> TokenRewriter<'a> {
                 self.remove(at + 2);
             }
             _ if self.is_parenthesized_qualifier(at) => {
+                let Token::Word(word) = self.tokens[at + 1] else { return };
+                let name = crate::fold(&word.to_ident(sqlparser::tokenizer::Span::empty()));
                 self.remove(at);
+                self.replace(at + 1, vec![sentinel(&name)]);
                 self.remove(at + 2);
             }
             _ => {}
@@ -466,7 +470,7 @@ impl<'a> TokenRewriter<'a> {
             && self.keyword(clause) == Keyword::TYPE
         {
             let last = Token::clone(last);
-            self.insert(clause + 1, vec![word("TABLE"), Token::LParen, name("$")]);
+            self.insert(clause + 1, vec![word("TABLE"), Token::LParen, sentinel("$")]);
             self.replace(end, vec![last, Token::RParen]);
         }
     }
@@ -483,7 +487,7 @@ impl<'a> TokenRewriter<'a> {
         };
         let found = DROP_ACTIONS.iter().find(|(words, _)| is_column_action && matches_at(words));
         if let Some((words, _)) = found {
-            self.replace(at, vec![word("SET"), word("DEFAULT"), name(&format!("${words}"))]);
+            self.replace(at, vec![word("SET"), word("DEFAULT"), sentinel(&format!("${words}"))]);
             (at + 1..at + words.split(' ').count()).for_each(|at| self.remove(at));
         }
     }
@@ -552,7 +556,7 @@ impl<'a> TokenRewriter<'a> {
             && self.is(open + 4, &Token::Mul)
     }
 
-    /// Returns whether `(t).` starts at `open` and is not the argument list of a function call.
+    /// Returns whether `(t).*` starts at `open` and is not the argument list of a function call.
     fn is_parenthesized_qualifier(&self, open: usize) -> bool {
         let is_name = |at: usize| matches!(self.tokens.get(at), Some(Token::Word(_)));
         let is_called =
@@ -561,6 +565,7 @@ impl<'a> TokenRewriter<'a> {
             && is_name(open + 1)
             && self.is(open + 2, &Token::RParen)
             && self.is(open + 3, &Token::Period)
+            && self.is(open + 4, &Token::Mul)
             && !is_called
     }
 
@@ -591,7 +596,7 @@ impl<'a> TokenRewriter<'a> {
         if end + 1 == close || continues_query {
             return;
         }
-        self.insert(open + 1, vec![name(LIST_SENTINEL), Token::Comma]);
+        self.insert(open + 1, vec![sentinel(LIST_SENTINEL), Token::Comma]);
     }
 
     /// Parenthesizes the lower bound of the `BETWEEN` at token index `at` if the bound contains a
@@ -713,7 +718,7 @@ impl<'a> TokenRewriter<'a> {
             return;
         }
         self.replace(at, vec![word("LIMIT")]);
-        self.replace(at + 1, if has_ties { vec![name(WITH_TIES)] } else { Vec::new() });
+        self.replace(at + 1, if has_ties { vec![sentinel(WITH_TIES)] } else { Vec::new() });
         (close + 1..close + 3 + usize::from(has_ties)).for_each(|at| self.remove(at));
     }
 
@@ -868,7 +873,7 @@ impl<'a> TokenRewriter<'a> {
         };
         let mut sentinel = Vec::new();
         if end > at + 1 {
-            sentinel = vec![word("FOR"), word("SHARE"), word("OF"), name(KEY_LOCK_SENTINEL)];
+            sentinel = vec![word("FOR"), word("SHARE"), word("OF"), self::sentinel(KEY_LOCK_SENTINEL)];
             self.insert(at, sentinel.clone());
             (at + 1..end).for_each(|at| self.remove(at));
         }
@@ -1054,12 +1059,11 @@ const DROP_ACTIONS: &[(&str, DropColumnProperty)] = &[
 /// real default.
 pub fn as_drop_action(value: &Expr) -> Option<DropColumnProperty> {
     let Expr::Identifier(name) = value else { return None };
-    let words = name.value.strip_prefix('$')?;
+    let words = sentinel_name(name)?.strip_prefix('$')?;
     DROP_ACTIONS.iter().find(|(known, _)| *known == words).map(|(_, dropped)| *dropped)
 }
 
-/// The sentinel function that wraps the row count of `WITH TIES`. Unquoted user names cannot start
-/// with `$`.
+/// The sentinel function that wraps the row count of `WITH TIES`.
 const WITH_TIES: &str = "$with ties";
 
 /// Returns the row count of a `LIMIT` expression that was rewritten from
@@ -1068,7 +1072,7 @@ pub fn with_ties(limit: &Expr) -> Option<&Expr> {
     let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = limit else {
         return None;
     };
-    let is_sentinel = matches!(name.0.as_slice(), [part] if part.as_ident().is_some_and(|name| name.value == WITH_TIES));
+    let is_sentinel = name.0.first()?.as_ident().and_then(sentinel_name) == Some(WITH_TIES);
     match list.args.as_slice() {
         [FunctionArg::Unnamed(FunctionArgExpr::Expr(count))] if is_sentinel => Some(count),
         _ => None,
@@ -1116,7 +1120,7 @@ mod tests {
             ),
             (
                 "select 1 from t for no key update",
-                "SELECT 1 FROM t FOR SHARE OF \"$key\" FOR UPDATE",
+                "SELECT 1 FROM t FOR SHARE OF `$key` FOR UPDATE",
             ),
             (
                 "select 1 from a, b for share of a, b",

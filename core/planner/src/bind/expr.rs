@@ -7,6 +7,7 @@ use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::SLICE;
 use basalt_fiber::preemption::charge;
+use basalt_parser::sentinels::parenthesized_name;
 use basalt_parser::{fold, in_list_elements, object_name};
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
@@ -208,6 +209,17 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::AmbiguousAlias, message));
         }
         Ok(())
+    }
+
+    /// Returns whether `name` is a column of `scope` or of an enclosing scope.
+    fn is_column(&self, name: &Ident, scope: &Scope) -> bool {
+        let (name, outer) = (fold(name), self.outer.iter().map(|outer| &*outer.scope));
+        outer.chain([scope]).any(|scope| scope.column(&name) != ColumnLookup::NotFound)
+    }
+
+    /// Returns whether `name.*` was written as `(column).*`, and so cannot mean a table.
+    pub(super) fn is_starred_column(&self, name: &ast::ObjectName, scope: &Scope) -> bool {
+        parenthesized_name(name).is_some_and(|name| self.is_column(name, scope))
     }
 
     fn qualified_column(
@@ -729,6 +741,13 @@ impl Binder<'_> {
         });
         let names: Vec<Ident> = match root {
             ast::Expr::Identifier(first) => std::iter::once(first.clone()).chain(names).collect(),
+            // `(t).a` reads only one column of the table `t`.
+            ast::Expr::Nested(inner) => match &**inner {
+                ast::Expr::Identifier(first) if !self.is_column(first, at.scope) => {
+                    std::iter::once(first.clone()).chain(names.take(1)).collect()
+                }
+                _ => Vec::new(),
+            },
             _ => Vec::new(),
         };
         let (mut value, chain) = match names.len() {

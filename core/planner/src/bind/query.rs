@@ -912,11 +912,14 @@ pub(super) fn as_dml(query: &Query) -> Option<&ast::Statement> {
     }
 }
 
-/// Returns whether `name` occurs as a word in the query's text. This overapproximates whether the
+/// Returns whether `name` occurs as an identifier in the query's text. This overapproximates whether the
 /// query references a table of that name.
 fn mentions(query: &Query, name: &str) -> bool {
-    let text = query.to_string().to_lowercase();
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
+    let text = query.to_string();
+    let is_name = |word: &str| fold(&sqlparser::ast::Ident::new(word)) == name;
+    let is_delimiter = |c: char| c.is_ascii() && !c.is_alphanumeric() && !matches!(c, '_' | '$');
+    text.contains(&format!("\"{}\"", name.replace('"', "\"\"")))
+        || text.split(is_delimiter).any(|word| word == name || is_name(word))
 }
 
 /// Removes the repeated requirements, which would double along a chain of CTEs.

@@ -101,6 +101,7 @@ impl Binder<'_> {
             name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
         let schema = parts.iter().nth_back(1).map(fold);
         if let [.., table] = parts.as_slice()
+            && !self.is_starred_column(name, at.scope)
             && let Some(row) = self.whole_row(schema.as_deref(), &fold(table), table.span, at)?
         {
             return Ok(row);

@@ -92,7 +92,8 @@ impl Binder<'_> {
         let parts: Vec<Ident> = name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
         let schema = parts.iter().nth_back(1).map(fold);
         let table = parts.last().and_then(|last| at.scope.table(schema.as_deref(), &fold(last)));
-        let names: Vec<String> = match table {
+        let is_column = self.is_starred_column(name, at.scope);
+        let names: Vec<String> = match table.filter(|_| !is_column) {
             Some(table) => at
                 .scope
                 .expand_star(table)
@@ -109,7 +110,13 @@ impl Binder<'_> {
             }
         };
         let field = |name| {
-            ast::Expr::CompoundIdentifier([&parts[..], &[Ident::with_quote('"', name)]].concat())
+            let field = Ident::with_quote('"', name);
+            if !is_column {
+                return ast::Expr::CompoundIdentifier([&parts[..], &[field]].concat());
+            }
+            let root = ast::Expr::Nested(Box::new(ast::Expr::Identifier(parts[0].clone())));
+            let access_chain = vec![ast::AccessExpr::Dot(ast::Expr::Identifier(field))];
+            ast::Expr::CompoundFieldAccess { root: Box::new(root), access_chain }
         };
         Ok(names.into_iter().map(field).collect())
     }

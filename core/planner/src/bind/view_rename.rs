@@ -476,6 +476,9 @@ impl Binder<'_> {
                 true => name,
                 false => format!("{qualifier}.{name}"),
             };
+            // In `(t).a`, the replaced text includes the closing parenthesis.
+            let between = self.source.slice(Span { start: first.span.end, end: last.span.end });
+            let text = if between.trim_start().starts_with(')') { text + ")" } else { text };
             self.record_edit(Span { start: first.span.start, end: last.span.end }, text);
         }
     }

@@ -323,7 +323,7 @@ fn find_type(text: &str) -> SqlResult<u32> {
     };
     let missing =
         || SqlError::new(SqlState::UndefinedObject, format!("type \"{text}\" does not exist"));
-    let folded = base.to_lowercase();
+    let folded = base.to_ascii_lowercase();
     let unqualified = folded.trim_start_matches("pg_catalog.");
     if let Some((oid, _)) = PSEUDO_TYPES.iter().find(|(_, name)| *name == unqualified && !is_array)
     {
@@ -377,7 +377,7 @@ pub(super) fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
             Some(quoted) => quoted_part(quoted).ok_or_else(|| invalid_name(text))?,
             None => {
                 let end = rest.find('.').unwrap_or(rest.len());
-                (rest[..end].trim().to_lowercase(), &rest[end..])
+                (rest[..end].trim().to_ascii_lowercase(), &rest[end..])
             }
         };
         if part.is_empty() || part.contains('"') && !rest.starts_with('"') {
