@@ -99,6 +99,7 @@ states! {
     InvalidBinaryRepresentation = "22P03",
     BadCopyFileFormat = "22P04",
     UntranslatableCharacter = "22P05",
+    InvalidSqlJsonDatetimeArgument = "22031",
     InvalidSqlJsonSubscript = "22033",
     NonNumericSqlJsonItem = "22036",
     SingletonSqlJsonItemRequired = "22038",

@@ -1,8 +1,7 @@
 //! The text format of arrays, such as `{a,"b c",NULL}` or `{{1,2},{3,4}}`.
 //!
 //! An element is quoted if it is empty, spells `NULL`, or contains a brace, comma, quote, backslash
-//! or whitespace. A literal may start with explicit bounds, as in `[1:2][1:2]={{1,2},{3,4}}`. Lower
-//! bounds other than 1 are not supported (0A000).
+//! or whitespace. A literal may start with explicit bounds, as in `[1:2][1:2]={{1,2},{3,4}}`.
 //!
 //! Source: PostgreSQL manual, section 8.15.
 

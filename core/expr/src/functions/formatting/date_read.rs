@@ -121,6 +121,36 @@ pub fn read(text: &str, parts: &[DateToken]) -> SqlResult<ParsedDateTime> {
     fields.resolve(text)
 }
 
+/// Like [`read`], with the rules of the SQL standard: `text` must have every separator and field of
+/// the template, and nothing else.
+pub fn read_exactly(text: &str, parts: &[DateToken]) -> SqlResult<ParsedDateTime> {
+    let (mut fields, mut rest) = (ParsedFields::default(), text);
+    for (at, part) in parts.iter().enumerate() {
+        if rest.is_empty() {
+            return Err(bad_value("input string is too short for datetime format".into()));
+        }
+        let skip = |kind: &str, expected: char| {
+            let unmatched = || bad_value(format!("unmatched format {kind} \"{expected}\""));
+            rest.strip_prefix(expected).ok_or_else(unmatched)
+        };
+        rest = match part {
+            DateToken::Separator(c) | DateToken::Space(c) => skip("separator", *c)?,
+            DateToken::Text(c) => skip("character", *c)?,
+            DateToken::Field(part) => {
+                let is_variable_width = ends_number(part, parts.get(at + 1));
+                let mut reader = FieldParser { rest, part, is_variable_width, skipped_minus: false };
+                reader.field(&mut fields)?;
+                reader.rest
+            }
+        };
+    }
+    if !rest.chars().all(is_blank) {
+        let message = "trailing characters remain in input string after datetime format";
+        return Err(bad_value(message.into()));
+    }
+    fields.resolve(text)
+}
+
 fn skip_blanks(rest: &mut &str) -> i64 {
     let trimmed = rest.trim_start_matches(is_blank);
     let skipped = rest.len() - trimmed.len();

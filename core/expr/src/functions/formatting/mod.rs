@@ -2,8 +2,8 @@
 //!
 //! See the PostgreSQL manual, section 9.8, "Data Type Formatting Functions".
 
-mod date_pattern;
-mod date_read;
+pub(super) mod date_pattern;
+pub(super) mod date_read;
 mod date_write;
 mod number_pattern;
 mod number_read;
@@ -52,7 +52,11 @@ const TEMPLATE_BYTE_STEPS: u64 = 64;
 /// Returns the template, which is the second argument, and charges for parsing it. Fails with 54000
 /// if it is too long.
 fn template<'a>(args: &'a [Datum], context: &EvalContext) -> SqlResult<&'a str> {
-    let template = text(args, 1)?;
+    checked_template(text(args, 1)?, context)
+}
+
+/// Implements [`template`] for a template from any source.
+pub(super) fn checked_template<'a>(template: &'a str, context: &EvalContext) -> SqlResult<&'a str> {
     if template.len() > TEMPLATE_BYTES_MAX {
         let message = format!("format template is longer than {TEMPLATE_BYTES_MAX} bytes");
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));

@@ -18,6 +18,7 @@ mod contain;
 mod extract;
 mod modify;
 mod path;
+mod path_datetime;
 mod record;
 
 pub use construct::{ARRAY_TO_JSON, PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE, takes_type_oid};

@@ -4,7 +4,8 @@
 //! automatically, and a structural error (an accessor that does not apply to the item) yields no
 //! items. In strict mode it is an error. An error inside a predicate makes the predicate unknown.
 
-use std::borrow::Cow;
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeMap;
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -16,7 +17,8 @@ use basalt_types::json::path::{
 use basalt_types::json::{Json, parse_canonical};
 use basalt_types::{Datum, Numeric, SqlType};
 
-use super::super::{invalid_parameter, text};
+use super::super::{check_length, invalid_parameter, text};
+use super::path_datetime::DateTime;
 use super::{BOOL, JSONB, JSONBS};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
@@ -30,47 +32,145 @@ const PATH: SqlType = SqlType::Jsonpath;
 /// Declares the operator functions, and three overloads of each named function, because `vars` and
 /// `silent` are optional.
 macro_rules! rows {
-    ($($name:literal: $result:expr, $body:expr, [$two:literal, $three:literal, $four:literal];)*) => {
+    ($($name:literal: $result:expr, $body:expr, [$two:literal, $three:literal, $four:literal]
+        $($stable:ident)?;)*) => {
         &[
-            row(4010, "jsonb_path_exists_opr", &[JSONB, PATH], BOOL, |a, c| exists(a, true, c)),
-            row(4011, "jsonb_path_match_opr", &[JSONB, PATH], BOOL, |a, c| is_match(a, true, c)),
+            row(4010, "jsonb_path_exists_opr", &[JSONB, PATH], BOOL, |a, c| exists(a, OPERATOR, c)),
+            row(4011, "jsonb_path_match_opr", &[JSONB, PATH], BOOL, |a, c| is_match(a, OPERATOR, c)),
             $(
-                row($two, $name, &[JSONB, PATH], $result, |a, c| $body(a, false, c)),
-                row($three, $name, &[JSONB, PATH, JSONB], $result, |a, c| $body(a, false, c)),
+                row($two, $name, &[JSONB, PATH], $result, |a, c| $body(a, Mode::of(a, $name), c))$(.$stable())?,
+                row($three, $name, &[JSONB, PATH, JSONB], $result, |a, c| $body(a, Mode::of(a, $name), c))$(.$stable())?,
                 row($four, $name, &[JSONB, PATH, JSONB, BOOL], $result, |a, c| {
-                    $body(a, a[3] == Datum::Bool(true), c)
-                }),
+                    $body(a, Mode::of(a, $name), c)
+                })$(.$stable())?,
             )*
         ]
     };
 }
 
-// The `_tz` variants are identical, because only `.datetime()` uses the time zone and it is not
-// supported.
 pub(super) static ROWS: &[Function] = rows! {
     "jsonb_path_exists": BOOL, exists, [16_210, 16_211, 4005];
     "jsonb_path_query": JSONBS, query, [16_212, 16_213, 4006];
     "jsonb_path_query_array": JSONB, query_array, [16_214, 16_215, 4007];
     "jsonb_path_query_first": JSONB, query_first, [16_216, 16_217, 4008];
     "jsonb_path_match": BOOL, is_match, [16_218, 16_219, 4009];
-    "jsonb_path_exists_tz": BOOL, exists, [16_220, 16_221, 1177];
-    "jsonb_path_query_tz": JSONBS, query, [16_222, 16_223, 1179];
-    "jsonb_path_query_array_tz": JSONB, query_array, [16_224, 16_225, 1180];
-    "jsonb_path_query_first_tz": JSONB, query_first, [16_226, 16_227, 2023];
-    "jsonb_path_match_tz": BOOL, is_match, [16_228, 16_229, 2030];
+    "jsonb_path_exists_tz": BOOL, exists, [16_220, 16_221, 1177] stable;
+    "jsonb_path_query_tz": JSONBS, query, [16_222, 16_223, 1179] stable;
+    "jsonb_path_query_array_tz": JSONB, query_array, [16_224, 16_225, 1180] stable;
+    "jsonb_path_query_first_tz": JSONB, query_first, [16_226, 16_227, 2023] stable;
+    "jsonb_path_match_tz": BOOL, is_match, [16_228, 16_229, 2030] stable;
 };
 
-type Items<'v> = Vec<Cow<'v, Json>>;
+/// The differences between the functions and operators that evaluate a path.
+#[derive(Clone, Copy)]
+struct Mode {
+    /// Whether data exceptions are suppressed.
+    is_silent: bool,
+    /// Whether dates and times may be converted with the session's time zone.
+    uses_zone: bool,
+}
+
+const OPERATOR: Mode = Mode { is_silent: true, uses_zone: false };
+
+impl Mode {
+    /// Returns the mode of a call of the function `name` with `args`.
+    fn of(args: &[Datum], name: &str) -> Mode {
+        Mode { is_silent: args.get(3) == Some(&Datum::Bool(true)), uses_zone: name.ends_with("_tz") }
+    }
+}
+
+/// An SQL/JSON item.
+#[derive(Clone)]
+enum Value<'v> {
+    Borrowed(&'v Json),
+    Owned(Json),
+    DateTime(DateTime),
+}
+
+impl Value<'_> {
+    /// Returns the item unless it is a date or time.
+    fn json(&self) -> Option<&Json> {
+        match self {
+            Value::Borrowed(json) => Some(json),
+            Value::Owned(json) => Some(json),
+            Value::DateTime(_) => None,
+        }
+    }
+
+    fn string(&self) -> Option<&str> {
+        if let Json::String(text) = self.json()? { Some(text) } else { None }
+    }
+
+    /// Returns the result of `.type()`.
+    fn kind(&self) -> &str {
+        match self {
+            Value::Borrowed(json) => json.kind(),
+            Value::Owned(json) => json.kind(),
+            Value::DateTime(value) => value.ty.info().sql_name,
+        }
+    }
+
+    fn borrowed(&self) -> Value<'_> {
+        self.json().map_or_else(|| self.clone(), Value::Borrowed)
+    }
+
+    fn into_owned(self) -> Value<'static> {
+        match self {
+            Value::DateTime(value) => Value::DateTime(value),
+            other => Value::Owned(other.into_json()),
+        }
+    }
+
+    fn into_json(self) -> Json {
+        match self {
+            Value::Borrowed(json) => json.clone(),
+            Value::Owned(json) => json,
+            Value::DateTime(value) => Json::String(value.text()),
+        }
+    }
+}
+
+/// The `id` that `.keyvalue()` reports for each object. The document itself has 0.
+#[derive(Default)]
+struct ObjectIds {
+    /// The IDs of the objects in the arguments, by address.
+    given: OnceCell<BTreeMap<*const Json, usize>>,
+    /// The number of IDs that computed objects have taken.
+    computed: Cell<usize>,
+}
+
+impl ObjectIds {
+    fn of(&self, object: &Json, root: &Json, vars: &Json) -> usize {
+        let given = self.given.get_or_init(|| {
+            let (mut ids, mut pending) = (BTreeMap::new(), vec![vars, root]);
+            while let Some(value) = pending.pop() {
+                match value {
+                    Json::Array(elements) => pending.extend(elements.iter().rev().charging(10)),
+                    Json::Object(fields) => {
+                        ids.insert(std::ptr::from_ref(value), ids.len());
+                        pending.extend(fields.iter().rev().charging(10).map(|(_, value)| value));
+                    }
+                    _ => {}
+                }
+            }
+            ids
+        });
+        let next = || given.len() + self.computed.replace(self.computed.get() + 1);
+        given.get(&std::ptr::from_ref(object)).copied().unwrap_or_else(next)
+    }
+}
+
+type Items<'v> = Vec<Value<'v>>;
 /// The destination of result items. `None` means that the caller only needs to know whether any
 /// item exists.
 type ItemSink<'f, 'v> = Option<&'f mut Items<'v>>;
 
 /// Parses the JSON document, the jsonpath and the optional variables from `args`, and returns the
 /// result of calling `body` with an evaluator for the document and the parsed path. Returns `None`
-/// if `is_silent` is set and `body` fails with a suppressible data exception.
+/// if `mode` is silent and `body` fails with a suppressible data exception.
 fn with_path<T>(
     args: &[Datum],
-    is_silent: bool,
+    mode: Mode,
     context: &EvalContext,
     body: impl FnOnce(PathEvaluator<'_>, &Path) -> SqlResult<T>,
 ) -> SqlResult<Option<T>> {
@@ -84,7 +184,8 @@ fn with_path<T>(
     let is_lax = !path.is_strict;
     let evaluator = PathEvaluator {
         root: &root,
-        current: &root,
+        current: &Value::Borrowed(&root),
+ object_ids: &ObjectIds::default(), copied_bytes: &Cell::new(0), uses_zone: mode.uses_zone,
         vars: &vars,
         array_length: 0,
         is_lax,
@@ -92,7 +193,7 @@ fn with_path<T>(
         context,
     };
     let result = body(evaluator, &path);
-    if is_silent { suppress_data_errors(result) } else { result.map(Some) }
+    if mode.is_silent { suppress_data_errors(result) } else { result.map(Some) }
 }
 
 /// Maps a data exception (class 22) to `None` and passes other errors on. An invalid regular
@@ -106,17 +207,17 @@ fn suppress_data_errors<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
     }
 }
 
-fn query_items(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Vec<Json>> {
-    let results = with_path(args, is_silent, context, |evaluator, path| {
+fn query_items(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Vec<Json>> {
+    let results = with_path(args, mode, context, |evaluator, path| {
         let mut items = Vec::new();
         let outcome = evaluator.eval_node(&path.root, Some(&mut items));
         // A suppressed error ends the search, but keeps the items that were found before it.
-        if is_silent {
+        if mode.is_silent {
             suppress_data_errors(outcome)?;
         } else {
             outcome?;
         }
-        Ok(items.into_iter().charging(30).map(Cow::into_owned).collect())
+        Ok(items.into_iter().charging(30).map(Value::into_json).collect())
     });
     Ok(results?.unwrap_or_default())
 }
@@ -125,31 +226,31 @@ fn to_datum(value: &Json) -> Datum {
     Datum::text(value.to_string())
 }
 
-fn query(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
+fn query(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Array(
-        query_items(args, is_silent, context)?.iter().charging(50).map(to_datum).collect(),
+        query_items(args, mode, context)?.iter().charging(50).map(to_datum).collect(),
     ))
 }
 
-fn query_array(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    Ok(to_datum(&Json::Array(query_items(args, is_silent, context)?)))
+fn query_array(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
+    Ok(to_datum(&Json::Array(query_items(args, mode, context)?)))
 }
 
-fn query_first(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    Ok(query_items(args, is_silent, context)?.first().map_or(Datum::Null, to_datum))
+fn query_first(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
+    Ok(query_items(args, mode, context)?.first().map_or(Datum::Null, to_datum))
 }
 
-fn exists(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
+fn exists(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
     let exists =
-        with_path(args, is_silent, context, |evaluator, path| evaluator.exists(&path.root))?;
+        with_path(args, mode, context, |evaluator, path| evaluator.exists(&path.root))?;
     Ok(exists.map_or(Datum::Null, Datum::Bool))
 }
 
-fn is_match(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
-    match query_items(args, is_silent, context)?.as_slice() {
+fn is_match(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
+    match query_items(args, mode, context)?.as_slice() {
         [Json::Bool(value)] => Ok(Datum::Bool(*value)),
         [Json::Null] => Ok(Datum::Null),
-        _ if is_silent => Ok(Datum::Null),
+        _ if mode.is_silent => Ok(Datum::Null),
         _ => Err(singleton_required("single boolean result is expected")),
     }
 }
@@ -159,29 +260,29 @@ fn singleton_required(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::SingletonSqlJsonItemRequired, message)
 }
 
-fn number(value: &Json) -> SqlResult<Option<Numeric>> {
-    match value {
-        Json::Number(digits) => Numeric::parse(digits).map(Some),
+fn number(value: &Value<'_>) -> SqlResult<Option<Numeric>> {
+    match value.json() {
+        Some(Json::Number(digits)) => Numeric::parse(digits).map(Some),
         _ => Ok(None),
     }
 }
 
-fn number_item(number: &Numeric) -> Cow<'static, Json> {
-    Cow::Owned(Json::Number(number.to_string()))
+fn number_item(number: &Numeric) -> Value<'static> {
+    Value::Owned(Json::Number(number.to_string()))
 }
 
-/// Returns the elements if `value` is an array. Arrays and objects are always borrowed from the
-/// arguments, because only scalars are computed.
-fn elements_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [Json]> {
+/// Returns the elements if `value` is an array. An array or object to which a step is applied is
+/// always borrowed.
+fn elements_of<'v>(value: &Value<'v>) -> Option<&'v [Json]> {
     match value {
-        Cow::Borrowed(Json::Array(elements)) => Some(elements),
+        Value::Borrowed(Json::Array(elements)) => Some(elements),
         _ => None,
     }
 }
 
-fn fields_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [(String, Json)]> {
+fn fields_of<'v>(value: &Value<'v>) -> Option<&'v [(String, Json)]> {
     match value {
-        Cow::Borrowed(Json::Object(fields)) => Some(fields),
+        Value::Borrowed(Json::Object(fields)) => Some(fields),
         _ => None,
     }
 }
@@ -192,7 +293,12 @@ fn fields_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [(String, Json)]> {
 struct PathEvaluator<'v> {
     root: &'v Json,
     /// The current item, `@`.
-    current: &'v Json,
+    current: &'v Value<'v>,
+    object_ids: &'v ObjectIds,
+    /// The length of the text of the values that `.keyvalue()` has copied.
+    copied_bytes: &'v Cell<usize>,
+    /// See [`Mode::uses_zone`].
+    uses_zone: bool,
     vars: &'v Json,
     /// The length of the array being subscripted, from which the jsonpath keyword `last` is
     /// computed.
@@ -220,10 +326,10 @@ impl<'v> PathEvaluator<'v> {
     fn eval_node(self, node: &'v Node, results: ItemSink<'_, 'v>) -> SqlResult<bool> {
         self.context.budget.charge(NODE_STEPS)?;
         let value = match &node.item {
-            Item::Literal(value) => Cow::Borrowed(value),
-            Item::Variable(name) => Cow::Borrowed(self.variable(name)?),
-            Item::Root => Cow::Borrowed(self.root),
-            Item::Current => Cow::Borrowed(self.current),
+            Item::Literal(value) => Value::Borrowed(value),
+            Item::Variable(name) => Value::Borrowed(self.variable(name)?),
+            Item::Root => Value::Borrowed(self.root),
+            Item::Current => self.current.borrowed(),
             Item::Last => number_item(&Numeric::from(self.array_length as i64 - 1)),
             Item::Arithmetic(op, left, right) => {
                 let left = self.operand(left, "left", *op)?;
@@ -239,7 +345,7 @@ impl<'v> PathEvaluator<'v> {
             Item::Signed { is_negative, of } => {
                 return self.eval_unary_sign(*is_negative, of, &node.steps, results);
             }
-            _ => Cow::Owned(self.eval_predicate(node)?.map_or(Json::Null, Json::Bool)),
+            _ => Value::Owned(self.eval_predicate(node)?.map_or(Json::Null, Json::Bool)),
         };
         self.apply_steps(&node.steps, value, results)
     }
@@ -260,14 +366,16 @@ impl<'v> PathEvaluator<'v> {
     fn operands(self, node: &'v Node, unwraps: bool) -> SqlResult<Items<'v>> {
         let mut results = Vec::new();
         self.eval_node(node, Some(&mut results))?;
-        if !unwraps || !self.is_lax || !results.iter().any(|item| elements_of(item).is_some()) {
+        let is_array = |item: &Value<'_>| matches!(item.json(), Some(Json::Array(_)));
+        if !unwraps || !self.is_lax || !results.iter().any(is_array) {
             return Ok(results);
         }
         let mut all = Vec::with_capacity(results.len());
         for item in results {
-            match elements_of(&item) {
-                Some(elements) => all.extend(elements.iter().map(Cow::Borrowed)),
-                None => all.push(item),
+            match &item {
+                Value::Borrowed(Json::Array(elements)) => all.extend(elements.iter().map(Value::Borrowed)),
+                Value::Owned(Json::Array(elements)) => all.extend(elements.iter().cloned().map(Value::Owned)),
+                _ => all.push(item),
             }
         }
         self.context.budget.charge(all.len() as u64)?;
@@ -321,7 +429,7 @@ impl<'v> PathEvaluator<'v> {
     fn apply_steps(
         self,
         steps: &'v [Step],
-        value: Cow<'v, Json>,
+        value: Value<'v>,
         results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         if let Some((step, rest)) = steps.split_first() {
@@ -346,7 +454,7 @@ impl<'v> PathEvaluator<'v> {
         let mut is_any = false;
         for value in values {
             self.context.budget.charge(NODE_STEPS)?;
-            is_any |= self.apply_steps(steps, Cow::Borrowed(value), results.as_deref_mut())?;
+            is_any |= self.apply_steps(steps, Value::Borrowed(value), results.as_deref_mut())?;
             if is_any && results.is_none() {
                 break;
             }
@@ -365,21 +473,21 @@ impl<'v> PathEvaluator<'v> {
         self,
         step: &'v Step,
         rest: &'v [Step],
-        value: Cow<'v, Json>,
+        value: Value<'v>,
         unwraps: bool,
         mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         self.context.budget.charge(NODE_STEPS)?;
         let elements = elements_of(&value);
         let wants_elements = match step {
-            Step::Key(_) | Step::AnyKey | Step::Filter(_) => true,
+            Step::Key(_) | Step::AnyKey | Step::Filter(_) | Step::DateTime(_) => true,
             Step::Method(method) => !matches!(method, Method::Size | Method::Type),
             _ => false,
         };
         if let (true, true, Some(elements)) = (unwraps, wants_elements, elements) {
             let mut is_any = false;
             for element in elements {
-                let element = Cow::Borrowed(element);
+                let element = Value::Borrowed(element);
                 is_any |= self.step(step, rest, element, false, results.as_deref_mut())?;
                 if is_any && results.is_none() {
                     break;
@@ -390,7 +498,7 @@ impl<'v> PathEvaluator<'v> {
         match step {
             Step::Key(key) => match fields_of(&value) {
                 Some(fields) => match fields.iter().find(|(known, _)| known == key) {
-                    Some((_, value)) => self.apply_steps(rest, Cow::Borrowed(value), results),
+                    Some((_, value)) => self.apply_steps(rest, Value::Borrowed(value), results),
                     None => self.structural_error(
                         SqlState::SqlJsonMemberNotFound,
                         format!("JSON object does not contain key \"{key}\""),
@@ -441,14 +549,64 @@ impl<'v> PathEvaluator<'v> {
                 }
             }
             Step::Method(method) => self.method(*method, rest, value, results),
+            Step::DateTime(template) => {
+                self.apply_steps(rest, self.datetime(&value, template.as_deref())?, results)
+            }
         }
+    }
+
+    fn datetime(self, value: &Value<'_>, template: Option<&str>) -> SqlResult<Value<'static>> {
+        let Some(text) = value.string() else {
+            let message = "jsonpath item method .datetime() can only be applied to a string";
+            return Err(SqlError::new(SqlState::InvalidSqlJsonDatetimeArgument, message));
+        };
+        DateTime::parse(text, template, self.context).map(Value::DateTime)
+    }
+
+    /// Implements `.keyvalue()`: applies `rest` to a new object for each member of `value`.
+    fn members(
+        self,
+        rest: &'v [Step],
+        value: &Value<'v>,
+        mut results: ItemSink<'_, 'v>,
+    ) -> SqlResult<bool> {
+        let Some(object @ Json::Object(fields)) = value.json() else {
+            let message = "jsonpath item method .keyvalue() can only be applied to an object";
+            return Err(SqlError::new(SqlState::SqlJsonObjectNotFound, message));
+        };
+        let (id, mut is_any) = (self.object_ids.of(object, self.root, self.vars), false);
+        for (key, value) in fields {
+            self.context.budget.charge(NODE_STEPS)?;
+            // A short path can ask for any number of copies of a large value.
+            self.copied_bytes.update(|bytes| bytes + key.len() + value.to_string().len());
+            check_length(self.copied_bytes.get())?;
+            let member = Json::Object(vec![
+                ("id".to_owned(), Json::Number(id.to_string())),
+                ("key".to_owned(), Json::String(key.clone())),
+                ("value".to_owned(), value.clone()),
+            ]);
+            let mut found = Vec::new();
+            let sink = results.is_some().then_some(&mut found);
+            let outcome = self.apply_steps(rest, Value::Borrowed(&member), sink);
+            // A silent query returns the items that precede an error.
+            for item in found {
+                let bytes = item.json().map_or(0, |json| json.to_string().len());
+                check_length(self.copied_bytes.replace(self.copied_bytes.get() + bytes))?;
+                self.apply_steps(&[], item.into_owned(), results.as_deref_mut())?;
+            }
+            is_any |= outcome?;
+            if is_any && results.is_none() {
+                break;
+            }
+        }
+        Ok(is_any)
     }
 
     fn elements(
         self,
         subscripts: &'v [(Node, Option<Node>)],
         rest: &'v [Step],
-        value: Cow<'v, Json>,
+        value: Value<'v>,
         mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let elements = elements_of(&value);
@@ -466,7 +624,7 @@ impl<'v> PathEvaluator<'v> {
             }
             for at in first.max(0)..=last.min(array_length as i64 - 1) {
                 let element = match elements {
-                    Some(elements) => Cow::Borrowed(&elements[at as usize]),
+                    Some(elements) => Value::Borrowed(&elements[at as usize]),
                     None => value.clone(),
                 };
                 is_any |= evaluator.apply_steps(rest, element, results.as_deref_mut())?;
@@ -503,7 +661,7 @@ impl<'v> PathEvaluator<'v> {
         last: u32,
         level: u32,
         rest: &'v [Step],
-        value: Cow<'v, Json>,
+        value: Value<'v>,
         mut results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let parts: Vec<&'v Json> = match (elements_of(&value), fields_of(&value)) {
@@ -518,10 +676,10 @@ impl<'v> PathEvaluator<'v> {
             let is_wanted =
                 level >= first || (first, last) == (LAST_LEVEL, LAST_LEVEL) && part.is_scalar();
             if is_wanted {
-                is_any |= self.apply_steps(rest, Cow::Borrowed(part), results.as_deref_mut())?;
+                is_any |= self.apply_steps(rest, Value::Borrowed(part), results.as_deref_mut())?;
             }
             if level < last && !(is_any && results.is_none()) {
-                let part = Cow::Borrowed(part);
+                let part = Value::Borrowed(part);
                 is_any |=
                     self.descend(first, last, level + 1, rest, part, results.as_deref_mut())?;
             }
@@ -536,7 +694,7 @@ impl<'v> PathEvaluator<'v> {
         self,
         method: Method,
         rest: &'v [Step],
-        value: Cow<'v, Json>,
+        value: Value<'v>,
         results: ItemSink<'_, 'v>,
     ) -> SqlResult<bool> {
         let name = method.name();
@@ -546,7 +704,8 @@ impl<'v> PathEvaluator<'v> {
             SqlError::new(SqlState::NonNumericSqlJsonItem, message)
         };
         let result = match method {
-            Method::Type => Cow::Owned(Json::String(value.kind().to_owned())),
+            Method::KeyValue => return self.members(rest, &value, results),
+            Method::Type => Value::Owned(Json::String(value.kind().to_owned())),
             Method::Size => match elements_of(&value) {
                 Some(elements) => number_item(&Numeric::from(elements.len() as i64)),
                 None if self.is_lax => number_item(&Numeric::from(1)),
@@ -597,23 +756,19 @@ impl<'v> PathEvaluator<'v> {
             Item::Exists(node) => suppress_data_errors(self.exists(node)),
             Item::Compare(op, left, right) => {
                 let right = suppress_data_errors(self.operands(right, true))?;
-                self.any_pair(left, right, |left, right| compare(*op, left, right))
+                let session = self.uses_zone.then_some(self.context);
+self.any_pair(left, right, |left, right| compare(*op, left, right, session))
             }
             Item::StartsWith(text, initial) => {
                 let initial = suppress_data_errors(self.operands(initial, false))?;
-                self.any_pair(text, initial, |text, initial| match (text, initial) {
-                    (Json::String(text), Json::String(initial)) => {
-                        Ok(Some(text.starts_with(initial.as_str())))
-                    }
-                    _ => Ok(None),
+                self.any_pair(text, initial, |text, initial| { Ok(text.string().zip(initial.string()).map(|(text, start)| text.starts_with(start)))
                 })
             }
             Item::Like(text, pattern) => {
                 let regex = self.context.regex_cache.get(&pattern.text, flags_of(pattern))?;
                 // The pattern is the same for all items, so the right operand is a placeholder.
-                let right = Some(vec![Cow::Owned(Json::Null)]);
-                self.any_pair(text, right, |text, _| match text {
-                    Json::String(text) => regex.is_match(text, self.context.budget).map(Some),
+                let right = Some(vec![Value::Owned(Json::Null)]);
+                self.any_pair(text, right, |text, _| match text.string() { Some(text) => regex.is_match(text, self.context.budget).map(Some),
                     _ => Ok(None),
                 })
             }
@@ -628,7 +783,7 @@ impl<'v> PathEvaluator<'v> {
         self,
         left: &'v Node,
         right: Option<Items<'v>>,
-        holds: impl Fn(&Json, &Json) -> SqlResult<Option<bool>>,
+        holds: impl Fn(&Value<'_>, &Value<'_>) -> SqlResult<Option<bool>>,
     ) -> SqlResult<Option<bool>> {
         let (Some(left), Some(right)) = (suppress_data_errors(self.operands(left, true))?, right)
         else {
@@ -662,10 +817,10 @@ fn flags_of(pattern: &Pattern) -> Flags {
 
 /// Implements `.double()`. Returns a number unchanged, parses a string (`Err` unless it is a finite
 /// number), and returns `None` for other types.
-fn double(value: Cow<'_, Json>) -> Result<Option<Cow<'_, Json>>, ()> {
-    let text = match &*value {
-        Json::Number(_) => return Ok(Some(value)),
-        Json::String(text) => text,
+fn double(value: Value<'_>) -> Result<Option<Value<'_>>, ()> {
+    let text = match value.json() {
+        Some(Json::Number(_)) => return Ok(Some(value)),
+        Some(Json::String(text)) => text,
         _ => return Ok(None),
     };
     let number = basalt_types::text_format::parse(SqlType::Float8, -1, text).map_err(|_| ())?;
@@ -678,20 +833,23 @@ fn double(value: Cow<'_, Json>) -> Result<Option<Cow<'_, Json>>, ()> {
 }
 
 /// Compares two scalars. Values of different types are incomparable (`None`), except that null is
-/// unequal to every other value.
-fn compare(op: Comparison, left: &Json, right: &Json) -> SqlResult<Option<bool>> {
-    let order = match (left, right) {
-        (Json::Null, Json::Null) => Ordering::Equal,
-        (Json::Null, _) | (_, Json::Null) => return Ok(Some(op == Comparison::Ne)),
-        (Json::Bool(left), Json::Bool(right)) => left.cmp(right),
-        (Json::String(left), Json::String(right)) => left.as_bytes().cmp(right.as_bytes()),
-        (Json::Number(_), Json::Number(_)) if left == right => Ordering::Equal,
-        (Json::Number(left), Json::Number(right)) => {
-            Numeric::parse(left)?.cmp(&Numeric::parse(right)?)
+/// unequal to every other value. `session` supplies a missing time zone.
+fn compare(op: Comparison, left: &Value<'_>, right: &Value<'_>, session: Option<&EvalContext>) -> SqlResult<Option<bool>> {
+    let order = match (left.json(), right.json()) {
+        (Some(Json::Null), Some(Json::Null)) => Some(Ordering::Equal),
+        (Some(Json::Null), _) | (_, Some(Json::Null)) => return Ok(Some(op == Comparison::Ne)),
+        (Some(Json::Bool(left)), Some(Json::Bool(right))) => Some(left.cmp(right)),
+        (Some(Json::String(left)), Some(Json::String(right))) => Some(left.cmp(right)),
+        (Some(Json::Number(left)), Some(Json::Number(right))) if left == right => Some(Ordering::Equal),
+        (Some(Json::Number(left)), Some(Json::Number(right))) => {
+            Some(Numeric::parse(left)?.cmp(&Numeric::parse(right)?))
         }
-        _ => return Ok(None),
+        _ => match (left, right) {
+            (Value::DateTime(left), Value::DateTime(right)) => left.compare(*right, session)?,
+            _ => None,
+        },
     };
-    Ok(Some(match op {
+    Ok(order.map(|order| match op {
         Comparison::Eq => order.is_eq(),
         Comparison::Ne => order.is_ne(),
         Comparison::Lt => order.is_lt(),

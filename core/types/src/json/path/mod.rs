@@ -9,7 +9,7 @@
 //!   Root, Key, AnyElement, Filter, Key   an item followed by its steps
 //! ```
 //!
-//! `.datetime()`, `.keyvalue()` and the `x` flag of `like_regex` are not supported (0A000).
+//! The `x` flag of `like_regex` is not supported (0A000).
 
 mod parse;
 mod tree;

@@ -592,17 +592,26 @@ impl<'t> Parser<'t> {
             return Ok(Some(Step::Key(key)));
         }
         let matches = |name: &str| name.eq_ignore_ascii_case(&key);
-        if matches("datetime") || matches("keyvalue") {
-            return Err(SqlError::unsupported(format_args!(
-                "the jsonpath method .{}()",
-                key.to_lowercase()
-            )));
+        if matches("datetime") {
+            return self.datetime_template().map(|template| Some(Step::DateTime(template)));
         }
         let method = Method::NAMES.iter().find(|(_, name)| matches(name));
         let Some((method, _)) = method else { return Err(self.unexpected()) };
         self.advance()?;
         self.expect(")")?;
         Ok(Some(Step::Method(*method)))
+    }
+
+    /// Parses the parenthesized and optional argument of `.datetime`.
+    fn datetime_template(&mut self) -> SqlResult<Option<String>> {
+        self.expect("(")?;
+        let mut template = None;
+        if let Token::String(text) = &self.token {
+            template = Some(text.clone());
+            self.advance()?;
+        }
+        self.expect(")")?;
+        Ok(template)
     }
 
     fn subscript(&mut self) -> SqlResult<Node> {
@@ -647,6 +656,7 @@ mod tests {
             parts in prop::collection::vec(prop::sample::select(vec![
                 "$", "@", ".a", ".\"b c\"", "[0]", "[*]", "[last]", "[1 to 2, 3]", ".**", ".**{1 to last}", ".*", "?(", ")",
                 "(", "1", "2.50", "-", "+", "*", "/", "==", "<", "&&", "||", "!", " is unknown", "exists", "\"x\"", "$v",
+                ".keyvalue()", ".datetime(",
                 " starts with ", " like_regex ", " flag \"i\"", ".size()", ".type()", "strict ", "null", "true", "\\", "\"",
             ]), 0..12)
         ) {

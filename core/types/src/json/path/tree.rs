@@ -89,6 +89,8 @@ pub enum Step {
     Descend(u32, u32),
     Filter(Node),
     Method(Method),
+    /// `.datetime()`, with its template if it has one.
+    DateTime(Option<String>),
 }
 
 /// The value that represents the keyword `last` in the nesting levels of a recursive descent, such
@@ -102,16 +104,18 @@ pub enum Method {
     Ceiling,
     Double,
     Floor,
+    KeyValue,
     Size,
     Type,
 }
 
 impl Method {
-    pub(super) const NAMES: [(Method, &'static str); 6] = [
+    pub(super) const NAMES: [(Method, &'static str); 7] = [
         (Method::Abs, "abs"),
         (Method::Ceiling, "ceiling"),
         (Method::Double, "double"),
         (Method::Floor, "floor"),
+        (Method::KeyValue, "keyvalue"),
         (Method::Size, "size"),
         (Method::Type, "type"),
     ];
@@ -286,6 +290,13 @@ impl Step {
             Step::Filter(condition) => {
                 out.push_str("?(");
                 condition.write(false, out);
+                out.push(')');
+            }
+            Step::DateTime(template) => {
+                out.push_str(".datetime(");
+                if let Some(template) = template {
+                    write_string(template, out);
+                }
                 out.push(')');
             }
             Step::Method(method) => {
