@@ -411,6 +411,9 @@ pub struct Constraints {
     pub disabled_keys: Vec<ConstraintId>,
     /// The triggers, sorted by name, which is the order in which they fire.
     pub triggers: Vec<crate::trigger::TriggerDef>,
+    /// The `INCLUDE` columns of the primary key. They need no storage, because that key leads to
+    /// the whole row.
+    pub key_include: Vec<ColumnIndex>,
 }
 
 /// A foreign key constraint.
@@ -606,6 +609,11 @@ impl TableDef {
             *id = id.saturating_add(column.removed_before).saturating_add(1);
             Some(*id)
         })
+    }
+
+    /// Returns whether dropping the column at `position` drops the primary key.
+    pub fn primary_key_uses(&self, position: ColumnIndex) -> bool {
+        self.primary_key.contains(&position) || self.constraints.key_include.contains(&position)
     }
 
     /// Returns the identifier of the column at `position`, or 0 if there is no such column.

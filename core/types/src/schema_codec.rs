@@ -157,6 +157,7 @@ impl Wire for Constraints {
         self.foreign_keys.write(w);
         oids.write(w);
         self.triggers.write(w);
+w.field_since(FormatVersion(2), &self.key_include);
     }
 
     fn read(r: &mut Reader) -> CodecResult<Constraints> {
@@ -170,6 +171,7 @@ impl Wire for Constraints {
             referenced_by,
             disabled_keys,
             triggers: Wire::read(r)?,
+key_include: r.field_since(FormatVersion(2))?,
         })
     }
 }
@@ -349,6 +351,7 @@ mod tests {
                 exclusion: None,
             }],
             constraints: Constraints {
+key_include: vec![0],
                 triggers: Vec::new(),
                 checks: vec![CheckDef {
                     id: ConstraintId(16_387),

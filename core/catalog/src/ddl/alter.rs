@@ -273,7 +273,7 @@ impl Resolver<'_> {
         if builder.table.distribution_columns().contains(&position) {
             builder.table.has_default_distribution_key = true;
         }
-        if builder.table.primary_key.contains(&position) {
+        if builder.table.primary_key_uses(position) {
             self.drop_primary_key(builder)?;
         }
         self.drop_column_and_sequences(builder, position);
@@ -309,7 +309,7 @@ impl Resolver<'_> {
         let description = format!("column {name} of table {}", table.name);
         let mut dropped: Vec<IndexId> =
             indexes_of_column(table, position).iter().map(|i| i.id).collect();
-        dropped.extend(table.primary_key.contains(&position).then_some(table.primary_key_id));
+        dropped.extend(table.primary_key_uses(position).then_some(table.primary_key_id));
         self.remove_back_references(builder, &before);
         for index in &dropped {
             self.drop_dependent_foreign_keys(builder, *index, &description, &description, cascade)?;
@@ -441,6 +441,7 @@ impl Resolver<'_> {
         }
         table.primary_key = table.declared_distribution_key().to_vec();
         table.primary_key.push(key);
+        table.constraints.key_include.clear();
         builder.update_default_distribution_key();
         builder.has_new_key = true;
         Ok(())

@@ -14,7 +14,7 @@ use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, Deferral, IndexDef, TableDef};
 
 use super::relation_names::{NameAllocator, choose_name};
-use super::resolve::check_index_count;
+use super::resolve::{check_index_count, set_key_include};
 use super::stored_texts::check_not_in_literals;
 use super::table_builder::TableBuilder;
 use super::{CheckRequest, ConstraintRequest, DropOptions, Relation, Resolver, check_name};
@@ -55,7 +55,8 @@ impl Resolver<'_> {
             self.check_create_in(&builder.table.schema)?;
         }
         match request {
-            ConstraintRequest::PrimaryKey { name, columns } => {
+            ConstraintRequest::PrimaryKey { name, columns, include } => {
+set_key_include(&mut builder.table, include)?;
                 self.set_primary_key(builder, columns, name.as_deref())?;
                 // OIDs order the indexes by age, which decides the one that a foreign key uses.
                 builder.table.primary_key_id = IndexId(self.allocate_oid());
@@ -97,9 +98,6 @@ impl Resolver<'_> {
             ConstraintRequest::UsingIndex { name, index, is_primary, deferral } => {
                 let position = index_for_key(&builder.table, index)?;
                 let adopted = &mut builder.table.indexes[position];
-                if *is_primary && !adopted.include.is_empty() {
-                    return Err(SqlError::unsupported("INCLUDE in a primary key"));
-                }
                 if !std::mem::take(&mut adopted.options.parameters).is_empty() {
                     self.notices.push(parameters_not_recorded(index));
                 }
@@ -197,7 +195,7 @@ impl Resolver<'_> {
         let columns: Vec<ColumnIndex> = index.columns.iter().map(|key| key.column).collect();
         self.set_primary_key(builder, &columns, None)?;
         (builder.table.primary_key_name, builder.table.primary_key_id) = (name, index.id);
-        Ok(())
+set_key_include(&mut builder.table, &index.include)
     }
 
     /// Drops the constraint `name`. Returns `false` if it does not exist and `if_exists` is set.

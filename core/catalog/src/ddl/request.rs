@@ -239,6 +239,8 @@ pub struct CreateTableRequest {
     pub primary_key: Vec<ColumnIndex>,
     /// The primary key's explicit constraint name. `None` generates a name like `t_pkey`.
     pub primary_key_name: Option<String>,
+    /// The `INCLUDE` columns of the primary key.
+    pub key_include: Vec<ColumnIndex>,
     pub uniques: Vec<UniqueRequest>,
     /// The indexes to create together with the table, including those of exclusion constraints.
     pub indexes: Vec<CreateIndexRequest>,
@@ -264,7 +266,7 @@ impl CreateTableRequest {
             owner,
             columns: Vec::new(),
             primary_key: Vec::new(),
-            primary_key_name: None,
+            primary_key_name: None, key_include: Vec::new(),
             uniques: Vec::new(),
             indexes: Vec::new(),
             checks: Vec::new(),
@@ -570,6 +572,7 @@ pub enum ConstraintRequest {
     PrimaryKey {
         name: Option<String>,
         columns: Vec<ColumnIndex>,
+        include: Vec<ColumnIndex>,
     },
     Unique(UniqueRequest),
     /// An exclusion constraint or a deferrable key.
@@ -1021,7 +1024,7 @@ wire_enum!(DomainAlteration {
     4 = RenameConstraint { from, to },
 });
 wire_enum!(ConstraintRequest {
-    0 = PrimaryKey { name, columns },
+    0 = PrimaryKey { name, columns, include },
     1 = Unique(unique),
     2 = Check { check, is_validated },
     3 = ForeignKey { key, is_validated },
@@ -1049,6 +1052,7 @@ wire_struct!(CreateTableRequest {
     columns,
     primary_key,
     primary_key_name,
+    key_include,
     uniques,
     indexes,
     checks,

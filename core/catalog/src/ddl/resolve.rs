@@ -198,6 +198,7 @@ impl Resolver<'_> {
             partitioning: Default::default(),
             version: self.version,
         };
+        set_key_include(&mut table, &request.key_include)?;
         super::distribution::complete_stored_key(&mut table)?;
         for unique in &request.uniques {
             let index = self.unique_constraint(&table, unique, &mut names)?;
@@ -780,4 +781,11 @@ pub(super) fn undefined_table_column(name: &str, table: &TableDef) -> SqlError {
         SqlState::UndefinedColumn,
         format!("column \"{name}\" of relation \"{}\" does not exist", table.name),
     )
+}
+
+/// Makes `include` the `INCLUDE` columns of the primary key of `table`.
+pub(super) fn set_key_include(table: &mut TableDef, include: &[ColumnIndex]) -> SqlResult<()> {
+    include.chunks(1).try_for_each(|column| check_positions(column, &table.columns))?;
+    table.constraints.key_include = include.to_vec();
+    Ok(())
 }

@@ -350,6 +350,7 @@ impl TableBuilder {
         let renumber_all =
             |columns: &mut Vec<ColumnIndex>| columns.iter_mut().for_each(|c| *c = new_position(*c));
         renumber_all(&mut table.primary_key);
+        renumber_all(&mut table.constraints.key_include);
         if let Distribution::Sharded { columns, .. } = &mut table.distribution {
             renumber_all(columns);
         }

@@ -196,16 +196,16 @@ pub(super) fn set_primary_key(
     if !table.primary_key.is_empty() {
         return Err(multiple_keys(&table.name));
     }
-    if !key.include.is_empty() {
-        return Err(SqlError::unsupported("INCLUDE in a primary key"));
-    }
+    let names: Vec<String> = key.include.iter().map(fold).collect();
+    let include = names.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
     let deferral = deferral(key.characteristics.as_ref())?;
     if deferral != Deferral::NotDeferrable {
         let key = Exclusion::key(ExclusionKind::PrimaryKey, deferral, columns.len());
-        table.indexes.push(deferrable_key(table, name, &columns, key));
+        let index = deferrable_key(table, name, &columns, key);
+table.indexes.push(CreateIndexRequest { include: names, ..index });
         return Ok(());
     }
-    table.primary_key = columns;
+    (table.primary_key, table.key_include) = (columns, include);
     table.primary_key_name = name;
     Ok(())
 }
@@ -248,7 +248,7 @@ pub(super) fn dedup_unique_constraints(table: &mut CreateTableRequest) {
                 && other.include == unique.include
                 && other.nulls_not_distinct == unique.nulls_not_distinct
         });
-        let is_plain = unique.include.is_empty() && !unique.nulls_not_distinct;
+        let is_plain = unique.include == table.key_include && !unique.nulls_not_distinct;
         let surviving_name = if unique.columns == table.primary_key && is_plain {
             &mut table.primary_key_name
         } else if let Some(other) = same {

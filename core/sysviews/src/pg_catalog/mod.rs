@@ -202,7 +202,7 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
             exclusion: None,
             columns: table.declared_key().iter().map(ascending).collect(),
             predicate: None,
-            include: &[],
+            include: &table.constraints.key_include,
             method: IndexMethod::Tree,
             method_name: TreeMethod::Btree.name(),
             options: &NO_OPTIONS,
