@@ -43,6 +43,7 @@ const SUBSCRIPT: u8 = 21;
 /// The encoding tag of a simple CASE (`CASE x WHEN …`), whose operand is encoded before its arms.
 const SIMPLE_CASE: u8 = 22;
 const CASE_OPERAND: u8 = 23;
+const EVERY_ELEMENT: u8 = 24;
 const ROW: u8 = 150;
 const FIELD: u8 = 151;
 const COLLATE: u8 = 152;
@@ -132,6 +133,7 @@ impl Expr {
             Expr::CaseOperand { .. } => CASE_OPERAND,
             Expr::Coalesce { .. } => COALESCE,
             Expr::NullIf { .. } => NULL_IF,
+Expr::EveryElement { .. } => EVERY_ELEMENT,
             Expr::Greatest { .. } => GREATEST,
             Expr::Least { .. } => LEAST,
             Expr::InList { .. } => IN_LIST,
@@ -177,7 +179,7 @@ impl Expr {
                 w.bool(*explicit);
             }
             Expr::And(operands) | Expr::Or(operands) => w.varint(operands.len() as u64),
-            Expr::Not(_) | Expr::NullIf { .. } => {}
+            Expr::Not(_) | Expr::NullIf { .. } | Expr::EveryElement { .. } => {}
             Expr::IsNull { negated, .. } | Expr::IsDistinct { negated, .. } => w.bool(*negated),
             Expr::IsTruth { truth, negated, .. } => {
                 w.u8(*truth as u8);
@@ -386,6 +388,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
                 _ => Expr::Array { elements: args, ty },
             }
         }
+EVERY_ELEMENT => Expr::EveryElement { array: one(r)?, condition: one(r)? },
         NULL_IF => Expr::NullIf { left: one(r)?, right: one(r)? },
         IN_LIST => {
             let (count, negated) = (r.varint_as()?, r.bool()?);

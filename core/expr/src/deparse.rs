@@ -162,6 +162,7 @@ impl Deparser<'_> {
                 _ => self.case(expr),
             },
             Expr::CaseOperand { .. } => "CASE_TEST_EXPR".to_owned(),
+Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(array), sub(condition)),
             Expr::Coalesce { args, .. } => format!("COALESCE({})", self.list(args, expr)),
             Expr::Greatest { args, .. } => format!("GREATEST({})", self.list(args, expr)),
             Expr::Least { args, .. } => format!("LEAST({})", self.list(args, expr)),

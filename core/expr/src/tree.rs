@@ -168,9 +168,16 @@ pub enum Expr {
         otherwise: Option<Box<Expr>>,
         ty: SqlType,
     },
-    /// A reference to the operand of the enclosing CASE, inside one of its conditions.
+    /// A reference to the operand of the enclosing CASE, inside one of its conditions, or to the
+    /// current element of [`Expr::EveryElement`].
     CaseOperand {
         ty: SqlType,
+    },
+    /// False if `condition` is false for an element of `array`, and otherwise true. It has no
+    /// syntax, and checks the domains in an array.
+    EveryElement {
+        array: Box<Expr>,
+        condition: Box<Expr>,
     },
     Coalesce {
         args: Vec<Expr>,
@@ -312,6 +319,33 @@ impl Expr {
         }
     }
 
+    /// Builds an [`Expr::EveryElement`] from a `condition` whose only column is the element.
+    pub fn every_element(array: Expr, mut condition: Expr) -> Expr {
+        // The operand of an inner CASE would hide the element.
+        condition.rewrite(&mut |node| {
+            if let Expr::Case { operand, arms, .. } = node
+                && let Some(operand) = operand.take()
+            {
+                arms.iter_mut().for_each(|arm| arm.when.substitute_operand(&operand));
+            }
+        });
+        condition.rewrite(&mut |node| {
+            if let Expr::Column { ty, .. } = node {
+                *node = Expr::CaseOperand { ty: *ty };
+            }
+        });
+        Expr::EveryElement { array: Box::new(array), condition: Box::new(condition) }
+    }
+
+    /// Replaces the references to the operand of a CASE in this, its condition, with `operand`.
+    pub fn substitute_operand(&mut self, operand: &Expr) {
+        match self {
+            Expr::CaseOperand { .. } => *self = operand.clone(),
+            Expr::Case { operand: Some(_), .. } | Expr::EveryElement { .. } => {}
+            _ => self.children_mut().into_iter().for_each(|part| part.substitute_operand(operand)),
+        }
+    }
+
     /// Splits a conjunction into its operands. Any other expression is a single conjunct.
     pub fn conjuncts(self) -> Vec<Expr> {
         match self {
@@ -356,6 +390,7 @@ impl Expr {
             | Expr::IsDistinct { .. }
             | Expr::InList { .. }
             | Expr::Like { .. }
+            | Expr::EveryElement { .. }
             | Expr::AnyArray { .. } => SqlType::Bool,
         }
     }
@@ -415,6 +450,7 @@ impl Expr {
                 [input.as_ref(), pattern].into_iter().chain(escape.as_deref()).collect()
             }
             Expr::AnyArray { left, array, .. } => vec![left, array],
+            Expr::EveryElement { array, condition } => vec![array, condition],
             Expr::Subscript { array, subscript, .. } => vec![array, subscript],
         }
     }
@@ -456,6 +492,7 @@ impl Expr {
                 [input.as_mut(), pattern].into_iter().chain(escape.as_deref_mut()).collect()
             }
             Expr::AnyArray { left, array, .. } => vec![left, array],
+            Expr::EveryElement { array, condition } => vec![array, condition],
             Expr::Subscript { array, subscript, .. } => vec![array, subscript],
         }
     }

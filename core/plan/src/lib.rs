@@ -491,6 +491,15 @@ impl RowCheckStep {
     /// Returns one check step for each constraint of `domain`, including NOT NULL, with the
     /// expression `value` substituted for the keyword `VALUE`.
     pub fn for_domain(domain: &DomainDef, value: &Expr) -> SqlResult<Vec<RowCheckStep>> {
+        if let Some(ty) = domain.ty.element().filter(|_| domain.is_array) {
+            let element = DomainDef { ty, is_array: false, ..domain.clone() };
+            let checks = RowCheckStep::for_domain(&element, &Expr::column(0, ty))?;
+            let for_array = |check: RowCheckStep| RowCheckStep {
+                condition: Expr::every_element(value.clone(), check.condition),
+                ..check
+            };
+            return Ok(checks.into_iter().map(for_array).collect());
+        }
         let name = Some(quote_identifier(&domain.name));
         let mut checks = Vec::with_capacity(domain.checks.len() + 1);
         if !domain.nullable {

@@ -20,9 +20,9 @@ pub trait RoutineHost: Host {
     /// Evaluates a query that [is an expression](Prepared::is_expression).
     fn evaluate(&mut self, query: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Datum>;
 
-    /// Returns SQL text that names the domain of `column`, if `row` is a table's row type and that
-    /// column has a domain with constraints.
-    fn column_domain(&self, row: CompositeType, column: &str) -> Option<String>;
+    /// Returns SQL text that names the domain of the field `at` of `row`, if that has a domain with
+    /// constraints.
+    fn field_domain(&self, row: CompositeType, at: usize) -> Option<String>;
 
     /// Returns the settings for converting between values and text.
     fn text_context(&self) -> TextContext<'_>;

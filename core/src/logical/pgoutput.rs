@@ -423,7 +423,7 @@ fn description(
     for (at, is_key) in sent {
         let column = &table.columns[usize::from(*at)];
         let (type_oid, typmod) = match &column.domain {
-            Some(domain) => (domain.oid, -1),
+            Some(domain) => (domain.type_oid(), -1),
             None => (column.ty.info().oid, column.typmod),
         };
         if type_oid >= FIRST_NAMED_TYPE {

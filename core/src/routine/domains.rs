@@ -77,7 +77,7 @@ impl SqlHost<'_> {
         if domain.typmod >= 0 && !value.is_null() {
             *value = typmod::apply(ty, domain.typmod, value.clone(), false)?;
         }
-        self.check_domain(domain.oid, ty, value)
+        self.check_domain(domain.type_oid, ty, value)
     }
 
     /// Fails unless `value`, of the base type `ty`, satisfies the constraints of the `domain`.

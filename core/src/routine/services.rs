@@ -12,6 +12,7 @@ use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace, TransactionEnd};
 use basalt_session::cursors::{CursorDefinition, LoopBatch, no_cursor};
 use basalt_session::runner;
 use basalt_session::{Engine, Notice};
+use basalt_types::function_def::DomainRef;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, TextContext, stored_name};
 
@@ -61,13 +62,11 @@ impl RoutineHost for SqlHost<'_> {
         self.evaluate_expression(query, params)
     }
 
-    fn column_domain(&self, row: CompositeType, column: &str) -> Option<String> {
+    fn field_domain(&self, row: CompositeType, at: usize) -> Option<String> {
         let state = self.instance.borrow();
         let ring = state.ring_for(&self.context).ok()?;
-        let table = ring.catalog.by_id(TableId(row.def().oid))?;
-        let domain = table.columns[usize::from(table.column(column)?)].domain.as_ref()?;
-        let has_constraints = !domain.nullable || !domain.checks.is_empty();
-        has_constraints.then(|| stored_name::reference(domain.oid, &domain.name))
+        let domain = ring.catalog.field_domain(row.def(), row.def().field_ids[at])?;
+        domain.has_constraints().then(|| DomainRef::new(&domain).type_name())
     }
 
     fn text_context(&self) -> TextContext<'_> {

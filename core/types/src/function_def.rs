@@ -3,6 +3,7 @@
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::{wire_struct, wire_tags};
 
+use super::user_type::DomainDef;
 use super::stored_name::{reference, type_name};
 use super::typmod::format_type;
 use super::{quote_identifier, quote_literal};
@@ -72,11 +73,29 @@ pub struct DomainRef {
     pub name: String,
     /// The type modifier of the base type.
     pub typmod: i32,
+    /// `oid`, or the OID of the domain's array type if that is the declared type.
+    pub type_oid: u32,
+}
+
+impl DomainRef {
+    pub fn new(def: &DomainDef) -> DomainRef {
+        let DomainDef { oid, typmod, .. } = *def;
+        DomainRef { oid, name: def.name.clone(), typmod, type_oid: def.type_oid() }
+    }
+
+    /// Returns the declared type as stored text.
+    pub fn type_name(&self) -> String {
+        reference(self.oid, &self.name) + self.suffix()
+    }
+
+    fn suffix(&self) -> &'static str {
+        if self.type_oid == self.oid { "" } else { "[]" }
+    }
 }
 
 /// Formats `ty`, or its `domain` if it has one, as stored text.
 fn declared_type_name(ty: SqlType, domain: Option<&DomainRef>) -> String {
-    domain.map_or_else(|| type_name(ty, -1), |domain| reference(domain.oid, &domain.name))
+    domain.map_or_else(|| type_name(ty, -1), DomainRef::type_name)
 }
 
 /// The declarations of a function that only PostgreSQL's planner uses. They are kept for dumps.
@@ -120,7 +139,7 @@ pub struct Parameter {
 impl Parameter {
     /// Returns the OID of the declared type, which may be a domain.
     pub fn type_oid(&self) -> u32 {
-        self.domain.as_ref().map_or(self.ty.info().oid, |domain| domain.oid)
+        self.domain.as_ref().map_or(self.ty.info().oid, |domain| domain.type_oid)
     }
 }
 
@@ -318,7 +337,7 @@ impl FunctionDef {
                 text += &format!("{} ", quote_identifier(name));
             }
             text += &match (style, domain) {
-                (ArgumentStyle::TypesOnly, Some(domain)) => quote_identifier(&domain.name),
+                (ArgumentStyle::TypesOnly, Some(domain)) => quote_identifier(&domain.name) + domain.suffix(),
                 (ArgumentStyle::TypesOnly, None) => format_type(*ty, -1),
                 _ => declared_type_name(*ty, domain.as_ref()),
             };
@@ -432,7 +451,7 @@ wire_tags!(FunctionVolatility { Immutable = 0, Stable = 1, Volatile = 2 });
 wire_tags!(FunctionBody { Text = 0, Return = 1, Atomic = 2, Plugin = 3, Plpgsql = 4 });
 wire_tags!(ParameterMode { In = 0, Out = 1, InOut = 2, Variadic = 3 });
 wire_struct!(RoutineSetting { name, values });
-wire_struct!(DomainRef { oid, name, typmod });
+wire_struct!(DomainRef { oid, name, typmod, type_oid });
 wire_struct!(Parameter {
     name,
     ty,

@@ -1,6 +1,7 @@
 //! Catalog definitions of user-defined types: enums, domains and composite types. A collation is
 //! stored in the same way, because column types embed its definition too.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
@@ -22,6 +23,9 @@ pub struct TypeDef {
     /// The catalog version in which the type was last modified.
     pub version: CatalogVersion,
     pub kind: TypeKind,
+    /// The [type OID](DomainDef::type_oid) of each attribute that has a domain, by field ID. The
+    /// fields of a composite type have only base types.
+    pub field_domains: BTreeMap<u32, u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,9 +49,38 @@ pub struct DomainDef {
     pub default: Option<String>,
     /// The `CHECK` constraints, sorted by name. Their conditions refer to `VALUE` as column 0.
     pub checks: Vec<CheckDef>,
+    /// Whether this stands for the domain's array type. `ty` is then an array of the base type, and
+    /// the constraints apply to each element.
+    pub is_array: bool,
+}
+
+impl DomainDef {
+    /// Returns the OID of the declared type: that of the domain or of its array type.
+    pub fn type_oid(&self) -> u32 {
+        if self.is_array { self.array_oid } else { self.oid }
+    }
+
+    pub fn has_constraints(&self) -> bool {
+        !self.nullable || !self.checks.is_empty()
+    }
 }
 
 impl TypeDef {
+    pub fn new(schema: String, owner: UserId, version: CatalogVersion, kind: TypeKind) -> TypeDef {
+        TypeDef { schema, owner, version, kind, field_domains: BTreeMap::new() }
+    }
+
+    /// Returns this domain, or its array type if `type_oid` is that type's OID. Returns `None` for
+    /// other kinds of types, and if the base type cannot be an element.
+    pub fn domain_as(&self, type_oid: u32) -> Option<Arc<DomainDef>> {
+        let domain = self.domain()?;
+        if type_oid != domain.array_oid {
+            return Some(domain.clone());
+        }
+        let ty = domain.ty.array().filter(|_| domain.ty.element().is_none())?;
+        Some(Arc::new(DomainDef { ty, default: None, is_array: true, ..DomainDef::clone(domain) }))
+    }
+
     pub fn oid(&self) -> u32 {
         match &self.kind {
             TypeKind::Enum(def) => def.oid,
@@ -162,5 +195,5 @@ impl Wire for TypeKind {
     }
 }
 
-wire_struct!(TypeDef { schema, owner, version, kind });
-wire_struct!(DomainDef { oid, array_oid, name, ty, typmod, nullable, default, checks });
+wire_struct!(TypeDef { schema, owner, version, kind, #[since(2)] field_domains });
+wire_struct!(DomainDef { oid, array_oid, name, ty, typmod, nullable, default, checks, #[since(2)] is_array });

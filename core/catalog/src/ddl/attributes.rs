@@ -1,19 +1,32 @@
 //! `ALTER TYPE` on the attributes of a composite type.
 
-use basalt_base::{SqlError, SqlResult, SqlState, wire_enum};
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, wire_enum, wire_struct};
+use basalt_types::SqlType;
 use basalt_types::composite::{CompositeDef, CompositeField};
 use basalt_types::schema::ColumnDef;
-use basalt_types::user_type::{TypeDef, TypeKind};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
 use super::resolve::{check_column, check_column_count};
 use super::{Resolver, check_name};
 
+/// An attribute as it is declared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attribute {
+    /// The name and the type, which is the base type of `domain` if there is one.
+    pub field: CompositeField,
+    pub domain: Option<Arc<DomainDef>>,
+}
+
+wire_struct!(Attribute { field, domain });
+
 /// A change of one attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttributeChange {
-    Add(CompositeField),
+    Add(Attribute),
     Drop { name: String, if_exists: bool },
-    SetType(CompositeField),
+    SetType(Attribute),
     Rename { from: String, to: String },
 }
 
@@ -30,7 +43,7 @@ impl Resolver<'_> {
         def: &mut TypeDef,
         changes: &[AttributeChange],
     ) -> SqlResult<()> {
-        let TypeKind::Composite(def) = &mut def.kind else {
+        let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = def else {
             let message = format!("relation \"{}\" does not exist", def.name());
             return Err(SqlError::new(SqlState::UndefinedTable, message));
         };
@@ -38,18 +51,26 @@ impl Resolver<'_> {
         let is_drop = |change: &&AttributeChange| matches!(change, AttributeChange::Drop { .. });
         for change in changes.iter().filter(is_drop).chain(changes.iter().filter(|c| !is_drop(c))) {
             match change {
-                AttributeChange::Add(field) => self.add_attribute(def, field)?,
+                AttributeChange::Add(new) => {
+self.add_attribute(def, new)?;
+field_domains.extend(new.domain.iter().map(|domain| (def.last_field_id, domain.type_oid())));
+}
                 AttributeChange::Drop { name, if_exists } => match position(def, name) {
                     Ok(at) => {
                         def.fields.remove(at);
-                        def.field_ids.remove(at);
+                        field_domains.remove(&def.field_ids.remove(at));
                     }
                     Err(error) if *if_exists => self.skip(SqlState::UndefinedColumn, error.message),
                     Err(error) => return Err(error),
                 },
-                AttributeChange::SetType(field) => {
-                    let at = position(def, &field.name)?;
-                    def.fields[at] = self.checked_attribute(field)?;
+                AttributeChange::SetType(new) => {
+                    let at = position(def, &new.field.name)?;
+                    def.fields[at] = self.checked_attribute(new)?;
+                    field_domains.remove(&def.field_ids[at]);
+                    if let Some(domain) = &new.domain {
+                        self.check_not_stored(&def.name, |row| row.oid == def.oid)?;
+                        field_domains.insert(def.field_ids[at], domain.type_oid());
+                    }
                 }
                 AttributeChange::Rename { from, to } => {
                     let at = position(def, from).map_err(|error| {
@@ -63,24 +84,42 @@ impl Resolver<'_> {
         def.check_size()
     }
 
-    pub(super) fn add_attribute(
+    fn add_attribute(
         &self,
         def: &mut CompositeDef,
-        field: &CompositeField,
-    ) -> SqlResult<()> {
-        check_new_attribute(def, &field.name)?;
+new: &Attribute,    ) -> SqlResult<()> {
+        check_new_attribute(def, &new.field.name)?;
         check_column_count(def.fields.len() + 1)?;
-        def.fields.push(self.checked_attribute(field)?);
+        def.fields.push(self.checked_attribute(new)?);
         def.last_field_id += 1;
         def.field_ids.push(def.last_field_id);
         Ok(())
     }
 
-    fn checked_attribute(&self, field: &CompositeField) -> SqlResult<CompositeField> {
+    fn checked_attribute(&self, Attribute { field, domain }: &Attribute) -> SqlResult<CompositeField> {
         let mut column = ColumnDef::plain(&field.name, field.ty, field.typmod);
+column.domain.clone_from(domain);
         check_column(&column)?;
         self.refresh_column_type(&mut column)?;
         Ok(CompositeField { ty: column.ty, ..field.clone() })
+    }
+
+    /// Refuses (0A000) to alter the type `name` if a table stores, at any depth, values of a
+    /// composite type that `is_affected` accepts. As in PostgreSQL, those are not checked again.
+    pub(super) fn check_not_stored(&self, name: &str, is_affected: impl Fn(&CompositeDef) -> bool) -> SqlResult<()> {
+        let is_wanted = |ty| match ty {
+            SqlType::Composite(row) | SqlType::CompositeArray(row) => is_affected(row.def()),
+            _ => false,
+        };
+        for table in self.catalog.tables.iter().filter(|table| table.has_rows()) {
+            let mut columns = table.columns.iter().filter(|column| !column.hidden);
+            if let Some(column) = columns.find(|column| column.ty.contains(&is_wanted)) {
+                let user = format!("column \"{}.{}\"", table.name, column.name);
+                let message = format!("cannot alter type \"{name}\" because {user} uses it");
+                return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState};
+use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, TableId};
+use basalt_types::composite::CompositeDef;
 use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
@@ -12,6 +13,17 @@ use super::relation_names::choose_name;
 use super::table_builder::check_rows;
 use super::user_types::with_altered_type;
 use super::{CheckRequest, DomainAlteration, Resolver, SchemaOp, check_name};
+use crate::catalog::Catalog;
+
+impl Catalog {
+    /// Returns the domain of the field `id` of `row`, a composite type or a relation's row type.
+    pub fn field_domain(&self, row: &CompositeDef, id: u32) -> Option<Arc<DomainDef>> {
+        match self.by_id(TableId(row.oid)) {
+            Some(table) => table.columns[table.position_of_attnum(id as i32)?].domain.clone(),
+            None => self.types.domain(*self.types.by_oid(row.oid)?.field_domains.get(&id)?),
+        }
+    }
+}
 
 impl Resolver<'_> {
     pub(super) fn alter_domain(
@@ -24,6 +36,12 @@ impl Resolver<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
         let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
+        if is_stricter {
+            self.check_not_stored(def.name(), |row| {
+                let mut domains = row.field_ids.iter().filter_map(|id| self.catalog.field_domain(row, *id));
+                domains.any(|domain| domain.oid == def.oid())
+            })?;
+        }
         let tables = self.catalog.tables.iter().filter_map(|table| with_altered_type(table, &def));
         let alter = |table: TableDef| match is_stricter && table.has_rows() {
             true => check_rows(table.into()),

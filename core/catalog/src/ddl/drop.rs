@@ -19,7 +19,7 @@ use basalt_types::object_kind::ObjectKind;
 use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{CheckDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef};
 use basalt_types::trigger::TriggerDef;
-use basalt_types::user_type::{TypeDef, TypeKind};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{SqlType, stored_name};
 
 use super::constraints::{disable_unused_expression_columns, literal_objects};
@@ -845,14 +845,17 @@ impl<'a> Resolver<'a> {
             let oid = ty.definition_oid().or(ty.extension().map(Extension::first_oid));
             oid.is_some_and(is_dropped).then(|| describe_definition(ty))
         };
+let lost_domain = |domain: &Option<Arc<DomainDef>>| {
+let domain = domain.as_ref().filter(|domain| is_dropped(domain.oid))?;
+Some(format!("type {}{}", domain.name, if domain.is_array { "[]" } else { "" }))
+};
         let types = &self.catalog.types;
         let drops_collation =
             types.with_collations().any(|def| def.collation().is_some() && is_dropped(def.oid()));
         let mut dependents = Vec::new();
         for table in self.possible_dependents(dropped, false) {
             for column in table.columns.iter().filter(|column| !column.hidden) {
-                let domain = column.domain.as_ref().filter(|domain| is_dropped(domain.oid));
-                let domain = domain.map(|domain| format!("type {}", domain.name));
+let domain = lost_domain(&column.domain);
                 let Some(depends_on) = domain.or_else(|| lost(column.ty)) else { continue };
                 let object = format!("column {} of {}", column.name, describe_relation(table));
                 dependents.push(Dependent { object, depends_on });
@@ -871,10 +874,11 @@ impl<'a> Resolver<'a> {
             }));
         }
         for def in types.iter().filter(|def| !is_dropped(def.oid())) {
-            let TypeKind::Composite(def) = &def.kind else { continue };
-            dependents.extend(def.fields.iter().filter_map(|field| {
+            let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = &**def else { continue };
+            dependents.extend(def.fields.iter().zip(&def.field_ids).filter_map(|(field, id)| {
+let domain = field_domains.get(id).and_then(|oid| types.domain(*oid));
                 let object = format!("column {} of composite type {}", field.name, def.name);
-                Some(Dependent { object, depends_on: lost(field.ty)? })
+                Some(Dependent { object, depends_on: lost_domain(&domain).or_else(|| lost(field.ty))? })
             }));
         }
         dependents

@@ -64,7 +64,7 @@ use bytes::Bytes;
 use crate::databases::DatabaseDef;
 use crate::plugins::PluginChange;
 use crate::replication::ReplicationChange;
-pub use attributes::AttributeChange;
+pub use attributes::{Attribute, AttributeChange};
 pub use collations::CollationRequest;
 pub use comments::{
     Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_COLLATION,

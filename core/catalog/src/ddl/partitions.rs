@@ -332,7 +332,7 @@ fn check_same_columns(parent: &TableDef, table: &TableDef) -> SqlResult<()> {
         }
     }
     let type_of =
-        |of: &ColumnDef| (of.ty.info().oid, of.typmod, of.domain.as_ref().map(|of| of.oid));
+        |of: &ColumnDef| (of.ty.info().oid, of.typmod, of.domain.as_ref().map(|of| of.type_oid()));
     for wanted in parent.columns.iter().filter(|column| !column.hidden) {
         let name = &wanted.name;
         return Err(mismatch(match find(table, name) {

@@ -5,7 +5,6 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::wire_enum;
 use basalt_base::{CatalogVersion, ConstraintId, TableId, UserId, Wire, wire_struct};
 use basalt_types::SqlType;
-use basalt_types::composite::CompositeField;
 use basalt_types::exclusion::Exclusion;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::index_options::{IndexOptions, IndexParameter};
@@ -119,7 +118,7 @@ pub enum DdlRequest {
     /// `CREATE TYPE … AS (…)`.
     CreateComposite {
         name: ObjectName,
-        fields: Vec<CompositeField>,
+        fields: Vec<super::Attribute>,
     },
     Collation(CollationRequest),
     Extension(super::ExtensionRequest),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId, Wire};
-use basalt_types::composite::{CompositeDef, CompositeField};
+use basalt_types::composite::CompositeDef;
 use basalt_types::enum_type::{EnumDef, EnumLabel, LABELS_MAX};
 use basalt_types::schema::{CheckDef, ColumnDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
@@ -16,7 +16,7 @@ use basalt_types::{SqlType, stored_name};
 
 use super::stored_texts::texts_with_type;
 use super::type_dependents::with_definition;
-use super::{CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
+use super::{Attribute, AttributeChange, CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
 use crate::catalog::Access;
 
 type ByName = BTreeMap<(String, String), Arc<TypeDef>>;
@@ -45,6 +45,11 @@ impl Types {
     /// array type.
     pub fn by_oid(&self, oid: u32) -> Option<&Arc<TypeDef>> {
         self.with_collations().find(|def| def.oid() == oid || def.array_oid() == oid)
+    }
+
+    /// Returns the domain, or the array of one, that has this type OID.
+    pub fn domain(&self, type_oid: u32) -> Option<Arc<DomainDef>> {
+        self.by_oid(type_oid)?.domain_as(type_oid)
     }
 
     /// Iterates over all types, ordered by schema and name.
@@ -123,7 +128,7 @@ impl Resolver<'_> {
             self.add_label(&mut def, label, None)?;
         }
         let (schema, version) = (name.schema.clone(), self.version);
-        let def = TypeDef { schema, owner, version, kind: TypeKind::Enum(def) };
+        let def = TypeDef::new(schema, owner, version, TypeKind::Enum(def));
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 
@@ -150,17 +155,17 @@ impl Resolver<'_> {
             typmod: *typmod,
             nullable: *nullable,
             default: default.clone(),
-            checks: existing,
+            checks: existing, is_array: false,
         };
         let (schema, owner, version) = (name.schema.clone(), *owner, self.version);
-        let def = TypeDef { schema, owner, version, kind: TypeKind::Domain(def.into()) };
+        let def = TypeDef::new(schema, owner, version, TypeKind::Domain(def.into()));
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 
     pub(super) fn create_composite(
         &mut self,
         name: &ObjectName,
-        fields: &[CompositeField],
+        fields: &[Attribute],
     ) -> SqlResult<Option<SchemaOp>> {
         let namespace = self.catalog.namespaces.require(&name.schema)?;
         self.catalog.check(self.requester, Access::CreateIn(namespace))?;
@@ -168,11 +173,11 @@ impl Resolver<'_> {
         let (oid, array_oid, relation_oid) =
             (self.allocate_oid(), self.allocate_oid(), self.allocate_oid());
         let (name, empty) = (name.clone(), CompositeDef::anonymous(Vec::new()));
-        let mut def = CompositeDef { oid, array_oid, relation_oid, name: name.name, ..empty };
-        fields.iter().try_for_each(|field| self.add_attribute(&mut def, field))?;
-        def.check_size()?;
+        let def = CompositeDef { oid, array_oid, relation_oid, name: name.name, ..empty };
         let (schema, owner, version) = (name.schema, self.requester, self.version);
-        let def = TypeDef { schema, owner, version, kind: TypeKind::Composite(def) };
+        let mut def = TypeDef::new(schema, owner, version, TypeKind::Composite(def));
+let additions = Vec::from_iter(fields.iter().cloned().map(AttributeChange::Add));
+self.alter_attributes(&mut def, &additions)?;
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 
@@ -212,7 +217,7 @@ impl Resolver<'_> {
         column.ty = self.current_type(column.ty)?;
         if let Some(requested) = &column.domain {
             let def = self.current_def(requested.oid, &requested.name)?;
-            column.domain = def.domain().cloned();
+            column.domain = def.domain_as(requested.type_oid());
         }
         Ok(())
     }
@@ -419,8 +424,8 @@ pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<Table
     }
     let mut table = TableDef { version: def.version, ..table.clone() };
     for column in table.columns.iter_mut().filter(|column| uses_type(column, def)) {
-        if let Some(domain) = def.domain() {
-            column.domain = Some(domain.clone());
+        if def.domain().is_some() {
+            column.domain = column.domain.take().and_then(|old| def.domain_as(old.type_oid()));
             continue;
         }
         let renamed = |text| with_renamed_labels(text, column.ty, def.ty());

@@ -203,7 +203,7 @@ fn check_replaceable(planned: &TableDef, columns: &[ColumnDef]) -> SqlResult<()>
         if name != to {
             return invalid(format!("cannot change name of view column \"{name}\" to \"{to}\""));
         }
-        let domain = |column: &ColumnDef| column.domain.as_ref().map(|domain| domain.oid);
+        let domain = |column: &ColumnDef| column.domain.as_ref().map(|domain| domain.type_oid());
         if (old.ty, old.typmod, domain(old)) != (new.ty, new.typmod, domain(new)) {
             let [from, to] = [old, new].map(|column| match &column.domain {
                 Some(domain) => domain.name.clone(),

@@ -169,7 +169,7 @@ fn simplify(mut expr: Expr) -> Expr {
         Expr::Case { operand, arms, otherwise, ty } => {
             let decide = |arm: &CaseArm| {
                 let mut condition = arm.when.clone();
-                operand.iter().for_each(|operand| substitute_operand(&mut condition, operand));
+                operand.iter().for_each(|operand| condition.substitute_operand(operand));
                 condition.fold().as_constant().map(|value| *value == Datum::Bool(true))
             };
             match arms.iter().find(|arm| decide(arm) != Some(false)) {
@@ -184,13 +184,4 @@ fn simplify(mut expr: Expr) -> Expr {
         _ => None,
     };
     selected.unwrap_or_else(|| expr.fold())
-}
-
-/// Replaces the references to the operand of a `CASE` in its `condition` with `operand`.
-fn substitute_operand(condition: &mut Expr, operand: &Expr) {
-    match condition {
-        Expr::CaseOperand { .. } => *condition = operand.clone(),
-        Expr::Case { operand: Some(_), .. } => {}
-        _ => condition.children_mut().into_iter().for_each(|e| substitute_operand(e, operand)),
-    }
 }

@@ -1024,7 +1024,7 @@ pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
                 Relation::Table(table) => {
                     let def = &table.columns[index];
                     removed += def.removed_before as usize;
-                    (def.hidden, def.domain.as_ref().map(|domain| domain.oid))
+                    (def.hidden, def.domain.as_ref().map(|domain| domain.type_oid()))
                 }
                 Relation::Virtual(_) => (false, None),
             };

@@ -265,7 +265,7 @@ impl Binder<'_> {
                 self.coerce_output(&mut bound, index, column.ty, typmod, context)?;
             }
             let source = &bound.columns[index];
-            if column.domain.as_ref().is_some_and(|domain| source.domain == Some(domain.oid))
+            if column.domain.as_ref().is_some_and(|domain| source.domain == Some(domain.type_oid()))
                 && !self.has_unchecked_domain
             {
                 copied.push(*target);

@@ -41,9 +41,8 @@ pub struct BoundCall {
 impl Binder<'_> {
     /// Converts `value` to the domain of `parameter`, if it has one.
     fn in_parameter_domain(&mut self, value: Expr, parameter: &Parameter) -> SqlResult<Expr> {
-        let def =
-            parameter.domain.as_ref().and_then(|of| self.context.catalog.user_type_by_oid(of.oid));
-        let Some(domain) = def.as_ref().and_then(|def| def.domain()) else { return Ok(value) };
+        let domain = parameter.domain.as_ref().and_then(|domain| self.domain(domain.type_oid));
+        let Some(domain) = &domain else { return Ok(value) };
         let context = basalt_expr::CastContext::Implicit;
         let value = self.exprs.coerce(value, parameter.ty, domain.typmod, context)?;
         self.coerce_to_domain(value, domain)

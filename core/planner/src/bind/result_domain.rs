@@ -49,6 +49,17 @@ impl Binder<'_> {
                 self.common_domain(results.chain([last]), at)
             }
             (E::Function(call), _) => self.call_domain(call, value, at),
+            (_, Expr::Field { input, id, .. }) => self.selected_domain(input.ty(), *id),
+            (E::CompoundFieldAccess { root, .. }, Expr::Subscript { array, .. }) => {
+                let array = self.domain_of(root, array, at)?;
+                // The NULL for a subscript that is out of range has not been checked.
+                self.has_unchecked_domain = true;
+                self.domain(array).filter(|array| array.is_array).map(|array| array.oid)
+            }
+            (E::Array(written), Expr::Array { elements, .. }) => {
+                let element = self.common_domain(written.elem.iter().zip(elements), at)?;
+                Some(self.domain(self.domain(element)?.array_oid)?.array_oid)
+            }
             (_, Expr::Column { index, .. }) => at.scope.columns.get(*index)?.domain,
             (_, Expr::Param { .. }) => self.outer.iter().find_map(|outer| {
                 match outer.arguments.iter().find(|argument| argument.param == *value)?.value {
@@ -118,9 +129,9 @@ impl Binder<'_> {
         if let Some(def) = domain.and_then(|oid| self.context.catalog.user_type_by_oid(oid)) {
             self.access.relations.definitions.push(def.version);
             self.has_unchecked_domain = true;
-            call.checked_domain = def.domain().filter(|of| !of.checks.is_empty()).map(|of| of.oid);
+            call.checked_domain = domain.filter(|_| def.domain().is_some_and(|def| def.has_constraints()));
         }
-        let declared = call.def.returns.value_domain().map(|domain| domain.oid);
+        let declared = call.def.returns.value_domain().map(|domain| domain.type_oid);
         // The NULL of a strict function has not been checked.
         self.has_unchecked_domain |= declared.is_some();
         Ok((call, domain.or(declared)))

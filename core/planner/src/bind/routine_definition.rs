@@ -177,7 +177,7 @@ impl Binder<'_> {
         }
         let is_array =
             ty.element().is_some() || matches!(ty, SqlType::AnyArray | SqlType::AnyCompatibleArray);
-        if *mode == ParameterMode::Variadic && (!is_array || domain.is_some()) {
+        if *mode == ParameterMode::Variadic && (!is_array || domain.as_ref().is_some_and(|domain| domain.type_oid == domain.oid)) {
             return Err(invalid_definition("VARIADIC parameter must be an array"));
         }
         // An input and an output parameter may have the same name.
@@ -475,7 +475,7 @@ fn declared_type(ty: SqlType, domain: Option<&DomainDef>) -> SqlResult<DeclaredT
         ));
     }
     let domain =
-        domain.map(|of| DomainRef { oid: of.oid, name: of.name.clone(), typmod: of.typmod });
+        domain.map(DomainRef::new);
     Ok((ty.uncollated(), domain))
 }
 

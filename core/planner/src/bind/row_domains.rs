@@ -1,11 +1,11 @@
 //! The domains of the fields of rows.
 //!
-//! A composite type knows only the base types of its fields. Wherever a statement builds a value of a
-//! table's row type from other values, the binder therefore adds the checks of the columns' domains.
+//! A composite type knows only the base types of its fields. Wherever a statement builds such a
+//! value from other values, the binder therefore adds the checks of the fields' domains.
 
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_base::{SqlResult, TableId};
 use basalt_expr::{CaseArm, CastContext, Expr};
 use basalt_parser::fold;
 use basalt_types::SqlType;
@@ -15,7 +15,7 @@ use sqlparser::ast::TableAlias;
 use super::Binder;
 use super::sql_function::check_depth;
 
-/// The names of the fields that have a domain with constraints, each with that domain.
+/// The names of the fields that have a domain, each with that domain.
 type FieldDomains = Vec<(String, Arc<DomainDef>)>;
 
 impl Binder<'_> {
@@ -23,8 +23,7 @@ impl Binder<'_> {
     /// other value as it is.
     ///
     /// # Errors
-    /// `0A000` if such a field is volatile, because it would be evaluated more than once, or for
-    /// an array of such rows.
+    /// `0A000` if such a field is volatile, because it would be evaluated more than once.
     pub(super) fn with_field_checks(&mut self, row: Expr) -> SqlResult<Expr> {
         let Some(when) = self.field_check(&row, None)? else { return Ok(row) };
         let (ty, arms) = (row.ty(), vec![CaseArm { when, then: row.clone() }]);
@@ -46,7 +45,9 @@ impl Binder<'_> {
         if let Some(element) = row.ty().element()
             && self.has_field_domains(element)?
         {
-            return Err(SqlError::unsupported("an array of rows with a field of a domain"));
+            Self::check_repeatable(row)?;
+            let condition = self.field_check(&Expr::column(0, element), None)?;
+            return Ok(condition.map(|condition| Expr::every_element(row.clone(), condition)));
         }
         if let SqlType::Composite(ty) = row.ty() {
             for field in &ty.def().fields {
@@ -58,6 +59,7 @@ impl Binder<'_> {
             }
         }
         for (name, domain) in self.field_domains(row.ty(), alias)? {
+if !domain.has_constraints() { continue; }
             let field = self.exprs.field(row, &name)?;
             self.charge_inlined_nodes(row.node_count())?;
             conditions.extend(self.domain_conditions(&field, &domain)?);
@@ -94,13 +96,24 @@ impl Binder<'_> {
             if seen.contains(&ty) {
                 continue;
             }
-            if !self.field_domains(ty, None)?.is_empty() {
+            if self.field_domains(ty, None)?.iter().any(|(_, domain)| domain.has_constraints()) {
                 return Ok(true);
             }
             seen.push(ty);
             pending.extend(row.def().fields.iter().map(|field| field.ty));
         }
         Ok(false)
+    }
+
+    /// Returns the type OID of the domain of the field `id` of the type `row`, if it has one.
+    pub(super) fn selected_domain(&mut self, row: SqlType, id: u32) -> Option<u32> {
+        let SqlType::Composite(ty) = row else { return None };
+        let name = &ty.def().fields[ty.def().position(id)?].name;
+        let domains = self.field_domains(row, None).ok()?;
+        let (_, domain) = domains.iter().find(|(field, _)| field == name)?;
+        // The fields of a NULL row have not been checked.
+        self.has_unchecked_domain = true;
+        Some(domain.type_oid())
     }
 
     fn field_domains(
@@ -120,8 +133,15 @@ impl Binder<'_> {
             self.access.relations.definitions.push(table.version);
             let columns = table.columns.iter().filter(|column| !column.hidden);
             domains.extend(columns.filter_map(|of| Some((of.name.clone(), of.domain.clone()?))));
+        } else if let Some(def) = self.context.catalog.user_type_by_oid(row.def().oid) {
+            self.access.relations.definitions.push(def.version);
+            for (field, id) in row.def().fields.iter().zip(&row.def().field_ids) {
+                let Some(oid) = def.field_domains.get(id) else { continue };
+                let Some(domain) = self.context.catalog.user_type_by_oid(*oid) else { continue };
+                self.access.relations.definitions.push(domain.version);
+                domains.extend(domain.domain_as(*oid).map(|domain| (field.name.clone(), domain)));
+            }
         }
-        domains.retain(|(_, domain)| !domain.nullable || !domain.checks.is_empty());
         Ok(domains)
     }
 }

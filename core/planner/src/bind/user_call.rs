@@ -239,7 +239,7 @@ impl Binder<'_> {
 /// Gives the columns of `rows`, the result of `def` in `FROM`, their declared domains.
 pub(super) fn set_result_domains(rows: &mut BoundQuery, def: &FunctionDef) {
     for (column, domain) in rows.columns.iter_mut().zip(&def.returns.domains) {
-        column.domain = domain.as_ref().map(|domain| domain.oid);
+        column.domain = domain.as_ref().map(|domain| domain.type_oid);
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{
-    AttributeChange, CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest,
+    Attribute, AttributeChange, CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest,
     DomainAlteration, DropOptions, DropRequest, ObjectName, TypeAlteration, check_condition,
 };
 use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
@@ -39,7 +39,7 @@ impl Binder<'_> {
     /// Resolves the name of a built-in or user-defined type.
     ///
     /// # Errors
-    /// The same as [`type_names::resolve`], and `0A000` for an array of a domain.
+    /// The same as [`type_names::resolve`], and `0A000` for an array of a domain over an array.
     pub(super) fn resolve_type(&mut self, type_name: &DataType) -> SqlResult<ResolvedType> {
         let (element, is_array) = match type_name {
             DataType::Array(
@@ -76,9 +76,11 @@ impl Binder<'_> {
         self.record_reference(&name, def.oid());
         let ty = def.ty();
         Ok(match def.domain() {
-            Some(_) if is_array => return Err(SqlError::unsupported("an array of a domain")),
             Some(domain) => {
-                ResolvedType { ty, typmod: domain.typmod, domain: Some(domain.clone()) }
+                let is_array = is_array || Self::referenced_oid(&name) == Some(domain.array_oid);
+                let domain = def.domain_as(if is_array { domain.array_oid } else { domain.oid });
+                let domain = domain.ok_or_else(|| SqlError::unsupported("an array of a domain over an array"))?;
+                ResolvedType { ty: domain.ty, typmod: domain.typmod, domain: Some(domain) }
             }
             None => {
                 let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
@@ -100,7 +102,12 @@ impl Binder<'_> {
 
     /// Returns the OID of the domain that `type_name` names, or `None` for any other type.
     pub(super) fn domain_oid(&mut self, type_name: &DataType) -> Option<u32> {
-        Some(self.resolve_type(type_name).ok()?.domain?.oid)
+        Some(self.resolve_type(type_name).ok()?.domain?.type_oid())
+    }
+
+    /// Returns the domain, or the array of one, that has this type OID.
+    pub(super) fn domain(&self, type_oid: u32) -> Option<Arc<DomainDef>> {
+        self.context.catalog.user_type_by_oid(type_oid)?.domain_as(type_oid)
     }
 
     /// Wraps `value` in an expression that fails at run time unless the value satisfies the
@@ -123,9 +130,7 @@ impl Binder<'_> {
         value: &Expr,
         domain: &DomainDef,
     ) -> SqlResult<Vec<Expr>> {
-        if is_volatile(value) {
-            return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
-        }
+Self::check_repeatable(value)?;
         check_domain_cast_size(value, domain)?;
         let mut conditions = Vec::new();
         for check in RowCheckStep::for_domain(domain, value)? {
@@ -139,6 +144,14 @@ impl Binder<'_> {
             conditions.push(self.exprs.call(DOMAIN_CHECK, args)?);
         }
         Ok(conditions)
+    }
+
+    /// Fails with 0A000 if `value` could change between its check and its use.
+    pub(super) fn check_repeatable(value: &Expr) -> SqlResult<()> {
+        if is_volatile(value) {
+            return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
+        }
+        Ok(())
     }
 
     pub(super) fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {
@@ -268,9 +281,9 @@ impl Binder<'_> {
         fields: &[AttributeDef],
     ) -> SqlResult<Ddl> {
         let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
-        let mut known: Vec<CompositeField> = Vec::with_capacity(fields.len());
+        let mut known: Vec<Attribute> = Vec::with_capacity(fields.len());
         for field in fields {
-            if known.iter().any(|known| known.name == field.name) {
+            if known.iter().any(|known| known.field.name == field.name) {
                 let message = format!("column \"{}\" specified more than once", field.name);
                 return Err(SqlError::new(SqlState::DuplicateColumn, message));
             }
@@ -279,13 +292,10 @@ impl Binder<'_> {
         Ok(Ddl::new("CREATE TYPE", DdlRequest::CreateComposite { name, fields: known }))
     }
 
-    fn attribute(&mut self, def: &AttributeDef) -> SqlResult<CompositeField> {
+    fn attribute(&mut self, def: &AttributeDef) -> SqlResult<Attribute> {
         let ResolvedType { ty, typmod, domain } = self.resolve_type(&def.data_type)?;
-        if domain.is_some() {
-            return Err(SqlError::unsupported("a composite type with an attribute of a domain"));
-        }
         let ty = def.collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
-        Ok(CompositeField { name: def.name.clone(), ty, typmod })
+        Ok(Attribute { field: CompositeField { name: def.name.clone(), ty, typmod }, domain })
     }
 
     fn attribute_change(&mut self, action: AttributeAction) -> SqlResult<AttributeChange> {
@@ -437,7 +447,7 @@ impl Binder<'_> {
 /// The cast inlines the domain's constraints and copies `value` for each reference to it, so nested
 /// casts, and constraints that cast to other domains, grow exponentially.
 fn check_domain_cast_size(value: &Expr, domain: &DomainDef) -> SqlResult<()> {
-    if domain.nullable && domain.checks.is_empty() {
+    if !domain.has_constraints() {
         return Ok(());
     }
     let value_nodes = value.node_count();

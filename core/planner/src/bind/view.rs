@@ -54,7 +54,7 @@ impl Binder<'_> {
         }
         for (k, (column, def)) in bound.columns.iter_mut().zip(declared).enumerate() {
             column.name.clone_from(&def.name);
-            column.domain.take_if(|oid| def.domain.as_ref().is_none_or(|own| own.oid != *oid));
+            column.domain.take_if(|oid| def.domain.as_ref().is_none_or(|own| own.type_oid() != *oid));
             column.origin = Some((relation.id, i16::try_from(k + 1).unwrap_or(i16::MAX)));
         }
         Ok(BoundQuery { plan: behind_barrier(bound.plan, view), ..bound })
@@ -154,8 +154,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::SyntaxError, too_many));
         }
         let named = bound.iter().enumerate().map(|(k, column)| {
-            let def = column.domain.and_then(|oid| self.context.catalog.user_type_by_oid(oid));
-            let domain = def.and_then(|def| def.domain().cloned());
+let domain = column.domain.and_then(|oid| self.domain(oid));
             let typmod = domain.as_ref().map_or(column.typmod, |domain| domain.typmod);
             let name = names.get(k).unwrap_or(&column.name);
             ColumnDef { domain, ..ColumnDef::plain(name, column.ty, typmod) }

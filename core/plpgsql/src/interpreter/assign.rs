@@ -69,10 +69,10 @@ impl Interpreter<'_> {
         Ok(Type { ty, typmod, domain: is_domain.then_some(prepared) })
     }
 
-    /// Returns the type of the field `at` of `row`, with the domain of the table's column.
+    /// Returns the type of the field `at` of `row`, with its domain.
     fn field_type(&mut self, row: CompositeType, at: usize) -> SqlResult<Type> {
-        let CompositeField { name, ty, typmod } = &row.def().fields[at];
-        let domain = match self.host.column_domain(row, name) {
+        let CompositeField { ty, typmod, .. } = &row.def().fields[at];
+        let domain = match self.host.field_domain(row, at) {
             Some(domain) => Some(self.host.prepare(&format!("SELECT $1::{domain}"), &[*ty])?),
             None => None,
         };

@@ -280,7 +280,7 @@ impl Dependencies<'_> {
     fn add_column(&mut self, table: &TableDef, position: ColumnIndex) {
         let (column, own) =
             (&table.columns[usize::from(position)], Address::column(table, position));
-        self.add_value_type(own, column.ty, column.domain.as_ref().map(|domain| domain.oid));
+        self.add_value_type(own, column.ty, column.domain.as_ref().map(|domain| domain.type_oid()));
         let default = Address::new(PG_ATTRDEF, default_oid(table, position.into()));
         if column.generated.is_some() {
             self.add(default, own, 'i');
@@ -407,11 +407,11 @@ impl Dependencies<'_> {
             }
             self.add_checks(&domain.checks);
         }
-        if let TypeKind::Composite(def) = &def.kind {
+        if let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = def {
             let relation = Address::new(PG_CLASS, def.relation_oid);
             self.add(relation, own, 'i');
             for (id, field) in def.field_ids.iter().zip(&def.fields) {
-                self.add_value_type(Address { column: *id as i32, ..relation }, field.ty, None);
+                self.add_value_type(Address { column: *id as i32, ..relation }, field.ty, field_domains.get(id).copied());
             }
         }
     }

@@ -382,8 +382,8 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     ty: c.ty,
                     type_schema: type_schema(view, c.ty),
                     typmod: c.typmod,
-                    domain: c.domain.as_ref().map(|domain| domain.oid),
-                    nullable: c.nullable && c.domain.as_ref().is_none_or(|domain| domain.nullable),
+                    domain: c.domain.as_ref().map(|domain| domain.type_oid()),
+                    nullable: c.nullable && c.domain.as_ref().is_none_or(|domain| domain.nullable || domain.is_array),
                     default: display_default(view, c),
                     identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
                     generation: index_deparse::deparse_generation_expr(
@@ -430,7 +430,7 @@ struct ColumnRow<'a> {
     ty: SqlType,
     /// The schema of the column's type if it is user-defined.
     type_schema: Option<&'a str>,
-    /// The OID of the column's domain. `ty` is then its base type.
+    /// The type OID of the column's domain. `ty` is then its base type.
     domain: Option<u32>,
     typmod: i32,
     nullable: bool,
@@ -514,13 +514,14 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
     ];
     row.resize(19, Datum::Null);
     row.extend(collation_names(view, c.ty));
-    if let Some(def) = c.domain.and_then(|oid| view.ring.catalog.types.by_oid(oid)) {
-        row.resize(22, Datum::Null);
-        row.extend([text(view.database()), text(&*def.schema), text(def.name())]);
+    let mut udt = [view.database(), c.type_schema.unwrap_or(PG_CATALOG), info.name].map(text);
+    match c.domain.and_then(|oid| view.ring.catalog.types.by_oid(oid)) {
+        Some(def) if c.domain == Some(def.oid()) => row.extend([view.database(), &def.schema, def.name()].map(text)),
+        Some(def) => udt = [view.database(), &def.schema, &format!("_{}", def.name())].map(text),
+        None => {}
     }
     row.resize(25, Datum::Null);
-    let type_schema = c.type_schema.unwrap_or(PG_CATALOG);
-    row.extend([text(view.database()), text(type_schema), text(info.name)]);
+row.extend(udt);
     row.resize(32, Datum::Null);
     row.extend([text(c.number.to_string()), text("NO"), yes_or_no(c.identity.is_some())]);
     if let Some((identity, s)) = &c.identity {

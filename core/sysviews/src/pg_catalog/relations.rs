@@ -18,7 +18,7 @@ use basalt_types::replica_identity::ReplicaIdentity;
 use basalt_types::schema::{
     ColumnIndex, Deferral, Distribution, Identity, IndexDef, RelationKind, TableDef,
 };
-use basalt_types::user_type::{TypeDef, TypeKind};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::acl::stored_acl;
@@ -504,8 +504,7 @@ struct AttributeRow<'a> {
     relation: u32,
     name: &'a str,
     ty: SqlType,
-    /// The OID of the column's domain, if it has one.
-    domain: Option<u32>,
+    domain: Option<&'a DomainDef>,
     typmod: i32,
     /// The one-based column number.
     number: usize,
@@ -533,8 +532,8 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 relation: table.id.0,
                 name: &c.name,
                 ty: c.ty,
-                domain: c.domain.as_ref().map(|domain| domain.oid),
-                typmod: if c.domain.is_some() { -1 } else { c.typmod },
+                domain: c.domain.as_deref(),
+                typmod: c.typmod,
                 number,
                 not_null: !c.nullable,
                 has_default: c.generated.is_some() || c.default.is_some() && c.identity.is_none(),
@@ -556,8 +555,8 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     relation: index.oid,
                     name,
                     ty: c.ty,
-                    domain: c.domain.as_ref().map(|domain| domain.oid),
-                    typmod: if c.domain.is_some() { -1 } else { c.typmod },
+                    domain: c.domain.as_deref(),
+                    typmod: c.typmod,
                     number: k + 1,
                     not_null: false,
                     has_default: false,
@@ -576,7 +575,7 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 relation: def.relation_oid,
                 name: &field.name,
                 ty: field.ty,
-                domain: None,
+                domain: view.ring.catalog.field_domain(def, id).as_deref(),
                 typmod: field.typmod,
                 number: id as usize,
                 not_null: false,
@@ -607,17 +606,17 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
     let no = Datum::Bool(false);
-    let dimensions = i32::from(a.ty.info().category == 'A' && a.domain.is_none());
+    let dimensions = i32::from(a.ty.info().category == 'A' && a.domain.is_none_or(|domain| domain.is_array));
     vec![
         Datum::Oid(a.relation),
         text(a.name),
-        Datum::Oid(a.domain.unwrap_or(a.ty.info().oid)),
+        Datum::Oid(a.domain.map_or(a.ty.info().oid, DomainDef::type_oid)),
         Datum::Int4(-1),
         Datum::Int2(a.ty.info().len),
         small(a.number),
         Datum::Int4(dimensions),
         Datum::Int4(-1),
-        Datum::Int4(a.typmod),
+        Datum::Int4(if a.domain.is_some() { -1 } else { a.typmod }),
         Datum::Bool(is_by_value(a.ty)),
         letter(alignment(a.ty)),
         letter(storage(a.ty)),
@@ -657,7 +656,7 @@ fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
         relation,
         name: &format!("........pg.dropped.{number}........"),
         ty: SqlType::Int4,
-        domain: Some(0),
+        domain: None,
         typmod: -1,
         number,
         not_null: false,
@@ -665,12 +664,15 @@ fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
         identity: None,
         is_generated: false,
     });
+    row[ATTTYPID_POSITION] = Datum::Oid(0);
     (row[ATTSTATTARGET_POSITION], row[ATTISDROPPED_POSITION]) = (Datum::Int4(0), Datum::Bool(true));
     row
 }
 
 /// The position of `attisdropped` in a `pg_attribute` row.
 const ATTISDROPPED_POSITION: usize = 18;
+/// The position of `atttypid`.
+const ATTTYPID_POSITION: usize = 2;
 /// The position of `attstattarget`.
 const ATTSTATTARGET_POSITION: usize = 3;
 

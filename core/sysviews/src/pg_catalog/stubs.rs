@@ -315,16 +315,17 @@ pub(super) fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseR
     ]
 }
 
-/// Like [`type_names`], for a parameter or result with the type `oid`. That is `ty`, a domain over
-/// it, or the row type of a table.
-fn declared_type_names(view: &VirtualTableContext<'_>, ty: SqlType, oid: u32) -> SparseRow {
+/// Like [`type_names`], for a parameter or result with the type `oid`. That is `ty`, a domain or an
+/// array of one, or the row type of a table.
+pub(super) fn declared_type_names(view: &VirtualTableContext<'_>, ty: SqlType, oid: u32) -> SparseRow {
     let catalog = &view.ring.catalog;
     let table = || catalog.by_id(TableId(oid)).map(|table| (&table.schema, table.name.as_str()));
     let domain = catalog.types.by_oid(oid).filter(|def| def.domain().is_some());
     let Some((schema, name)) = domain.map(|def| (&def.schema, def.name())).or_else(table) else {
         return type_names(view, ty);
     };
-    let values = ["USER-DEFINED", view.database(), schema, name].map(text);
+    let values = if domain.is_some_and(|def| def.array_oid() == oid) {
+["ARRAY", view.database(), schema, &format!("_{name}")].map(text) } else { ["USER-DEFINED", view.database(), schema, name].map(text) };
     ["data_type", "udt_catalog", "udt_schema", "udt_name"].into_iter().zip(values).collect()
 }
 
@@ -396,7 +397,7 @@ fn column_domain_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let (mut rows, rights) = (Vec::new(), rights(view));
     for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
         for column in table.columns.iter().filter(|column| !column.hidden) {
-            let Some(domain) = &column.domain else { continue };
+            let Some(domain) = column.domain.as_ref().filter(|domain| !domain.is_array) else { continue };
             let def = view.ring.catalog.types.by_oid(domain.oid);
             let Some(def) = def.filter(|def| rights.includes(def.owner)) else { continue };
             rows.push(vec![

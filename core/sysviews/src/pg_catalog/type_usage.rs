@@ -6,12 +6,12 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef};
 use basalt_types::user_type::TypeKind;
 use basalt_types::{Datum, SqlType};
 
-use super::information_schema::{can_see_column, collation_names, rights, type_schema};
+use super::information_schema::{can_see_column, collation_names, rights, type_schema, yes_or_no};
 use super::stubs::{
-    SparseRow, specific_name, type_modifiers, type_names, visible_functions, visible_types,
+    SparseRow, declared_type_names, specific_name, type_modifiers, type_names, visible_functions, visible_types,
 };
-use super::types_and_functions::all_parameters;
-use crate::virtual_table::{VirtualTableContext, int, text, user_relations, user_views};
+use super::types_and_functions::{all_parameters, result_oid};
+use crate::virtual_table::{VirtualTableContext, int, text, text_or_null, user_relations, user_views};
 
 type Rows = Vec<Vec<Datum>>;
 
@@ -20,10 +20,11 @@ struct Descriptor<'a> {
     schema: &'a str,
     object: Datum,
     object_type: &'static str,
-    /// The number of the column, attribute or parameter. It is 0 for a function's result.
-    position: usize,
-    /// The type, or `None` for a domain.
-    ty: Option<SqlType>,
+    /// The number of the column, attribute or parameter. It is 0 for a function's result, and
+    /// `None` for a procedure's.
+    position: Option<u32>,
+    /// The base type, and the OID of the declared type if that may be a domain or an array of one.
+    ty: (SqlType, Option<u32>),
 }
 
 /// Returns the descriptors of the columns, attributes, domains and routines that the user can see.
@@ -35,16 +36,16 @@ fn descriptors<'a>(view: &VirtualTableContext<'a>) -> Vec<Descriptor<'a>> {
     for (table, at, column) in
         columns(view).filter(|(table, at, _)| can_see_column(&rights, table, (*at).into()))
     {
-        let ty = column.domain.is_none().then_some(column.ty);
-        add(&table.schema, &text(&*table.name), "TABLE", table.column_id(at) as usize, ty);
+        let ty = (column.ty, column.domain.as_ref().map(|domain| domain.type_oid()));
+        add(&table.schema, &text(&*table.name), "TABLE", Some(table.column_id(at)), ty);
     }
     for def in visible_types(view) {
         let name = text(def.name());
         match &def.kind {
-            TypeKind::Domain(domain) => add(&def.schema, &name, "DOMAIN", 1, Some(domain.ty)),
+            TypeKind::Domain(domain) => add(&def.schema, &name, "DOMAIN", Some(1), (domain.ty, None)),
             TypeKind::Composite(row) => {
                 for (id, field) in row.field_ids.iter().zip(&row.fields) {
-                    add(&def.schema, &name, "USER-DEFINED TYPE", *id as usize, Some(field.ty));
+                    add(&def.schema, &name, "USER-DEFINED TYPE", Some(*id), (field.ty, def.field_domains.get(id).copied()));
                 }
             }
             TypeKind::Enum(_) | TypeKind::Collation(_) => {}
@@ -53,18 +54,11 @@ fn descriptors<'a>(view: &VirtualTableContext<'a>) -> Vec<Descriptor<'a>> {
     for function in visible_functions(view) {
         let (schema, name) = (&function.schema, specific_name(function));
         for (position, parameter) in (1..).zip(all_parameters(function)) {
-            let ty = Some(parameter.ty).filter(|ty| ty.info().oid == parameter.type_oid);
-            add(schema, &name, "ROUTINE", position, ty);
+            let ty = (parameter.ty, Some(parameter.type_oid));
+            add(schema, &name, "ROUTINE", Some(position), ty);
         }
-        if !function.is_procedure {
-            add(
-                schema,
-                &name,
-                "ROUTINE",
-                0,
-                function.returns.ty.filter(|_| function.returns.domain(0).is_none()),
-            );
-        }
+        let ty = (function.returns.ty.unwrap_or(SqlType::Record), Some(result_oid(function)));
+        add(schema, &name, "ROUTINE", (!function.is_procedure).then_some(0), ty);
     }
     all
 }
@@ -96,7 +90,7 @@ fn owns_type(view: &VirtualTableContext<'_>, ty: SqlType) -> bool {
 
 pub(super) fn data_type_privileges(view: &VirtualTableContext<'_>) -> Rows {
     let row = |of: Descriptor<'_>| {
-        let position = text(of.position.to_string());
+        let position = text_or_null(of.position.map(|position| position.to_string()));
         vec![text(view.database()), text(of.schema), of.object, text(of.object_type), position]
     };
     descriptors(view).into_iter().map(row).collect()
@@ -104,8 +98,13 @@ pub(super) fn data_type_privileges(view: &VirtualTableContext<'_>) -> Rows {
 
 pub(super) fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |of: Descriptor<'_>| {
-        let ty = of.ty.filter(|ty| !ty.is_vector())?;
-        let mut row = type_names(view, ty.element()?);
+        let (ty, declared) = of.ty;
+        let element = ty.element().filter(|_| !ty.is_vector())?;
+        let mut row = match declared.and_then(|oid| view.ring.catalog.types.domain(oid)) {
+            Some(domain) if domain.is_array => declared_type_names(view, element, domain.oid),
+            Some(_) => return None,
+            None => type_names(view, element),
+        };
         let collation = ["collation_catalog", "collation_schema", "collation_name"];
         row.extend(collation.into_iter().zip(collation_names(view, ty)));
         row.extend([
@@ -113,8 +112,8 @@ pub(super) fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("object_schema", text(of.schema)),
             ("object_name", of.object),
             ("object_type", text(of.object_type)),
-            ("collection_type_identifier", text(of.position.to_string())),
-            ("dtd_identifier", text(format!("a{}", of.position))),
+            ("collection_type_identifier", text(of.position?.to_string())),
+            ("dtd_identifier", text(format!("a{}", of.position?))),
         ]);
         Some(row)
     };
@@ -126,7 +125,10 @@ pub(super) fn attributes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     for def in visible_types(view) {
         let TypeKind::Composite(composite) = &def.kind else { continue };
         for (id, field) in composite.field_ids.iter().zip(&composite.fields) {
-            let names = type_names(view, field.ty).into_iter().map(|(_, value)| value);
+            let declared = def.field_domains.get(id).copied().unwrap_or(field.ty.info().oid);
+let domain = view.ring.catalog.types.domain(declared);
+let is_nullable = domain.is_none_or(|domain| domain.nullable || domain.is_array);
+let names = declared_type_names(view, field.ty, declared).into_iter().map(|(_, value)| value);
             let columns = [
                 "data_type",
                 "attribute_udt_catalog",
@@ -141,7 +143,7 @@ pub(super) fn attributes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
                 ("udt_name", text(def.name())),
                 ("attribute_name", text(&*field.name)),
                 ("ordinal_position", int(*id as usize)),
-                ("is_nullable", text("YES")),
+                ("is_nullable", yes_or_no(is_nullable)),
                 ("dtd_identifier", text(id.to_string())),
                 ("is_derived_reference_attribute", text("NO")),
             ]);
@@ -153,7 +155,13 @@ pub(super) fn attributes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 
 pub(super) fn column_udt_usage(view: &VirtualTableContext<'_>) -> Rows {
     let row = |(table, _, column): (&TableDef, _, &ColumnDef)| {
-        [usage_row(view, column.ty, &table.schema, &table.name), vec![text(&*column.name)]].concat()
+        let mut row = usage_row(view, column.ty, &table.schema, &table.name);
+        if let Some(array) = column.domain.as_ref().filter(|domain| domain.is_array) {
+            let names = declared_type_names(view, column.ty, array.array_oid);
+            row.splice(..3, names.into_iter().skip(1).map(|(_, name)| name));
+        }
+        row.push(text(&*column.name));
+        row
     };
     columns(view).filter(|(.., column)| owns_type(view, column.ty)).map(row).collect()
 }

@@ -671,7 +671,7 @@ pub(super) fn result_oid(def: &FunctionDef) -> u32 {
         (None, [(_, ty)]) if !def.is_procedure => *ty,
         _ => SqlType::Record,
     };
-    let domain = def.returns.value_domain().map(|domain| domain.oid);
+    let domain = def.returns.value_domain().map(|domain| domain.type_oid);
     relation.or(domain).unwrap_or(ty.info().oid)
 }
 
@@ -700,7 +700,7 @@ pub(super) fn all_parameters(def: &FunctionDef) -> Vec<ListedParameter<'_>> {
         default: parameter.default.as_deref(),
     });
     let columns = def.table_columns().iter().enumerate().map(|(at, (name, ty))| {
-        let type_oid = def.returns.domain(at).map_or(ty.info().oid, |domain| domain.oid);
+        let type_oid = def.returns.domain(at).map_or(ty.info().oid, |domain| domain.type_oid);
         ListedParameter { name, ty: *ty, type_oid, mode: 't', default: None }
     });
     declared.chain(columns).collect()

@@ -93,7 +93,7 @@ impl DateTime {
             (Some(east), ..) => east,
             (None, None, _) => 0,
             (None, Some(_), Some(context)) if is_time(self.ty) => {
-                context.zone().offset_at(context.text().now).seconds.into()
+                context.zone().offset_at(context.text().now()).seconds.into()
             }
             (None, Some(_), Some(context)) => {
                 return Ok((arithmetic::from_local(self.local, context.zone())?, 0));
