@@ -30,7 +30,14 @@ impl Binder<'_> {
     /// parameters keep the type `unknown` until the caller coerces them.
     pub fn expr(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         charge(200);
-        self.with_depth_check(|binder| binder.bind_expr_node(expr, at))
+        let mut bound = self.with_depth_check(|binder| binder.bind_expr_node(expr, at))?;
+        use ast::Expr as E;
+        if matches!(expr, E::Function(_) | E::Case { .. } | E::BinaryOp { .. } | E::Array(_))
+            && bound.ty().has_rows()
+        {
+            self.check_converted_rows(bound.children_mut())?;
+        }
+        Ok(bound)
     }
 
     /// Binds an operand of a construct that implies an operator, such as `BETWEEN`.

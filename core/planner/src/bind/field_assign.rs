@@ -228,10 +228,10 @@ impl Binder<'_> {
         let ty = current.ty();
         let prefix = format!("cannot assign to field \"{name}\" of column \"{}\"", column.name);
         let type_name = ty.info().sql_name;
-        if !matches!(ty, SqlType::Composite(_)) {
+        let SqlType::Composite(row) = ty else {
             let reason = format!("because its type {type_name} is not a composite type");
             return Err(mismatch(format!("{prefix} {reason}")));
-        }
+        };
         let mut fields = self.exprs.fields(&current)?;
         let Some(at) = fields.iter().position(|(known, _)| known == name) else {
             let message =
@@ -239,9 +239,14 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::UndefinedColumn, message));
         };
         let (expected, typmod) = (fields[at].1.ty(), fields[at].1.typmod());
-        fields[at].1 = self.coerce_part(new_value, expected, typmod, |ty| {
+        let value = self.coerce_part(new_value, expected, typmod, |ty| {
             format!("subfield \"{name}\" is of type {ty}")
         })?;
+        let id = row.def().field_ids[at];
+        fields[at].1 = match self.selected_domain(ty, id).and_then(|oid| self.domain(oid)) {
+            Some(domain) => self.coerce_to_domain(value, &domain)?,
+            None => value,
+        };
         let row = self.exprs.record(fields.into_iter().map(|(_, value)| value).collect())?;
         self.exprs.coerce(row, ty, -1, CastContext::Explicit)
     }
@@ -256,7 +261,7 @@ impl Binder<'_> {
         describe: impl Fn(&str) -> String,
     ) -> SqlResult<Expr> {
         let from = new_value.ty().info().sql_name;
-        let value = self.exprs.coerce(new_value, ty, typmod, CastContext::Assignment);
+        let value = self.coerce_checking_fields(new_value, ty, typmod, CastContext::Assignment);
         value.map_err(|error| match error.state {
             SqlState::CannotCoerce => {
                 let expected = describe(ty.info().sql_name);

@@ -398,6 +398,7 @@ impl Binder<'_> {
             } else {
                 self.exprs.unify("VALUES", &mut cells)?
             };
+            self.check_converted_rows(cells)?;
             let name = format!("column{}", index + 1);
             columns.push(ResultColumn { name, ty, typmod: -1, origin: None, domain });
         }
@@ -582,7 +583,7 @@ impl Binder<'_> {
             let mut exprs: Vec<Expr> =
                 (0..bound.columns.len()).map(|at| column_expr(&bound.columns, at)).collect();
             let taken = std::mem::replace(&mut exprs[index], Expr::bool(true));
-            exprs[index] = self.exprs.coerce(taken, ty, typmod, context)?;
+            exprs[index] = self.coerce_checking_fields(taken, ty, typmod, context)?;
             bound.plan = Logical::Project { input: Box::new(input), exprs };
             let column = &mut bound.columns[index];
             (column.ty, column.typmod, column.origin, column.domain) = (ty, typmod, None, None);
@@ -639,7 +640,7 @@ impl Binder<'_> {
         }
         for cell in &mut cells {
             let taken = std::mem::replace(*cell, Expr::bool(true));
-            **cell = self.exprs.coerce(taken, ty, typmod, CastContext::Implicit)?;
+            **cell = self.coerce_checking_fields(taken, ty, typmod, CastContext::Implicit)?;
         }
         Ok(true)
     }

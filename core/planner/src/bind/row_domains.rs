@@ -73,6 +73,20 @@ if !domain.has_constraints() { continue; }
         Ok(Some(Expr::Case { operand: None, arms, otherwise, ty: SqlType::Bool }))
     }
 
+    /// Checks the fields of those `operands` that may have taken their row type from the others, as
+    /// the literal does in `coalesce(address, '(a,b)')`.
+    pub(super) fn check_converted_rows(&mut self, operands: Vec<&mut Expr>) -> SqlResult<()> {
+        use Expr::{Array, Cast, Constant, Param, Row};
+        for operand in operands {
+            if matches!(operand, Array { .. } | Cast { .. } | Constant { .. } | Param { .. } | Row { .. })
+                && operand.ty().has_rows()
+            {
+                *operand = self.with_field_checks(std::mem::replace(operand, Expr::bool(true)))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Converts `value` to `ty`, and checks the domains of its fields unless it had that type.
     pub(super) fn coerce_checking_fields(
         &mut self,
