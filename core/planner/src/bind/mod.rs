@@ -285,6 +285,8 @@ struct BoundCte {
     subquery: Option<usize>,
     /// Whether the CTE can be read. False for a data-modifying statement without `RETURNING`.
     has_rows: bool,
+    /// The error for a reference, if this only reserves the name of a query that is not bound yet.
+    unbound: Option<SqlError>,
     /// The highest number of references at which the CTE is still inlined. With more, it is
     /// materialized once.
     max_inlined_uses: usize,

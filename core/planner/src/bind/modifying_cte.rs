@@ -71,7 +71,7 @@ impl Binder<'_> {
             outermost: usize::MAX,
             is_volatile: true,
             subquery: Some(self.subqueries.len() - 1),
-            has_rows,
+            has_rows, unbound: None,
             max_inlined_uses: 0,
             relations: 0,
             uses: 0,

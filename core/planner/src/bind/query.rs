@@ -93,6 +93,11 @@ impl Binder<'_> {
     }
 
     fn bind_ctes(&mut self, with: &ast::With, allows_dml: bool) -> SqlResult<()> {
+        // With `RECURSIVE`, each name hides a table of that name in all of the clause's queries.
+        let first = self.ctes.len();
+        for cte in with.cte_tables.iter().filter(|_| with.recursive) {
+            self.ctes.push(reserved_name(fold(&cte.alias.name)));
+        }
         for (at, cte) in with.cte_tables.iter().enumerate() {
             let name = fold(&cte.alias.name);
             if with.cte_tables[..at].iter().any(|other| fold(&other.alias.name) == name) {
@@ -100,6 +105,9 @@ impl Binder<'_> {
                 return Err(self.error_at(SqlState::DuplicateAlias, message, cte.alias.name.span));
             }
             let is_recursive = with.recursive && mentions(&cte.query, &name);
+            if is_recursive {
+                self.ctes[first + at].unbound = Some(misplaced_recursion(cte, &name));
+            }
             let table = match as_dml(&cte.query) {
                 Some(change) => self.modifying_cte(
                     cte,
@@ -163,7 +171,7 @@ impl Binder<'_> {
             outermost,
             is_volatile,
             subquery,
-            has_rows: true,
+            has_rows: true, unbound: None,
             max_inlined_uses,
             relations,
             uses: 0,
@@ -180,6 +188,9 @@ impl Binder<'_> {
         // inlined there. It then produces only as many rows as are consumed.
         let is_run_once = self.outer.is_empty() && !self.in_cte && self.view_owner.is_none();
         let table = &mut self.ctes[at];
+        if let Some(error) = &table.unbound {
+            return Err(error.clone());
+        }
         table.uses += 1;
         self.access.relations.required.extend(table.required.iter().copied());
         // A correlated CTE cannot be materialized, so every reference copies it.
@@ -911,6 +922,32 @@ pub(super) fn as_dml(query: &Query) -> Option<&ast::Statement> {
         SetExpr::Insert(change) | SetExpr::Update(change) | SetExpr::Delete(change) => Some(change),
         _ => None,
     }
+}
+
+/// Returns the entry for a query of `WITH RECURSIVE` that follows the one being bound.
+fn reserved_name(name: String) -> BoundCte {
+    let error = SqlError::unsupported(format_args!("a forward reference to WITH query \"{name}\""))
+        .with_hint("Move it before the queries that read it.");
+    BoundCte {
+        name, unbound: Some(error),
+        bound: BoundQuery { plan: Logical::one_row(), columns: Vec::new() }.into(),
+        outermost: usize::MAX, is_volatile: false, subquery: None, has_rows: true,
+        max_inlined_uses: 0, relations: 0, uses: 0, required: Vec::new(), hidden_columns: 0,
+    }
+}
+
+/// Returns the `42P19` error for a reference of `cte` to itself outside of a recursive term.
+fn misplaced_recursion(cte: &Cte, name: &str) -> SqlError {
+    let message = match &*cte.query.body {
+        SetExpr::SetOperation { op: ast::SetOperator::Union, .. } => format!(
+            "recursive reference to query \"{name}\" must not appear within its non-recursive term"
+        ),
+        _ => format!(
+            "recursive query \"{name}\" does not have the form \
+             non-recursive-term UNION [ALL] recursive-term"
+        ),
+    };
+    SqlError::new(SqlState::InvalidRecursion, message)
 }
 
 /// Returns whether `name` occurs as an identifier in the query's text. This overapproximates whether the

@@ -124,7 +124,7 @@ impl Binder<'_> {
             outermost: usize::MAX,
             is_volatile: false,
             subquery: None,
-            has_rows: true,
+            has_rows: true, unbound: None,
             max_inlined_uses: usize::MAX,
             relations: 0,
             uses: 0,
