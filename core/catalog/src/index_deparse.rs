@@ -3,7 +3,7 @@
 
 use basalt_expr::Expr;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
-use basalt_types::quote_identifier;
+use basalt_types::{quote_identifier, stored_name};
 use basalt_types::schema::{ColumnIndex, TableDef};
 
 use crate::ddl::generation_expr;
@@ -82,7 +82,8 @@ pub fn deduplicate_names(all: impl Iterator<Item = String>) -> Vec<String> {
 /// call.
 fn called_function(table: &TableDef, column: ColumnIndex) -> Option<String> {
     let text = deparse_generation_expr(table, column, DeparseStyle::Definition)?;
-    let (name, _) = text.split_once('(')?;
+    let text = stored_name::display(&text, |_| None);
+    let name = text.split_once('(')?.0.trim_matches('"');
     let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     (is_name && text.ends_with(')')).then(|| name.to_ascii_lowercase())
 }

@@ -11,21 +11,23 @@
 //!
 //! Except in plans, a user-defined type appears as a [reference by OID](stored_name).
 
+use basalt_base::TableId;
 use basalt_types::collation::Collation;
 use basalt_types::extension::Extension;
 use basalt_types::{Datum, SqlType, quote_identifier, stored_name, text_format, typmod};
 
-use super::function::Function;
-use super::functions::{point, record};
+use super::expansion::{Expansion, ExpansionKind};
+use super::function::{ANY, Body, Function};
+use super::functions::encode::BOOL_OUTPUT;
+use super::functions::{json, point, record};
 use super::operator::{self, LikeForm};
 use super::tree::{CompareOp, Expr, Truth};
-use super::typecheck::SLICE;
+use super::typecheck::{BOUND_OMITTED, SLICE, arrays};
 
-/// The functions that SQL calls with a keyword and no parentheses.
-#[rustfmt::skip]
 /// The keywords for the Unicode normalization forms.
 pub const NORMAL_FORMS: [&str; 4] = ["NFC", "NFD", "NFKC", "NFKD"];
 
+/// The functions that SQL calls with a keyword and no parentheses.
 const VALUE_FUNCTIONS: [&str; 10] = [
     "current_catalog",
     "current_date",
@@ -127,7 +129,10 @@ impl Deparser<'_> {
             }
             // The cast of a row to `record` has no syntax.
             Expr::Cast { input, ty: SqlType::Record, .. } => self.bare(input),
-            Expr::Call { function, args } => match (operator::name_of(function), args.as_slice()) {
+            Expr::Call { function, args } if takes_any_types(function) => {
+                format!("{}({})", function.name, self.untyped_arguments(function, args))
+            }
+            Expr::Call { function, args } => match (operator_name(function), args.as_slice()) {
                 (Some(op), [left, right]) => infix(left, op, right),
                 (Some(op), [operand]) => format!("{op} {}", sub(operand)),
                 (_, args) => self.special_call(function.name, args, expr).unwrap_or_else(|| {
@@ -135,9 +140,10 @@ impl Deparser<'_> {
                     format!("{}({})", self.function_name(function), args.join(", "))
                 }),
             },
-            Expr::Compare { op, left, right } => infix(left, op.name(), right),
+            Expr::Compare { op, left, right } => infix(compared(left), op.name(), compared(right)),
             Expr::Cast { input, ty, typmod, .. } => {
-                self.cast(&sub(input), &self.type_name(*ty, *typmod))
+                let (text, name) = (sub(input), self.type_name(*ty, *typmod));
+                self.with_modifier(input, *ty, *typmod).unwrap_or_else(|| self.cast(&text, &name))
             }
             Expr::And(operands) => self.operands(operands, expr).join(" AND "),
             Expr::Or(operands) => self.operands(operands, expr).join(" OR "),
@@ -154,12 +160,13 @@ impl Deparser<'_> {
             Expr::IsDistinct { left, right, negated } => {
                 infix(left, &format!("IS {}DISTINCT FROM", not(*negated)), right)
             }
-            Expr::Case { .. } => match expr.as_inlined_call() {
-                Some((oid, args)) if self.style != DeparseStyle::Plan => {
+            Expr::Case { .. } => match expr.as_expansion() {
+                Some(Expansion { kind: ExpansionKind::Call, oid, name, args }) => {
                     let args: Vec<String> = args.iter().map(text).collect();
-                    format!("{}({})", stored_name::reference(oid, "function"), args.join(", "))
+                    format!("{}({})", self.object_name(oid, name), args.join(", "))
                 }
-                _ => self.case(expr),
+                Some(Expansion { name, args, .. }) => format!("({})::{name}", self.list(args, expr)),
+                None => self.case(expr),
             },
             Expr::CaseOperand { .. } => "CASE_TEST_EXPR".to_owned(),
 Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(array), sub(condition)),
@@ -228,6 +235,18 @@ Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(
             ("position", [string, part]) => {
                 format!("POSITION(({}) IN ({}))", arg(part), arg(string))
             }
+            ("overlaps", [a, b, c, d]) => {
+                let [a, b, c, d] = [a, b, c, d].map(|part| arg(compared(part)));
+                format!("(({a}, {b}) OVERLAPS ({c}, {d}))")
+            }
+            ("overlay", [string, part, from, count @ ..]) => {
+                let count = count.first().map_or_else(String::new, |count| format!(" FOR {}", arg(count)));
+                format!("OVERLAY({} PLACING {} FROM {}{count})", arg(string), arg(part), arg(from))
+            }
+            // The first argument has already been converted.
+            ("array_to_json", [Expr::Call { args, .. }, pretty]) => {
+                format!("array_to_json({}, {})", arg(args.first()?), arg(pretty))
+            }
             (point::COORDINATE, [point, at]) => format!("{}[{}]", self.subscripted(point), arg(at)),
             // The value to repeat is stored as an array of one element.
             ("array_fill", [Expr::Array { elements, .. }, bounds @ ..]) => {
@@ -238,7 +257,10 @@ Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(
                 [array, Expr::Array { elements: from, .. }, Expr::Array { elements: to, .. }],
             ) => {
                 let bounds = from.iter().zip(to).map(|(from, to)| {
-                    let (from, to) = (arg(from), arg(to));
+                    let bound = |bound: &Expr, omitted| {
+ let is_omitted = bound.as_constant() == Some(&Datum::Int4(omitted));
+ if is_omitted { String::new() } else { arg(bound) } };
+let (from, to) = (bound(from, BOUND_OMITTED.0), bound(to, BOUND_OMITTED.1));
                     // In a dump, `psql` would take `:"PORT"` for one of its variables.
                     let space = if to.starts_with('"') { " " } else { "" };
                     format!("[{from}:{space}{to}]")
@@ -257,9 +279,58 @@ Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(
     }
 
     fn function_name(&self, function: &Function) -> String {
-        match Extension::of_oid(function.oid).filter(|_| self.style != DeparseStyle::Plan) {
-            Some(_) => stored_name::reference(function.oid, function.name),
-            None => function.name.to_owned(),
+        if self.style == DeparseStyle::Plan {
+            function.name.to_owned()
+        } else if matches!(function.body, Body::User(_)) && function.oid < TableId::FIRST_USER.0 {
+            function.name.trim_start_matches("pg_catalog.").to_owned()
+        } else if matches!(function.body, Body::User(_)) || Extension::of_oid(function.oid).is_some() {
+            stored_name::reference(function.oid, function.name)
+        } else {
+            quote_identifier(function.name)
+        }
+    }
+
+    fn object_name(&self, oid: u32, name: &str) -> String {
+        match self.style {
+            DeparseStyle::Plan => quote_identifier(name),
+            DeparseStyle::Definition | DeparseStyle::Pretty => stored_name::reference(oid, name),
+        }
+    }
+
+    /// Returns the `args` of a function that [takes any types](takes_any_types), as they were
+    /// before their conversion to text or JSON.
+    fn untyped_arguments(&self, function: &Function, args: &[Expr]) -> String {
+        let count = if function.variadic { args.len() } else { function.args.len() };
+        let argument = |(at, arg): (usize, &Expr)| {
+            let written = match arg {
+                _ if !function.variadic || at + 1 < function.args.len() => return self.text(arg),
+                Expr::Cast { input, explicit: false, .. } => input,
+                Expr::Call { function, args } if [json::TO_VALUE, BOOL_OUTPUT].contains(&function.oid) => &args[0],
+                _ => arg,
+            };
+            match written {
+                Expr::Constant { value: Datum::Text(text), ty: SqlType::Text } => format!("'{}'", text.replace('\'', "''")),
+                _ => self.text(written),
+            }
+        };
+        args.iter().take(count).enumerate().map(argument).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns the SQL text of `input` with the modifier `typmod`, if it has the type `ty` and its
+    /// own syntax has a place for one.
+    fn with_modifier(&self, input: &Expr, ty: SqlType, typmod: i32) -> Option<String> {
+        match input {
+            _ if typmod < 0 || input.ty() != ty || self.style == DeparseStyle::Plan => None,
+            Expr::Call { function, .. } if VALUE_FUNCTIONS.contains(&function.name) => {
+                Some(format!("{}({typmod})", function.name.to_ascii_uppercase()))
+            }
+            // The fields of an interval would change how its literal is read.
+            Expr::Constant { value, .. } if ty != SqlType::Interval => {
+                let literal = self.constant(value, ty);
+                let untyped = literal.strip_suffix(&self.type_name(ty, -1))?;
+                Some(format!("{untyped}{}", self.type_name(ty, typmod)))
+            }
+            _ => None,
         }
     }
 
@@ -364,8 +435,35 @@ Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(
             SqlType::Numeric | SqlType::Float4 | SqlType::Float8 if is_plain => {
                 self.cast(&text, &name)
             }
+            SqlType::Numeric | SqlType::Float4 | SqlType::Float8
+                if self.style != DeparseStyle::Plan && text.parse::<i32>().is_ok_and(|n| n < 0) => {
+                self.cast(&format!("'{text}'::integer"), &name)
+            }
             _ => format!("'{}'::{name}", text.replace('\'', "''")),
         }
+    }
+}
+
+/// Returns the operator by which `function` is usually written, if there is one.
+fn operator_name(function: &Function) -> Option<&'static str> {
+    match arrays::COMPARISONS.iter().find(|(_, name)| *name == function.name) {
+        Some((operator, _)) => Some(operator),
+        None => operator::name_of(function),
+    }
+}
+
+/// Returns whether the arguments of `function` can have any type, and so have been converted.
+fn takes_any_types(function: &Function) -> bool {
+    function.variadic && function.args.last() == Some(&ANY) || json::takes_type_oid(function.oid)
+}
+
+/// Returns an `operand` without an implicit cast that PostgreSQL's cross-type comparisons of dates
+/// and timestamps do not need.
+fn compared(operand: &Expr) -> &Expr {
+    match operand {
+        Expr::Cast { input, ty: SqlType::TimestampTz, explicit: false, .. }
+            if matches!(input.ty(), SqlType::Date | SqlType::Timestamp) => input,
+        _ => operand,
     }
 }
 
@@ -398,7 +496,7 @@ fn precedence_class(expr: &Expr) -> Option<PrecedenceClass> {
         Expr::Not(_) => PrecedenceClass::Not,
         Expr::Call { function, .. } if record::is_null_test(function) => PrecedenceClass::Other,
         Expr::Collate { explicit: true, .. } => PrecedenceClass::Other,
-        Expr::Call { function, args } => match operator::name_of(function)? {
+        Expr::Call { function, args } => match operator_name(function)? {
             "+" | "-" if args.len() == 2 => PrecedenceClass::Additive,
             "*" | "/" | "%" => PrecedenceClass::Multiplicative,
             _ => PrecedenceClass::Other,
@@ -452,8 +550,9 @@ fn needs_bigint_cast(expr: &Expr, parent: &Expr) -> bool {
         matches!(expr, Expr::Constant { value: Datum::Int8(n), .. } if small.contains(n))
     };
     let is_bigint = |operand: &&Expr| operand.ty() == SqlType::Int8 && !is_small(operand);
+    let is_list = matches!(parent, Expr::InList { list, .. } if list.len() > 1);
     is_small(expr)
-        && !(precedence_class(parent).is_some() && parent.children().iter().any(is_bigint))
+        && !(precedence_class(parent).is_some() && !is_list && parent.children().iter().any(is_bigint))
 }
 
 /// Returns whether `expr` is the placeholder for the operand of a simple CASE, possibly under

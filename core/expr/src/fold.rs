@@ -80,6 +80,7 @@ fn is_strict(expr: &Expr) -> bool {
 /// Folds `expr` bottom-up. Returns whether the tree still contains an operation on constants that
 /// fails.
 fn fold_tree(expr: &mut Expr) -> bool {
+    expr.remove_mark();
     let mut has_failing = false;
     for child in expr.children_mut() {
         has_failing |= fold_tree(child);

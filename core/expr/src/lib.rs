@@ -49,6 +49,7 @@ pub mod codec;
 pub mod context;
 pub mod deparse;
 pub mod eval;
+pub mod expansion;
 pub mod fold;
 pub mod foreign_key_types;
 pub mod function;

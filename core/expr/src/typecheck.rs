@@ -6,7 +6,7 @@
 //!
 //! See the PostgreSQL manual, "Type Conversion".
 
-mod arrays;
+pub(crate) mod arrays;
 mod collations;
 mod composites;
 mod enums;
@@ -416,7 +416,7 @@ impl ExprBuilder {
             };
             return Ok(Expr::Call { function, args: vec![expr] });
         }
-        self.coerce(expr, SqlType::Text, -1, CastContext::Explicit)
+        self.coerce(expr, SqlType::Text, -1, CastContext::Assignment)
     }
 
     /// Coerces `expr` to `ty` with `typmod` (-1 for none), if `context` allows the cast.

@@ -6,16 +6,16 @@
 //! another instance.
 //!
 //! An inlined call is replaced by the function's body. A stored expression can
-//! [mark](mark_inlined) the body with the call, so that the catalog shows what was written.
+//! [mark](crate::expansion) the body with the call, so that the catalog shows what was written.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use basalt_base::SqlError;
-use basalt_types::{Datum, SqlType};
+use basalt_types::SqlType;
 
-use crate::function::{ANY, Body, Function, UserBody, Volatility, row};
-use crate::tree::{CaseArm, Expr};
+use crate::function::{Body, Function, UserBody, Volatility};
+use crate::tree::Expr;
 
 /// The properties that distinguish interned functions. The addresses are those of the definitions
 /// of composite types, which can change while the type stays equal.
@@ -49,21 +49,6 @@ pub fn call(oid: u32, name: String, args: Vec<Expr>, body: UserBody) -> Expr {
     Expr::Call { function, args }
 }
 
-/// The function that marks an inlined call. It takes the OID of the called function and the
-/// arguments, and returns true.
-pub(crate) static ROWS: &[Function] =
-    &[row(16_314, "inlined_call", &[ANY], SqlType::Bool, |_, _| Ok(Datum::Bool(true)))
-        .non_strict()
-        .variadic()];
-
-/// Returns an expression with the value of `body`, which also records that it is the inlined call
-/// of the function `oid` with `args`.
-pub fn mark_inlined(oid: u32, mut args: Vec<Expr>, body: Expr) -> Expr {
-    args.insert(0, Expr::constant(Datum::Oid(oid), SqlType::Oid));
-    let (when, ty) = (Expr::Call { function: &ROWS[0], args }, body.ty());
-    Expr::Case { operand: None, arms: vec![CaseArm { when, then: body }], otherwise: None, ty }
-}
-
 /// Returns the error for a call of `function` outside a statement that can run user code.
 pub fn not_hosted(function: &Function) -> SqlError {
     let name = function.name;
@@ -71,16 +56,6 @@ pub fn not_hosted(function: &Function) -> SqlError {
 }
 
 impl Expr {
-    /// Returns the function's OID and the arguments if this is a [marked](mark_inlined) call.
-    pub fn as_inlined_call(&self) -> Option<(u32, &[Expr])> {
-        let Expr::Case { operand: None, arms, otherwise: None, .. } = self else { return None };
-        let [CaseArm { when: Expr::Call { function, args }, .. }] = &arms[..] else { return None };
-        match args.split_first().filter(|_| function.oid == ROWS[0].oid)? {
-            (Expr::Constant { value: Datum::Oid(oid), .. }, args) => Some((*oid, args)),
-            _ => None,
-        }
-    }
-
     /// Returns whether the expression calls a user-defined function that is not inlined.
     pub fn calls_user_code(&self) -> bool {
         self.has_call(|function| matches!(function.body, Body::User(_)))

@@ -17,8 +17,8 @@ use crate::settings::{SettingOverrides, Settings};
 
 /// The built-in functions whose results do not depend on the format settings, although they are
 /// not immutable.
-const FORMAT_INDEPENDENT: [&str; 4] =
-    ["now", "random", "statement_timestamp", "transaction_timestamp"];
+const FORMAT_INDEPENDENT: [&str; 5] =
+    ["current_timestamp", "now", "random", "statement_timestamp", "transaction_timestamp"];
 
 /// The statement that ran when a cursor was opened, and the settings at that time.
 #[derive(Debug)]

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
+use basalt_expr::expansion::ExpansionKind;
 use basalt_types::SqlType;
 use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, Deferral, IndexDef, TableDef};
@@ -422,11 +423,15 @@ pub fn check_condition(check: &CheckDef) -> SqlResult<Expr> {
     condition.map_err(|error| SqlError::internal(format!("constraint \"{}\": {error}", check.name)))
 }
 
-/// Returns the OIDs of the objects that the literals of `check` refer to, such as `regclass` ones.
+/// Returns the OIDs of the objects that the literals of `check` refer to, such as `regclass` ones,
+/// and of the domains that it casts to.
 pub fn literal_objects(check: &CheckDef) -> Vec<u32> {
     let mut oids = Vec::new();
     if let Ok(condition) = check_condition(check) {
-        condition.walk(&mut |node| oids.extend(node.object_literal()));
+        condition.walk(&mut |node| {
+let cast = node.as_expansion().filter(|mark| mark.kind == ExpansionKind::DomainCast);
+oids.extend(node.object_literal().or(cast.map(|mark| mark.oid)));
+});
     }
     oids
 }

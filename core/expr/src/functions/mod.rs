@@ -90,7 +90,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     size_functions::ROWS,
     system_columns::ROWS,
     super::like::BYTEA_ROWS,
-    super::user_function::ROWS,
+    super::expansion::ROWS,
 ];
 
 /// Returns the internal error for an argument whose datum does not match its declared type.

@@ -52,7 +52,7 @@ const FUNCTIONS: &[(&str, &[ArrayArgKind])] = &[
 ];
 
 /// The operators between two arrays of the same type, each with its implementing function.
-const COMPARISONS: [(&str, &str); 3] =
+pub(crate) const COMPARISONS: [(&str, &str); 3] =
     [("@>", "arraycontains"), ("<@", "arraycontained"), ("&&", "arrayoverlap")];
 
 fn is_array(ty: SqlType) -> bool {

@@ -165,7 +165,7 @@ impl Binder<'_> {
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
         let label = ExpressionLabel { singular: "check constraint", plural: "check constraints" };
-        let bound = self.row_expression(expr, table, label)?;
+        let bound = self.printed(|binder| binder.row_expression(expr, table, label))?;
         self.exprs.condition("CHECK", bound).map_err(|error| self.with_position(error, expr.span()))
     }
 }

@@ -3,6 +3,8 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::cast::CastContext;
+use basalt_expr::expansion::{Expansion, ExpansionKind};
+use basalt_types::function_def::DomainRef;
 use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::SLICE;
@@ -537,10 +539,13 @@ impl Binder<'_> {
         if typmod != value.typmod() {
             value = Expr::Cast { input: Box::new(value), ty, typmod, explicit: true };
         }
-        match domain {
-            Some(domain) => self.coerce_to_domain(value, &domain),
-            None => Ok(value),
+        let Some(domain) = domain else { return Ok(value) };
+        if !self.marks_expansions() {
+            return self.coerce_to_domain(value, &domain);
         }
+        let (kind, name) = (ExpansionKind::DomainCast, &DomainRef::new(&domain).type_name());
+        let body = self.coerce_to_domain(value.clone(), &domain)?;
+        self.marked(&Expansion { kind, oid: domain.oid, name, args: &[value] }, body)
     }
 
     fn case(

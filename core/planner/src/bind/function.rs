@@ -380,7 +380,7 @@ impl Binder<'_> {
                 args.push(Expr::literal("NFC"));
                 self.exprs.call(name, args)
             }
-            ("current_timestamp", 0) => self.exprs.call("now", args),
+            ("current_timestamp", 0) => self.exprs.call(name, args),
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", 1) => {
                 self.rounded_now(name, &args[0])
             }
@@ -632,7 +632,6 @@ impl Binder<'_> {
                 ));
             }
         };
-        let name = if name == "current_timestamp" { "now" } else { name };
         let now = self.exprs.call(name, Vec::new())?;
         let ty = now.ty();
         self.exprs.coerce(now, ty, digits.min(6), CastContext::Explicit)

@@ -12,6 +12,8 @@ use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
 use basalt_types::{Datum, SqlType};
+use basalt_catalog::ddl::generation_expr;
+use basalt_plan::normalize::normalize;
 use sqlparser::ast::{
     self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, Spanned, TableObject,
 };
@@ -415,11 +417,7 @@ impl Binder<'_> {
         for key in &inference.keys {
             key_columns.push(match without_parens(self.without_own_collation(key, table)?) {
                 ast::Expr::Identifier(ident) => self.conflict_column(table, ident)?,
-                expr => {
-                    let value = Some(self.index_expression(expr, &draft)?.to_bytes());
-                    let at = table.columns.iter().position(|c| c.hidden && c.generated == value);
-                    at.ok_or_else(no_arbiter)? as ColumnIndex
-                }
+expr => unique_expression(table, self.index_expression(expr, &draft)?).ok_or_else(no_arbiter)?,
             });
         }
         key_columns.sort_unstable();
@@ -442,6 +440,19 @@ impl Binder<'_> {
             self.error_at(SqlState::UndefinedColumn, message, ident.span)
         })
     }
+}
+
+/// Returns the hidden column that stores `value` for a unique index. The index may spell it
+/// differently, as a dump does when it writes `lower((email)::text)`.
+fn unique_expression(table: &TableRef, value: Expr) -> Option<ColumnIndex> {
+    let is_key = |index: &&IndexDef| index.unique || index.is_constraint;
+    let keys = table.indexes.iter().filter(is_key).flat_map(|index| &index.columns);
+    let stored = keys.filter(|key| table.is_expression(key.column)).filter_map(|key| {
+        Some((key.column, generation_expr(&table.columns[usize::from(key.column)]).ok()??))
+    });
+    let normal = normalize(value.clone().fold());
+    let same = stored.filter(|(_, stored)| normalize(stored.clone().fold()).is_identical(&normal));
+    same.min_by_key(|(_, stored)| *stored != value).map(|(column, _)| column)
 }
 
 /// The target columns of an `INSERT`.

@@ -200,8 +200,8 @@ pub struct Binder<'a> {
     forbids_inlining: bool,
     /// Whether no user code can run, so that even simple PL/pgSQL functions are inlined.
     needs_inlining: bool,
-    /// Whether the inlined calls of `IMMUTABLE` functions are [marked](basalt_expr::user_function).
-    marks_inlined_calls: bool,
+    /// Whether the expression being bound is printed from its bound form.
+    is_printed: bool,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
     ctes: Vec<BoundCte>,
     /// The scopes of the enclosing queries, innermost last.
@@ -409,7 +409,7 @@ impl<'a> Binder<'a> {
             needs_host: false,
             forbids_inlining: false,
             needs_inlining: false,
-            marks_inlined_calls: false,
+            is_printed: false,
             ctes: Vec::new(),
             outer: Vec::new(),
             siblings: Vec::new(),

@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::window::WindowFunction;
-use basalt_expr::{Expr, user_function};
+use basalt_expr::Expr;
+use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::window::WindowKind;
-use basalt_types::function_def::{FunctionDef, FunctionVolatility};
+use basalt_types::function_def::{FunctionDef, FunctionVolatility, ParameterMode};
 use sqlparser::ast;
 
 use super::arguments::Arguments;
@@ -85,16 +86,20 @@ impl Binder<'_> {
         at.call_domains.extend(domain.map(|domain| (name.span, domain)));
         // A clause that allows no subquery may be stored, or evaluated without a host.
         call.checked_domain.take_if(|_| !at.allows_marks);
-        let is_marked = self.marks_inlined_calls
-            && self.function_stack.is_empty()
-            && call.def.volatility == FunctionVolatility::Immutable;
+        // A generated column trusts a marked call to be immutable. The arguments of a variadic
+        // function are no longer as they were written.
+        let is_marked = self.marks_expansions()
+            && (!self.needs_inlining || call.def.volatility == FunctionVolatility::Immutable)
+            && call.def.inputs().all(|input| input.mode != ParameterMode::Variadic);
         if !is_marked {
             return self.sql_call_value(call, at);
         }
-        // The mark has a copy of the arguments.
-        self.charge_inlined_nodes(call.args.iter().map(Expr::node_count).sum())?;
-        let (oid, args) = (call.def.oid, call.args.clone());
-        Ok(user_function::mark_inlined(oid, args, self.sql_call_value(call, at)?))
+        let (def, args) = (call.def.clone(), call.args.clone());
+        let value = self.sql_call_value(call, at)?;
+        if matches!(&value, Expr::Call { function, .. } if function.oid == def.oid) {
+            return Ok(value);
+        }
+        self.marked(&Expansion { kind: ExpansionKind::Call, oid: def.oid, name: &def.name, args: &args }, value)
     }
 
     /// Resolves a call as [`Binder::sql_call`] does. Also returns the OID of the domain that its

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
+use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::{Source, fold, parse_expression, parse_name};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
@@ -23,6 +24,25 @@ pub(super) struct ExpressionLabel {
 }
 
 impl Binder<'_> {
+    /// Runs `bind` on an expression that the catalog prints from its bound form.
+    pub(super) fn printed<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let saved = std::mem::replace(&mut self.is_printed, true);
+        let bound = bind(self);
+        self.is_printed = saved;
+        bound
+    }
+
+    /// Returns whether an inlined call or a cast to a domain must be [marked](Binder::marked).
+    pub(super) fn marks_expansions(&self) -> bool {
+        self.is_printed && self.function_stack.is_empty()
+    }
+
+    /// Returns `body` with a record of how it was `written`, which has a copy of the arguments.
+    pub(super) fn marked(&mut self, written: &Expansion<'_>, body: Expr) -> SqlResult<Expr> {
+        self.charge_inlined_nodes(written.args.iter().map(Expr::node_count).sum())?;
+        super::sql_function::check_depth(written.mark(body))
+    }
+
     /// Binds an expression against the columns of `table`, a table being defined, and rejects
     /// subqueries and parameters. `label` names the kind of expression in error messages.
     pub(super) fn row_expression(
@@ -110,7 +130,7 @@ impl Binder<'_> {
         label: ExpressionLabel,
     ) -> SqlResult<Expr> {
         let saved = std::mem::replace(&mut self.needs_inlining, true);
-        let bound = self.row_expression(expr, table, label);
+        let bound = self.printed(|binder| binder.row_expression(expr, table, label));
         self.needs_inlining = saved;
         let bound = bound?;
         reject_user_code(&bound)?;
@@ -151,9 +171,7 @@ impl Binder<'_> {
             singular: "column generation expression",
             plural: "column generation expressions",
         };
-        self.marks_inlined_calls = true;
         let bound = self.computed_expression(expr, table, label);
-        self.marks_inlined_calls = false;
         let (bound, column) = (bound?, &table.columns[at]);
         let mut nested = None;
         bound.walk(&mut |part| {
@@ -248,7 +266,7 @@ impl Binder<'_> {
 fn is_declared_immutable(expr: &Expr) -> bool {
     let mut trusted = expr.clone();
     trusted.rewrite(&mut |part| {
-        let is_trusted = part.as_inlined_call().is_some() && !part.is_volatile();
+        let is_trusted = part.as_expansion().is_some_and(|mark| mark.kind == ExpansionKind::Call) && !part.is_volatile();
         if let (true, Expr::Case { arms, ty, .. }) = (is_trusted, part) {
             arms[0].then = Expr::null(*ty);
         }

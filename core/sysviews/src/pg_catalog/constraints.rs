@@ -78,7 +78,7 @@ fn domain_constraint<'a>(
         index: 0,
         columns: Datum::Null,
         foreign_key: None,
-        condition: text(domain_condition(view.ring, check, DeparseStyle::Definition)),
+        condition: text(domain_condition(check, DeparseStyle::Definition)),
         operators: Datum::Null,
     }
 }
@@ -131,7 +131,7 @@ fn check_constraint<'a>(
                 .map(|position| Datum::Int2(table.attnum(position as ColumnIndex))),
         ),
         foreign_key: None,
-        condition: text(condition(view.ring, table, check, DeparseStyle::Definition)),
+        condition: text(condition(table, check, DeparseStyle::Definition)),
         operators: Datum::Null,
     }
 }

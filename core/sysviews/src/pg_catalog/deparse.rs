@@ -1,14 +1,13 @@
 //! Deparses definitions for `pg_get_indexdef`, `pg_get_constraintdef` and `pg_get_viewdef`. Index
 //! and constraint definitions must match PostgreSQL's output exactly, because tools parse them.
 
-use basalt_base::codec::CodecResult;
 use basalt_catalog::index_deparse;
 use basalt_cluster::ring::RingState;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::function::Body;
-use basalt_expr::{Expr, user_function};
+use basalt_expr::Expr;
 use basalt_types::index_options::IndexParameter;
-use basalt_types::quote_identifier;
+use basalt_types::{SqlType, quote_identifier};
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, ReferentialAction, TableDef,
     ViewDef,
@@ -47,7 +46,7 @@ pub fn constraint_definition(
     let domains = ring.catalog.types.iter().filter_map(|def| def.domain());
     if let Some(check) = domains.flat_map(|def| &def.checks).find(|check| check.id.0 == oid) {
         let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
-        return Some(format!("CHECK ({})", domain_condition(ring, check, style)));
+        return Some(format!("CHECK ({})", domain_condition(check, style)));
     }
     ring.catalog.tables.iter().find_map(|table| {
         let constraints = &table.constraints;
@@ -59,7 +58,7 @@ pub fn constraint_definition(
             return Some(format!("TRIGGER{}", deferral_clause(trigger.constraint?)));
         }
         let check = constraints.checks.iter().find(|check| check.id.0 == oid)?;
-        Some(check_constraint(ring, table, check, pretty))
+        Some(check_constraint(table, check, pretty))
     })
 }
 
@@ -173,47 +172,50 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
 
 /// Formats a check constraint of `table` as SQL, such as `CHECK ((a > 0))`. `pretty` is the
 /// pretty-printing flag of `pg_get_constraintdef`.
-fn check_constraint(ring: &RingState, table: &TableDef, check: &CheckDef, pretty: bool) -> String {
+fn check_constraint(table: &TableDef, check: &CheckDef, pretty: bool) -> String {
     let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
-    let condition = condition(ring, table, check, style);
+    let condition = condition(table, check, style);
     let not_valid = if check.is_validated { "" } else { " NOT VALID" };
     format!("CHECK ({condition}){not_valid}")
 }
 
 /// Deparses the condition of a domain's `CHECK` constraint, with `VALUE` for the checked value.
-pub(super) fn domain_condition(ring: &RingState, check: &CheckDef, style: DeparseStyle) -> String {
-    match decode_condition(ring, check) {
+pub(super) fn domain_condition(check: &CheckDef, style: DeparseStyle) -> String {
+    match Expr::from_bytes(check.condition.clone()) {
         Ok(condition) => Deparser { column: &|_| "VALUE".to_owned(), style }.text(&condition),
         Err(error) => format!("({error})"),
     }
 }
 
 /// Deparses the condition of a table's `CHECK` constraint, using the current column names.
-pub(super) fn condition(
-    ring: &RingState,
-    table: &TableDef,
+pub(super) fn condition(table: &TableDef,
     check: &CheckDef,
     style: DeparseStyle,
 ) -> String {
-    match decode_condition(ring, check) {
-        Ok(condition) => index_deparse::deparse_expr(table, &condition, style),
+    match Expr::from_bytes(check.condition.clone()) {
+        Ok(mut condition) => { show_base_types(&mut condition, table); index_deparse::deparse_expr(table, &condition, style) }
         Err(error) => format!("({error})"),
     }
 }
 
-/// Decodes the condition of `check`, with the current names of the user-defined functions in it.
-fn decode_condition(ring: &RingState, check: &CheckDef) -> CodecResult<Expr> {
-    let mut condition = Expr::from_bytes(check.condition.clone())?;
+/// Adds to `condition` the casts by which PostgreSQL passes a column of a domain to an operator or
+/// function of its base type.
+fn show_base_types(condition: &mut Expr, table: &TableDef) {
     condition.rewrite(&mut |node| {
-        if let Expr::Call { function, args } = node
-            && let Body::User(body) = function.body
-            && let Some(def) = ring.catalog.functions.by_oid(function.oid)
-        {
-            let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
-            *node = user_function::call(def.oid, name, std::mem::take(args), body);
+        let takes_base_types = match node {
+            Expr::Call { function, .. } => !function.variadic && !matches!(function.body, Body::User(_)),
+            _ => matches!(node, Expr::Compare { .. } | Expr::InList { .. } | Expr::Like { .. }),
+        };
+        for operand in node.children_mut().into_iter().filter(|_| takes_base_types) {
+            if let Expr::Column { index, ty, .. } = *operand
+                && table.columns[index].domain.is_some()
+                && ty.element().is_none()
+            {
+                let ty = if ty.uncollated() == SqlType::Varchar { SqlType::Text } else { ty };
+                *operand = Expr::Cast { input: Box::new(operand.clone()), ty, typmod: -1, explicit: true };
+            }
         }
     });
-    Ok(condition)
 }
 
 /// Formats the constraint that `index` enforces on `table` as SQL, such as `PRIMARY KEY (a, b)` or

@@ -694,7 +694,7 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
             clause: check_clause(
                 view,
                 check,
-                &condition(view.ring, table, check, DeparseStyle::Definition),
+                &condition(table, check, DeparseStyle::Definition),
             ),
             columns: check_columns(check),
         }));
@@ -723,7 +723,7 @@ fn check_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     }
     for def in view.ring.catalog.types.iter().filter(|def| rights.includes(def.owner)) {
         for check in def.domain().iter().flat_map(|domain| &domain.checks) {
-            let condition = domain_condition(view.ring, check, DeparseStyle::Definition);
+            let condition = domain_condition(check, DeparseStyle::Definition);
             all.insert([
                 def.schema.clone(),
                 check.name.clone(),
