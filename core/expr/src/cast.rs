@@ -76,6 +76,10 @@ static CASTS: &[CastRule] = &[
     (SqlType::Float8, &[SqlType::Float4, SqlType::Numeric], Assignment),
     (SqlType::Numeric, INTEGERS_FROM_NUMERIC, Assignment),
     (SqlType::Oid, &[SqlType::Int4, SqlType::Int8], Assignment),
+    (SqlType::Regproc, &[SqlType::Regprocedure], Implicit),
+    (SqlType::Regprocedure, &[SqlType::Regproc], Implicit),
+    (SqlType::Regoper, &[SqlType::Regoperator], Implicit),
+    (SqlType::Regoperator, &[SqlType::Regoper], Implicit),
     (SqlType::Text, &[SqlType::Regclass], Implicit),
     (SqlType::Varchar, &[SqlType::Regclass], Implicit),
     (SqlType::Text, &[SqlType::Char], Assignment),
@@ -125,6 +129,12 @@ static CASTS: &[CastRule] = &[
     (SqlType::Int4, &[SqlType::Bool, SqlType::Char], Explicit),
     (SqlType::Char, &[SqlType::Int4], Explicit),
 ];
+
+/// Iterates over the source, target and context of the casts that do not follow from a general
+/// rule, such as those for arrays, OID aliases and conversion through text.
+pub fn declared() -> impl Iterator<Item = (SqlType, SqlType, CastContext)> {
+    CASTS.iter().flat_map(|(from, targets, context)| targets.iter().map(|to| (*from, *to, *context)))
+}
 
 fn is_oid_or_integer(ty: SqlType) -> bool {
     matches!(ty, SqlType::Oid | SqlType::Int2 | SqlType::Int4 | SqlType::Int8)

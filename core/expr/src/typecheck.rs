@@ -106,6 +106,8 @@ pub struct ExprBuilder {
     pub has_restricted_interval_param: bool,
     /// Whether a literal has been parsed whose value can depend on the format settings.
     pub has_styled_literal: bool,
+    /// Whether a constant has been converted with the session's time zone or format settings.
+    pub has_folded_session_cast: bool,
 }
 
 fn mismatch(message: String) -> SqlError {
@@ -491,13 +493,14 @@ impl ExprBuilder {
     /// written with `CAST` or `::`. A constant is converted immediately, unless there is a type
     /// modifier, the result depends on the current time, or the conversion fails, in which case the
     /// error is deferred until the cast is evaluated.
-    fn cast_node(&self, input: Expr, ty: SqlType, typmod: i32, explicit: bool) -> Expr {
+    fn cast_node(&mut self, input: Expr, ty: SqlType, typmod: i32, explicit: bool) -> Expr {
         if let Expr::Constant { value, ty: from } = &input {
             let context = TextContext::new(&self.style, 0);
             let converted = cast::convert(value.clone(), *from, ty, &context)
                 .and_then(|v| modifier::apply(ty, typmod, v, explicit));
             let can_fold = typmod < 0 && !context.depends_on_now();
             if let (Ok(value), true) = (converted, can_fold) {
+self.has_folded_session_cast |= cast::depends_on_session(*from, ty);
                 return Expr::Constant { value, ty };
             }
         }

@@ -1,5 +1,7 @@
 //! Catalog definitions of row-level security (PostgreSQL manual, "Row Security Policies").
 
+use std::collections::BTreeSet;
+
 use basalt_base::{TableId, UserId, wire_struct, wire_tags};
 
 /// The entry in [`PolicyDef::roles`] that stands for all roles.
@@ -48,6 +50,8 @@ pub struct PolicyCondition {
     pub text: String,
     /// The OIDs of the relations, functions and types that the text names.
     pub sources: Vec<TableId>,
+    /// The relation and the identifier of each column that the text reads.
+    pub columns: BTreeSet<(TableId, u32)>,
     /// Whether a subquery reads a relation, whose own policies could lead back to this one.
     pub reads_relations: bool,
 }
@@ -85,6 +89,6 @@ impl PolicyDef {
 }
 
 wire_tags!(PolicyCommand { All = 0, Select = 1, Insert = 2, Update = 3, Delete = 4 });
-wire_struct!(PolicyCondition { text, sources, reads_relations });
+wire_struct!(PolicyCondition { text, sources, reads_relations, #[since(2)] columns });
 wire_struct!(PolicyDef { oid, name, command, is_permissive, roles, using, with_check });
 wire_struct!(RowSecurity { is_enabled, is_forced, policies });

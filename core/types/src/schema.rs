@@ -1,6 +1,7 @@
 //! Table definitions, shared by the catalog, the planner and storage.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TierBuckets};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::ids::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
@@ -146,6 +147,8 @@ pub struct ViewDef {
     /// The OIDs of the relations, functions and types on which the view depends. They cannot be
     /// dropped without also dropping the view.
     pub sources: Vec<TableId>,
+    /// The relation and the [identifier](TableDef::column_id) of each column that the query reads.
+    pub columns: BTreeSet<(TableId, u32)>,
     /// The `TimeZone` of the session that created the view. It is used with `date_order` to parse
     /// the query's date and time literals.
     pub zone: String,

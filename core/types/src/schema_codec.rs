@@ -263,7 +263,7 @@ impl Wire for RelationKind {
     }
 }
 
-wire_struct!(ViewDef { query, sources, zone, date_order, base, options });
+wire_struct!(ViewDef { query, sources, zone, date_order, base, options, #[since(2)] columns });
 wire_tags!(CheckOption { Local = 0, Cascaded = 1 });
 wire_struct!(ViewOptions { security_barrier, security_invoker, check_option });
 wire_struct!(TableDef {

@@ -3,41 +3,16 @@
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
-use basalt_expr::deparse::{DeparseStyle, Deparser};
-use basalt_parser::{Source, parse_expression};
 use basalt_types::{Datum, SqlType, stored_name, text_format};
 use sqlparser::ast::{self, UnaryOperator, Value};
 
-use super::{Binder, ExprBinder, Scope, type_names};
+use super::{Binder, Scope, type_names};
 
 impl Binder<'_> {
     /// Returns the catalog text of the default `expr`, which is not a literal, for a column of type `ty`.
-    ///
-    /// The text is normalized if the default uses only built-in types and functions, and if the
-    /// normalized text has the same meaning. Otherwise it is kept as written.
     pub(super) fn computed_default(&self, expr: &ast::Expr, ty: SqlType) -> SqlResult<String> {
         let written = self.stored_default(&expr.to_string(), ty)?;
-        // The binder replaces SQL value functions, such as `CURRENT_TIMESTAMP`, with other calls.
-        let lowercase = written.to_lowercase();
-        let loses_names = ["current_", "localtime", "user", "::reg", "nextval"]
-            .iter()
-            .any(|word| lowercase.contains(word));
-        if loses_names || stored_name::referenced_oids(&written).next().is_some() {
-            return Ok(written);
-        }
-        let bind = |text: &str| {
-            let (source, scope) = (Source::new(text), Scope::default());
-            let mut at = ExprBinder::new(&scope, "DEFAULT");
-            Binder::new(self.context, &source, Vec::new())
-                .expr(&parse_expression(text).ok()?, &mut at)
-                .ok()
-        };
-        let normalized = bind(&written).and_then(|value| {
-            let text = Deparser { column: &|_| String::new(), style: DeparseStyle::Definition }
-                .text(&value);
-            bind(&text)?.is_identical(&value).then_some(text)
-        });
-        Ok(normalized.unwrap_or(written))
+        Ok(self.canonical_text(written, &Scope::default()))
     }
 }
 

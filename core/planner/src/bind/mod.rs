@@ -23,6 +23,7 @@ mod alter;
 mod alter_distribution;
 mod arguments;
 mod attach_subplans;
+mod canonical_text;
 mod collation;
 mod comment;
 mod constraint;
@@ -114,6 +115,7 @@ pub use statement::{
 };
 pub use temporary_tables::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA, is_temporary};
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use basalt_base::limits::EXPR_DEPTH_MAX;
@@ -258,6 +260,8 @@ pub struct Binder<'a> {
     /// The edits to apply to a text before it is stored in the catalog. `None` unless such a text
     /// is being bound.
     edits: Option<Vec<stored_text::TextEdit>>,
+    /// The relation and the identifier of each column that such a text reads.
+    stored_reads: BTreeSet<(TableId, u32)>,
     /// Whether the query or expression being bound is only stored, so that its plan is not run.
     only_defines: bool,
     /// Whether the text being bound was normalized earlier. See [`Binder::has_resolved_names`].
@@ -438,7 +442,7 @@ impl<'a> Binder<'a> {
             only_defines: false,
             in_resolved_text: false,
             new_table: None,
-            has_unchecked_domain: false,
+            has_unchecked_domain: false, stored_reads: BTreeSet::new(),
             stores_body: false,
             renaming: None,
         }

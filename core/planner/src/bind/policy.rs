@@ -90,10 +90,11 @@ impl Binder<'_> {
         }
         self.adopt_requirements(&mut binder);
         binder.check_object_literals(StoredAs::Text)?;
-        let text = binder.apply_edits(0..text.len());
+        let text = self.canonical_text(binder.apply_edits(0..text.len()), &policy_scope(table)?);
         let reads_relations =
             binder.access.relations.direct_reads.iter().any(|id| *id >= TableId::FIRST_USER);
-        Ok(PolicyCondition { sources: binder.view_dependencies(&text), text, reads_relations })
+        let (sources, columns) = (binder.view_dependencies(&text), binder.stored_reads);
+Ok(PolicyCondition { text, sources, columns, reads_relations })
     }
 
     /// Binds the condition `text` of a policy as a filter on the rows of `table`.

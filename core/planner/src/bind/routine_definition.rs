@@ -162,8 +162,14 @@ impl Binder<'_> {
             Some(range) => {
                 let default = self.source.part(range.clone()).trim();
                 let value = self.in_definition(|binder| binder.parameter_default(default))?;
-                self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
-                Some(self.stored_default(default, ty)?)
+                let value = self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
+                let stored = self.stored_default(default, ty)?;
+                Some(if stored.eq_ignore_ascii_case("null") {
+                    format!("NULL::{}", basalt_types::stored_name::type_name(ty, -1))
+                } else {
+                    super::default_deparse::literal(&basalt_parser::parse_expression(&stored)?, &value)
+                        .unwrap_or_else(|| self.canonical_text(stored, &super::Scope::default()))
+                })
             }
             None if is_input && before.iter().any(|other| other.default.is_some()) => {
                 return Err(invalid_definition(

@@ -23,7 +23,7 @@ use sqlparser::ast::Ident;
 use super::foreign_key::DmlKind;
 use super::insert::target_scope;
 use super::object_literals::StoredAs;
-use super::{Binder, ExprBinder};
+use super::{Binder, ExprBinder, Scope};
 
 /// The trigger function of PostgreSQL that is not implemented.
 const UNSUPPORTED_FUNCTION: &str = "suppress_redundant_updates_trigger";
@@ -95,7 +95,8 @@ impl Binder<'_> {
             self.adopt_requirements(&mut binder);
             check_condition(&def, table, &condition)?;
             binder.check_object_literals(StoredAs::Text)?;
-            def.condition = Some(split_trigger_condition(&binder.apply_edits(0..text.len()))?);
+            let text = self.canonical_text(binder.apply_edits(0..text.len()), &trigger_scope(table)?);
+def.condition = Some(split_trigger_condition(&text)?);
         }
         for (at, name) in def.columns.iter().enumerate() {
             self.target_column(table, &Ident::with_quote('"', name))?;
@@ -124,8 +125,7 @@ impl Binder<'_> {
 
     /// Binds a `WHEN` condition over the old row of `table` followed by the new one.
     fn trigger_condition(&mut self, table: &TableRef, text: &str) -> SqlResult<Expr> {
-        let mut scope = target_scope(table, "old")?;
-        scope.append(target_scope(table, "new")?)?;
+let scope = trigger_scope(table)?;
         let mut at = ExprBinder::new(&scope, "trigger WHEN conditions");
         self.forbids_inlining = true;
         let condition = self.expr(&parse_expression(text)?, &mut at)?;
@@ -355,6 +355,13 @@ fn check_transition_tables(def: &TriggerDef, table: &TableDef) -> SqlResult<()> 
         _ => return Ok(()),
     };
     Err(SqlError::new(state, message))
+}
+
+/// Returns the scope of a `WHEN` condition.
+fn trigger_scope(table: &TableRef) -> SqlResult<Scope> {
+    let mut scope = target_scope(table, "old")?;
+    scope.append(target_scope(table, "new")?)?;
+    Ok(scope)
 }
 
 /// Checks that the `WHEN` condition of `def` uses only values that exist when it is evaluated.

@@ -166,7 +166,8 @@ let domain = column.domain.and_then(|oid| self.domain(oid));
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
         let (sources, options) = (self.view_dependencies(&query), Default::default());
-        ViewDef { sources, query, zone, date_order, base: None, options }
+let columns = self.stored_reads.clone();
+        ViewDef { sources, columns, query, zone, date_order, base: None, options }
     }
 
     pub(super) fn alter_view(

@@ -13,6 +13,7 @@ use basalt_catalog::ddl::{
 use basalt_catalog::index_deparse::{generation_inputs, plain_column};
 use basalt_catalog::replication::PublicationDef;
 use basalt_catalog::roles::{ADMIN, PUBLIC};
+use basalt_expr::Expr;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::extension::Extension;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
@@ -79,7 +80,7 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let catalog = &view.ring.catalog;
     let mut all = Dependencies { catalog, rows: Vec::new() };
     user_relations(view).for_each(|relation| all.add_relation(relation));
-    catalog.types.iter().for_each(|def| all.add_type(def));
+    catalog.types.with_collations().for_each(|def| all.add_type(def));
     catalog.functions.iter().for_each(|function| all.add_function(function));
     publications(view).for_each(|publication| all.add_publication(publication));
     for (oid, scope, _) in default_acls(catalog) {
@@ -113,7 +114,7 @@ pub(super) fn shared_dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Dat
     for def in catalog.namespaces.iter() {
         objects.push((Address::new(PG_NAMESPACE, def.id.0), def.owner, AclObject::Schema(def.id)));
     }
-    for def in catalog.types.iter() {
+    for def in catalog.types.with_collations() {
         objects.push((Address::of_type(def), def.owner, AclObject::Type(def.oid())));
     }
     for def in catalog.functions.iter() {
@@ -208,6 +209,16 @@ impl Dependencies<'_> {
         }
     }
 
+    /// Adds the dependencies of a stored text on the `columns` that it reads, and on those of its
+    /// `sources` that have none of them.
+    fn add_reads(&mut self, dependent: Address, sources: &[TableId], columns: &BTreeSet<(TableId, u32)>) {
+        let is_whole = |id: &&TableId| columns.iter().all(|(relation, _)| relation != *id);
+        self.add_normal(dependent, sources.iter().filter(is_whole).map(|id| id.0));
+        for (table, at) in read_columns(self.catalog, columns) {
+            self.add(dependent, Address::column(table, at), 'n');
+        }
+    }
+
     fn add_schema(&mut self, dependent: Address, schema: &str) {
         self.add(dependent, Address::new(PG_NAMESPACE, schema_oid(self.catalog, schema)), 'n');
     }
@@ -262,6 +273,9 @@ impl Dependencies<'_> {
                 trigger.columns.iter().filter_map(|of| relation.column(of)),
                 'n',
             );
+            let read = trigger.condition.iter().flat_map(|when| &when.columns);
+            self.add_columns(at, relation, read.filter_map(|name| relation.column(name)), 'n');
+            self.add_normal(at, trigger.condition.iter().flat_map(|when| Vec::from_iter(referenced(&when.text()))));
             self.add_partition_copy(at, relation);
             if trigger.constraint.is_some() {
                 self.add(Address::new(PG_CONSTRAINT, trigger.oid), own, 'a');
@@ -270,7 +284,7 @@ impl Dependencies<'_> {
         }
         for policy in &relation.security.policies {
             self.add(Address::new(PG_POLICY, policy.oid), own, 'a');
-            self.add_normal(Address::new(PG_POLICY, policy.oid), policy.sources().map(|id| id.0));
+            for condition in policy.conditions() { self.add_reads(Address::new(PG_POLICY, policy.oid), &condition.sources, &condition.columns); }
         }
         for (position, _) in (0..).zip(&relation.columns).filter(|(_, column)| !column.hidden) {
             self.add_column(relation, position);
@@ -355,7 +369,9 @@ impl Dependencies<'_> {
                 (Address::new(PG_PUBLICATION_REL, published.oid), Address::new(PG_CLASS, id.0));
             self.add(own, whole, 'a');
             self.add(own, table, 'a');
-            for column in published.columns.iter().flatten() {
+            let filter = published.filter.clone().and_then(|bytes| Expr::from_bytes(bytes).ok());
+            let tested = BTreeSet::from_iter(filter.iter().flat_map(Expr::columns).map(|id| id as u32));
+            for column in published.columns.iter().flatten().chain(&tested) {
                 self.add(own, Address { column: *column as i32, ..table }, 'n');
             }
         }
@@ -373,7 +389,7 @@ impl Dependencies<'_> {
         let rule = Address::new(PG_REWRITE, rule_oid(view));
         self.add(rule, Address::new(PG_CLASS, view.id.0), 'i');
         self.add(rule, Address::new(PG_CLASS, view.id.0), 'n');
-        self.add_normal(rule, query.sources.iter().map(|source| source.0));
+        self.add_reads(rule, &query.sources, &query.columns);
         // A query that groups by a primary key may select the table's other columns. This can also
         // match a string literal, but a spurious dependency is harmless.
         if !mentions(&query.query, "group") {
@@ -454,6 +470,14 @@ impl Dependencies<'_> {
             }
         }
     }
+}
+
+/// Returns the user-defined relation and the position of each of the `columns` of a stored text.
+pub(super) fn read_columns<'a>(catalog: &'a Catalog, columns: &BTreeSet<(TableId, u32)>) -> impl Iterator<Item = (&'a TableDef, ColumnIndex)> {
+    columns.iter().filter_map(|(relation, id)| {
+        let table = catalog.by_id(*relation)?;
+        Some((&**table, table.position_of_attnum(*id as i32)? as ColumnIndex))
+    })
 }
 
 /// Returns the visible columns that the key `column` of `table` is, or is computed from.

@@ -1,10 +1,12 @@
 //! `pg_opclass`: the operator classes of all index methods. `pg_index` references one for each key
 //! column.
 
+use std::collections::BTreeMap;
+
 use basalt_catalog::roles::ADMIN;
 use basalt_types::SqlType::{Bool, Name, Oid};
 use basalt_types::extension::Extension;
-use basalt_types::index_options::{TREE_CLASSES, TreeClass};
+use basalt_types::index_options::{TREE_CLASSES, TreeClass, TreeMethod};
 use basalt_types::inverted::{InvertedMethod, OperatorClass};
 use basalt_types::schema::IndexMethod;
 use basalt_types::{Datum, SqlType, stored_name};
@@ -154,4 +156,26 @@ fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row([of.oid(), method, of.oid(), of.ty.info().oid], &of.name(), of.class.is_default())
     });
     trees.chain(inverted).flatten().collect()
+}
+
+/// Returns the rows of `pg_opfamily`, from those of the classes in each family.
+pub(super) fn families(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let mut families = BTreeMap::new();
+    for class in rows(view) {
+        let [_, method, Datum::Text(name), schema, owner, Datum::Oid(oid), ..] = &class[..] else { continue };
+        let (ty, suffix) = name.split_at(name.find('_').unwrap_or(0));
+        let group = match ty {
+            _ if Extension::of_oid(*oid).is_some() => ty,
+            "int2" | "int4" | "int8" => "integer",
+            "float4" | "float8" => "float",
+            "inet" | "cidr" => "network",
+            "name" if suffix != "_ops" => ty,
+            "name" | "varchar" => "text",
+            "date" | "timestamp" | "timestamptz" if *method != Datum::Oid(TreeMethod::Hash.oid()) => "datetime",
+            _ => ty,
+        };
+        let name = text(format!("{group}{suffix}"));
+        families.insert(*oid, vec![Datum::Oid(*oid), method.clone(), name, schema.clone(), owner.clone()]);
+    }
+    families.into_values().collect()
 }

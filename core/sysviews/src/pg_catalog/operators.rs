@@ -1,10 +1,11 @@
-//! The rows of `pg_operator` and `pg_aggregate`. The OIDs of operators differ from PostgreSQL's.
+//! The rows of `pg_operator`, `pg_cast` and `pg_aggregate`. The OIDs of operators and casts differ
+//! from PostgreSQL's.
 
 use std::sync::LazyLock;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::ADMIN;
-use basalt_expr::CompareOp;
+use basalt_expr::{CastContext, CompareOp, cast};
 use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::operator::{self, Operator, OperatorAction};
 use basalt_types::extension::Extension;
@@ -103,6 +104,20 @@ pub(super) fn operators(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         [function, operand_oid(of.left)].into_iter().all(|oid| installed.provides(oid))
     };
     all().filter(exists).map(row).collect()
+}
+
+/// Returns the rows of `pg_cast`. No cast is implemented by a function that SQL can call.
+pub(super) fn casts(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let (installed, mut rows) = (view.ring.catalog.installed_extensions(), Vec::new());
+    for (oid, (from, to, context)) in (FIRST_OID..).zip(cast::declared()) {
+        let (source, target) = (from.info().oid, to.info().oid);
+        let context = match context { CastContext::Implicit => 'i', CastContext::Assignment => 'a', CastContext::Explicit => 'e' };
+        let method = if cast::is_relabel(from, to) { 'b' } else { 'f' };
+        if installed.provides(source) && installed.provides(target) {
+            rows.push([&[oid, source, target, 0].map(Datum::Oid)[..], &[context, method].map(letter)].concat());
+        }
+    }
+    rows
 }
 
 /// Returns the rows of `pg_aggregate`. Built-in aggregates have no support functions or state

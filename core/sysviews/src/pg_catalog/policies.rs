@@ -4,6 +4,7 @@ use basalt_base::UserId;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Char, Name, NameArray, Oid, OidArray, Text};
 use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition, PolicyDef};
+use basalt_types::stored_name;
 use basalt_types::schema::TableDef;
 
 use super::functions::stored_text::default_display;
@@ -96,15 +97,16 @@ fn view_row(view: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef
 }
 
 /// Returns the stored text of `condition` as `pg_get_expr` prints it: in one pair of parentheses,
-/// unless it is a single word. Restoring a dump therefore adds no further pair.
+/// unless it is one word or call. Restoring a dump therefore adds no further pair.
 fn expression(condition: &PolicyCondition) -> String {
     let text = &condition.text;
-    let mut depth = 0;
-    let first_group = text.bytes().position(|byte| {
+    let is_name = |c: char| c.is_alphanumeric() || c == '_';
+    let named = stored_name::display(text, |_| Some("name".to_owned()));
+    let (rest, mut depth) = (named.trim_start_matches(is_name), 0);
+    let first_group = rest.bytes().position(|byte| {
         depth += i32::from(byte == b'(') - i32::from(byte == b')');
         depth == 0
     });
-    let is_enclosed = first_group == Some(text.len().saturating_sub(1));
-    let is_word = text.chars().all(|c| c.is_alphanumeric() || c == '_');
-    if is_enclosed || is_word { text.clone() } else { format!("({text})") }
+    let is_enclosed = first_group == rest.len().checked_sub(1);
+    if is_enclosed { text.clone() } else { format!("({text})") }
 }

@@ -27,7 +27,7 @@ use super::information_schema::{
 };
 use super::privilege_views::{self, PrivilegeView};
 use super::relations::all_indexes;
-use super::types_and_functions::{all_parameters, result_oid};
+use super::types_and_functions::{all_parameters, no_function, result_oid};
 use super::{extensions, server_objects, type_usage};
 use crate::virtual_table::{
     VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text, text_or_null,
@@ -138,6 +138,8 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("pg_catalog.pg_ts_parser", extensions::parsers),
     ("pg_catalog.pg_ts_template", extensions::templates),
     ("pg_catalog.pg_operator", super::operators::operators),
+("pg_catalog.pg_cast", super::operators::casts),
+("pg_catalog.pg_opfamily", super::operator_classes::families),
     ("pg_catalog.pg_shadow", server_objects::shadow),
     ("pg_catalog.pg_shdepend", super::dependencies::shared_dependencies),
     ("pg_catalog.pg_stat_bgwriter", background_writer),
@@ -152,6 +154,7 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("information_schema.data_type_privileges", type_usage::data_type_privileges),
     ("information_schema.domain_udt_usage", type_usage::domain_udt_usage),
     ("information_schema.triggered_update_columns", type_usage::triggered_update_columns),
+    ("information_schema.view_column_usage", type_usage::view_column_usage),
     ("information_schema.view_routine_usage", type_usage::view_routine_usage),
     ("information_schema.enabled_roles", privilege_views::enabled_roles),
     ("information_schema.column_privileges", |v| PrivilegeView::privileges(v).columns()),
@@ -192,6 +195,7 @@ fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("rngtypid", Datum::Oid(family.range.info().oid)),
             ("rngsubtype", Datum::Oid(family.subtype.info().oid)),
             ("rngmultitypid", Datum::Oid(family.multirange.info().oid)),
+("rngcanonical", no_function()), ("rngsubdiff", no_function()),
             ("rngcollation", Datum::Oid(0)),
             ("rngsubopc", Datum::Oid(class.map_or(0, |class| class.oid))),
         ]

@@ -114,7 +114,7 @@ pub(super) fn information_schema_rows(view: &VirtualTableContext<'_>) -> Vec<Vec
             let condition = trigger
                 .condition
                 .as_ref()
-                .map(|when| format!("({})", default_display(view.ring, &when.text())));
+                .map(|when| default_display(view.ring, &when.text()));
             let (database, schema) = (text(view.database()), text(table.schema.as_str()));
             let mut row = vec![
                 database.clone(),

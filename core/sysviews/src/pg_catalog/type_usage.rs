@@ -6,6 +6,7 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef};
 use basalt_types::user_type::TypeKind;
 use basalt_types::{Datum, SqlType};
 
+use super::dependencies::read_columns;
 use super::information_schema::{can_see_column, collation_names, rights, type_schema, yes_or_no};
 use super::stubs::{
     SparseRow, declared_type_names, specific_name, type_modifiers, type_names, visible_functions, visible_types,
@@ -219,4 +220,19 @@ pub(super) fn collation_character_sets(view: &VirtualTableContext<'_>) -> Rows {
         names.into_iter().chain([Datum::Null, Datum::Null, text("UTF8")]).collect()
     };
     super::collations::all(&view.ring.catalog).map(row).collect()
+}
+
+pub(super) fn view_column_usage(view: &VirtualTableContext<'_>) -> Rows {
+    let (rights, database, mut rows) = (rights(view), view.database(), Vec::new());
+    for (relation, definition) in user_views(view) {
+        for (table, at) in read_columns(&view.ring.catalog, &definition.columns) {
+            let is_listed = table.kind == RelationKind::Table || table.view().is_some();
+            if is_listed && rights.includes(table.owner) {
+                let reader = [database, &relation.schema, &relation.name];
+                let read = [database, &table.schema, &table.name, &table.columns[usize::from(at)].name];
+                rows.push(reader.into_iter().chain(read).map(text).collect());
+            }
+        }
+    }
+    rows
 }

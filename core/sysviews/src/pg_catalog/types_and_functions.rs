@@ -158,6 +158,9 @@ const CSTRING: u32 = 2275;
 const INTERNAL_TYPE: u32 = 2281;
 const ANY_OID: u32 = 2276;
 const ANY_ARRAY: u32 = 2277;
+/// The OID, name, length and alignment of the pseudo-types that only built-in functions have.
+pub(super) const SIGNATURE_TYPES: [(u32, &str, i16, char); 3] =
+    [(CSTRING, "cstring", -2, 'c'), (ANY_OID, "any", 4, 'i'), (INTERNAL_TYPE, "internal", 8, 'd')];
 /// The OID of the `internal` language, which all built-in functions report.
 const INTERNAL: u32 = 12;
 
@@ -310,6 +313,11 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let Some(domain) = domain else { continue };
         rows.extend(domain_rows(view, domain, schema_oid(catalog, &def.schema), def.owner.0));
     }
+    let listed = SIGNATURE_TYPES.iter().filter(|(oid, name, ..)| view.selects(*oid, name));
+    rows.extend(listed.map(|(oid, name, len, alignment)| type_row(&TypeRow {
+        oid: *oid, schema: PG_CATALOG_OID, owner: ADMIN.0, name: (*name).to_owned(), len: *len, relation: 0,
+        by_value: *len > 0, kind: 'p', category: 'P', preferred: false, element: 0, array: 0, io: io(SqlType::Void),
+        alignment: *alignment, storage: 'p', collation: 0 })));
     for row in &mut rows {
         if let [Datum::Oid(oid), .., typacl] = &mut row[..] {
             *typacl = stored_acl(catalog, AclObject::Type(*oid));
@@ -463,7 +471,7 @@ fn named(oid: u32, name: &str) -> Datum {
     Datum::Object { oid, name: name.into() }
 }
 
-fn no_function() -> Datum {
+pub(super) fn no_function() -> Datum {
     named(0, "-")
 }
 
@@ -477,7 +485,7 @@ pub struct IoFunction {
     pub returns: u32,
 }
 
-/// Returns the input, output, receive and send functions of all built-in types.
+/// Returns the input, output, receive, send and subscripting functions of all built-in types.
 pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     let types = SqlType::ALL.into_iter().filter(|ty| !is_array(*ty));
     let own = types.flat_map(|ty| io_functions(&io(ty), ty.info().sql_name, ty.info().oid));
@@ -490,7 +498,9 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
         ..ARRAY_IO
     };
     let [input, _, receive, _] = io_functions(&domain, "\"any\"", ANY_OID);
-    let own = own.chain([input, receive]);
+    let handlers = [(ARRAY_SUBSCRIPTS, "array"), (JSONB_SUBSCRIPTS, "jsonb")].map(|(oid, ty)| IoFunction {
+        oid, name: format!("{ty}_subscript_handler"), arguments: "internal".to_owned(), argument_oids: vec![INTERNAL_TYPE], returns: INTERNAL_TYPE });
+    let own = own.chain([input, receive]).chain(handlers);
     // Types can share their functions, as all range types do.
     let mut seen = std::collections::BTreeSet::new();
     own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY)).filter(move |f| seen.insert(f.oid))

@@ -13,6 +13,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
 use super::RingFunctions;
+use crate::pg_catalog::types_and_functions::SIGNATURE_TYPES;
 use crate::pg_catalog::{operators, schema_oid, schemas};
 
 /// The pseudo-types that tools name in catalog queries, although Basalt has no values of them.
@@ -222,6 +223,9 @@ impl RingFunctions<'_> {
         if let Some(element) = SqlType::ALL.into_iter().find(has_array) {
             let provided = self.member_display_name(element.info().oid);
             return Some(format!("{}[]", provided.as_deref().unwrap_or(element.info().sql_name)));
+        }
+        if let Some((_, name, ..)) = SIGNATURE_TYPES.iter().find(|(known, ..)| *known == oid) {
+            return Some(quote_identifier(name));
         }
         let (schema, name, is_array) = self.user_type_parts(oid)?;
         let name = match self.type_is_visible(oid) {
