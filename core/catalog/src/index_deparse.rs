@@ -3,8 +3,8 @@
 
 use basalt_expr::Expr;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
-use basalt_types::{quote_identifier, stored_name};
 use basalt_types::schema::{ColumnIndex, TableDef};
+use basalt_types::{quote_identifier, stored_name};
 
 use crate::ddl::generation_expr;
 

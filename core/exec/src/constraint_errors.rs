@@ -248,7 +248,6 @@ fn key(table: &TableDef, columns: &[ColumnIndex], row: &[Datum]) -> String {
         .map(|column| match table.is_expression(*column) {
             true => {
                 let key = index_deparse::deparse_key(table, *column, DeparseStyle::Pretty);
-let key = basalt_types::stored_name::display(&key, |_| None);
                 basalt_types::stored_name::display(&key, |_| None)
             }
             false => table.columns[usize::from(*column)].name.clone(),

@@ -133,7 +133,9 @@ static CASTS: &[CastRule] = &[
 /// Iterates over the source, target and context of the casts that do not follow from a general
 /// rule, such as those for arrays, OID aliases and conversion through text.
 pub fn declared() -> impl Iterator<Item = (SqlType, SqlType, CastContext)> {
-    CASTS.iter().flat_map(|(from, targets, context)| targets.iter().map(|to| (*from, *to, *context)))
+    CASTS
+        .iter()
+        .flat_map(|(from, targets, context)| targets.iter().map(|to| (*from, *to, *context)))
 }
 
 fn is_oid_or_integer(ty: SqlType) -> bool {

@@ -133,7 +133,7 @@ impl Expr {
             Expr::CaseOperand { .. } => CASE_OPERAND,
             Expr::Coalesce { .. } => COALESCE,
             Expr::NullIf { .. } => NULL_IF,
-Expr::EveryElement { .. } => EVERY_ELEMENT,
+            Expr::EveryElement { .. } => EVERY_ELEMENT,
             Expr::Greatest { .. } => GREATEST,
             Expr::Least { .. } => LEAST,
             Expr::InList { .. } => IN_LIST,
@@ -388,7 +388,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
                 _ => Expr::Array { elements: args, ty },
             }
         }
-EVERY_ELEMENT => Expr::EveryElement { array: one(r)?, condition: one(r)? },
+        EVERY_ELEMENT => Expr::EveryElement { array: one(r)?, condition: one(r)? },
         NULL_IF => Expr::NullIf { left: one(r)?, right: one(r)? },
         IN_LIST => {
             let (count, negated) = (r.varint_as()?, r.bool()?);

@@ -18,7 +18,7 @@ use basalt_types::{Datum, SqlType, quote_identifier, stored_name, text_format, t
 
 use super::expansion::{Expansion, ExpansionKind};
 use super::function::{ANY, Body, Function};
-use super::functions::encode::BOOL_OUTPUT;
+use super::functions::BOOL_OUTPUT;
 use super::functions::{json, point, record};
 use super::operator::{self, LikeForm};
 use super::tree::{CompareOp, Expr, Truth};
@@ -165,11 +165,15 @@ impl Deparser<'_> {
                     let args: Vec<String> = args.iter().map(text).collect();
                     format!("{}({})", self.object_name(oid, name), args.join(", "))
                 }
-                Some(Expansion { name, args, .. }) => format!("({})::{name}", self.list(args, expr)),
+                Some(Expansion { name, args, .. }) => {
+                    format!("({})::{name}", self.list(args, expr))
+                }
                 None => self.case(expr),
             },
             Expr::CaseOperand { .. } => "CASE_TEST_EXPR".to_owned(),
-Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(array), sub(condition)),
+            Expr::EveryElement { array, condition } => {
+                format!("EVERY_ELEMENT({}, {})", sub(array), sub(condition))
+            }
             Expr::Coalesce { args, .. } => format!("COALESCE({})", self.list(args, expr)),
             Expr::Greatest { args, .. } => format!("GREATEST({})", self.list(args, expr)),
             Expr::Least { args, .. } => format!("LEAST({})", self.list(args, expr)),
@@ -240,7 +244,8 @@ Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(
                 format!("(({a}, {b}) OVERLAPS ({c}, {d}))")
             }
             ("overlay", [string, part, from, count @ ..]) => {
-                let count = count.first().map_or_else(String::new, |count| format!(" FOR {}", arg(count)));
+                let count =
+                    count.first().map_or_else(String::new, |count| format!(" FOR {}", arg(count)));
                 format!("OVERLAY({} PLACING {} FROM {}{count})", arg(string), arg(part), arg(from))
             }
             // The first argument has already been converted.
@@ -258,9 +263,10 @@ Expr::EveryElement { array, condition } => format!("EVERY_ELEMENT({}, {})", sub(
             ) => {
                 let bounds = from.iter().zip(to).map(|(from, to)| {
                     let bound = |bound: &Expr, omitted| {
- let is_omitted = bound.as_constant() == Some(&Datum::Int4(omitted));
- if is_omitted { String::new() } else { arg(bound) } };
-let (from, to) = (bound(from, BOUND_OMITTED.0), bound(to, BOUND_OMITTED.1));
+                        let is_omitted = bound.as_constant() == Some(&Datum::Int4(omitted));
+                        if is_omitted { String::new() } else { arg(bound) }
+                    };
+                    let (from, to) = (bound(from, BOUND_OMITTED.0), bound(to, BOUND_OMITTED.1));
                     // In a dump, `psql` would take `:"PORT"` for one of its variables.
                     let space = if to.starts_with('"') { " " } else { "" };
                     format!("[{from}:{space}{to}]")
@@ -283,7 +289,9 @@ let (from, to) = (bound(from, BOUND_OMITTED.0), bound(to, BOUND_OMITTED.1));
             function.name.to_owned()
         } else if matches!(function.body, Body::User(_)) && function.oid < TableId::FIRST_USER.0 {
             function.name.trim_start_matches("pg_catalog.").to_owned()
-        } else if matches!(function.body, Body::User(_)) || Extension::of_oid(function.oid).is_some() {
+        } else if matches!(function.body, Body::User(_))
+            || Extension::of_oid(function.oid).is_some()
+        {
             stored_name::reference(function.oid, function.name)
         } else {
             quote_identifier(function.name)
@@ -305,11 +313,17 @@ let (from, to) = (bound(from, BOUND_OMITTED.0), bound(to, BOUND_OMITTED.1));
             let written = match arg {
                 _ if !function.variadic || at + 1 < function.args.len() => return self.text(arg),
                 Expr::Cast { input, explicit: false, .. } => input,
-                Expr::Call { function, args } if [json::TO_VALUE, BOOL_OUTPUT].contains(&function.oid) => &args[0],
+                Expr::Call { function, args }
+                    if [json::TO_VALUE, BOOL_OUTPUT].contains(&function.oid) =>
+                {
+                    &args[0]
+                }
                 _ => arg,
             };
             match written {
-                Expr::Constant { value: Datum::Text(text), ty: SqlType::Text } => format!("'{}'", text.replace('\'', "''")),
+                Expr::Constant { value: Datum::Text(text), ty: SqlType::Text } => {
+                    format!("'{}'", text.replace('\'', "''"))
+                }
                 _ => self.text(written),
             }
         };
@@ -436,7 +450,8 @@ let (from, to) = (bound(from, BOUND_OMITTED.0), bound(to, BOUND_OMITTED.1));
                 self.cast(&text, &name)
             }
             SqlType::Numeric | SqlType::Float4 | SqlType::Float8
-                if self.style != DeparseStyle::Plan && text.parse::<i32>().is_ok_and(|n| n < 0) => {
+                if self.style != DeparseStyle::Plan && text.parse::<i32>().is_ok_and(|n| n < 0) =>
+            {
                 self.cast(&format!("'{text}'::integer"), &name)
             }
             _ => format!("'{}'::{name}", text.replace('\'', "''")),
@@ -462,7 +477,10 @@ fn takes_any_types(function: &Function) -> bool {
 fn compared(operand: &Expr) -> &Expr {
     match operand {
         Expr::Cast { input, ty: SqlType::TimestampTz, explicit: false, .. }
-            if matches!(input.ty(), SqlType::Date | SqlType::Timestamp) => input,
+            if matches!(input.ty(), SqlType::Date | SqlType::Timestamp) =>
+        {
+            input
+        }
         _ => operand,
     }
 }
@@ -552,7 +570,9 @@ fn needs_bigint_cast(expr: &Expr, parent: &Expr) -> bool {
     let is_bigint = |operand: &&Expr| operand.ty() == SqlType::Int8 && !is_small(operand);
     let is_list = matches!(parent, Expr::InList { list, .. } if list.len() > 1);
     is_small(expr)
-        && !(precedence_class(parent).is_some() && !is_list && parent.children().iter().any(is_bigint))
+        && !(precedence_class(parent).is_some()
+            && !is_list
+            && parent.children().iter().any(is_bigint))
 }
 
 /// Returns whether `expr` is the placeholder for the operand of a simple CASE, possibly under

@@ -69,7 +69,9 @@ impl Expr {
                 Ok(Datum::Bool(distinct != *negated))
             }
             Expr::Case { .. } => self.eval_case(row, context),
-Expr::EveryElement { array, condition } => every_element(array, condition, row, context),
+            Expr::EveryElement { array, condition } => {
+                every_element(array, condition, row, context)
+            }
             Expr::CaseOperand { .. } => match context.case_operand {
                 Some(value) => Ok(value.clone()),
                 None => Err(SqlError::internal("CASE operand referenced outside its CASE")),
@@ -177,7 +179,8 @@ Expr::EveryElement { array, condition } => every_element(array, condition, row, 
             return Err(SqlError::internal("not a CASE"));
         };
         let value = operand.as_ref().map(|operand| operand.eval(row, context)).transpose()?;
-        let when_context = EvalContext { case_operand: value.as_ref().or(context.case_operand), ..*context };
+        let when_context =
+            EvalContext { case_operand: value.as_ref().or(context.case_operand), ..*context };
         for arm in arms {
             if arm.when.eval_condition(row, &when_context)? {
                 return arm.then.eval(row, context);
@@ -443,7 +446,12 @@ fn stack_subarrays(arrays: &[Datum]) -> SqlResult<Datum> {
 
 /// Evaluates [`Expr::EveryElement`].
 #[cold]
-fn every_element(array: &Expr, condition: &Expr, row: &dyn ColumnSource, context: &EvalContext) -> SqlResult<Datum> {
+fn every_element(
+    array: &Expr,
+    condition: &Expr,
+    row: &dyn ColumnSource,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
     let Datum::Array(elements) = array.eval(row, context)? else { return Ok(Datum::Bool(true)) };
     let steps = step_budget::COMPARISON_STEPS * condition.node_count() as u64;
     for element in elements.iter() {

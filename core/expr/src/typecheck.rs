@@ -500,7 +500,7 @@ impl ExprBuilder {
                 .and_then(|v| modifier::apply(ty, typmod, v, explicit));
             let can_fold = typmod < 0 && !context.depends_on_now();
             if let (Ok(value), true) = (converted, can_fold) {
-self.has_folded_session_cast |= cast::depends_on_session(*from, ty);
+                self.has_folded_session_cast |= cast::depends_on_session(*from, ty);
                 return Expr::Constant { value, ty };
             }
         }

@@ -64,8 +64,7 @@ impl<'q> RecursionClauses<'q> {
     fn add(&mut self, key: &'q Expr) -> Option<()> {
         let Expr::Function(call) = key else { return None };
         let name = call.name.0.first()?.as_ident()?;
-        let (Some(_), FunctionArguments::List(list)) = (sentinel_name(name), &call.args)
-        else {
+        let (Some(_), FunctionArguments::List(list)) = (sentinel_name(name), &call.args) else {
             return None;
         };
         let args = list.args.iter().map(|arg| match arg {
@@ -114,9 +113,7 @@ pub(crate) fn encode(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                         .into_iter()
                         .map(generated),
                 );
-                result.extend(
-                    [sentinel(name), Token::LParen].map(generated),
-                );
+                result.extend([sentinel(name), Token::LParen].map(generated));
                 result.extend(args.join(&generated(Token::Comma)));
                 result.push(generated(Token::RParen));
             }

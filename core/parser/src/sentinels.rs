@@ -15,7 +15,8 @@
 use std::ops::Range;
 
 use sqlparser::ast::{
-    ColumnOption, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName,
+    ColumnOption, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    ObjectName,
 };
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
@@ -70,7 +71,9 @@ pub fn expanded_row(expr: &Expr) -> Option<(&Expr, Span)> {
 /// Returns the items of `GROUP BY` as written, and whether `DISTINCT` precedes them.
 pub fn group_by_items(items: &[Expr]) -> (&[Expr], bool) {
     match items {
-        [Expr::Identifier(first), rest @ ..] if sentinel_name(first) == Some(DISTINCT) => (rest, true),
+        [Expr::Identifier(first), rest @ ..] if sentinel_name(first) == Some(DISTINCT) => {
+            (rest, true)
+        }
         all => (all, false),
     }
 }

@@ -99,7 +99,10 @@ fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
 /// Parses the subscripts encoded in the last part of an assignment target. Returns `None` if the
 /// part is an ordinary field name.
 pub fn decode_target(part: &Ident) -> SqlResult<Option<Vec<AccessExpr>>> {
-    let Some(subscripts) = sentinel_name(part).and_then(|name| name.strip_prefix(SENTINEL_PREFIX)) else { return Ok(None) };
+    let Some(subscripts) = sentinel_name(part).and_then(|name| name.strip_prefix(SENTINEL_PREFIX))
+    else {
+        return Ok(None);
+    };
     match parse_expression(&format!("x{subscripts}"))? {
         Expr::CompoundFieldAccess { access_chain, .. } => Ok(Some(access_chain)),
         _ => Err(SqlError::internal("invalid encoded subscripts")),

@@ -14,9 +14,9 @@ use crate::ast::ParameterChange;
 use crate::bounded_parser;
 use crate::grammar::{DISTRIBUTION_PARAMETERS, alter_table_prefix_length};
 use crate::lexer::is_word;
+use crate::sentinels::{sentinel, sentinel_name};
 use crate::span::Source;
 use crate::token_cursor::Cursor;
-use crate::sentinels::{sentinel, sentinel_name};
 
 const PLACEHOLDER: &str = "$action";
 
@@ -87,8 +87,11 @@ pub(crate) fn extract(
         let index = |at| tokens.partition_point(|token| token.span.start < at);
         let range = index(start)..end.map_or(tokens.len(), index);
         let span = tokens[range.start].span;
-        let words =
-            [Token::make_keyword("VALIDATE"), Token::make_keyword("CONSTRAINT"), sentinel(PLACEHOLDER)];
+        let words = [
+            Token::make_keyword("VALIDATE"),
+            Token::make_keyword("CONSTRAINT"),
+            sentinel(PLACEHOLDER),
+        ];
         tokens.splice(range, words.map(|token| TokenWithSpan { token, span }));
     }
     Ok((tokens, actions))

@@ -873,7 +873,8 @@ impl<'a> TokenRewriter<'a> {
         };
         let mut sentinel = Vec::new();
         if end > at + 1 {
-            sentinel = vec![word("FOR"), word("SHARE"), word("OF"), self::sentinel(KEY_LOCK_SENTINEL)];
+            sentinel =
+                vec![word("FOR"), word("SHARE"), word("OF"), self::sentinel(KEY_LOCK_SENTINEL)];
             self.insert(at, sentinel.clone());
             (at + 1..end).for_each(|at| self.remove(at));
         }
@@ -1118,10 +1119,7 @@ mod tests {
                 "select 1 where 1 in ((select 1) union (select 2))",
                 "SELECT 1 WHERE 1 IN ((SELECT 1) UNION (SELECT 2))",
             ),
-            (
-                "select 1 from t for no key update",
-                "SELECT 1 FROM t FOR SHARE OF `$key` FOR UPDATE",
-            ),
+            ("select 1 from t for no key update", "SELECT 1 FROM t FOR SHARE OF `$key` FOR UPDATE"),
             (
                 "select 1 from a, b for share of a, b",
                 "SELECT 1 FROM a, b FOR SHARE OF a FOR SHARE OF b",

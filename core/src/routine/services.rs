@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, TableId, UserId};
+use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_exec::{Memory, NullSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
@@ -12,9 +12,9 @@ use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace, TransactionEnd};
 use basalt_session::cursors::{CursorDefinition, LoopBatch, no_cursor};
 use basalt_session::runner;
 use basalt_session::{Engine, Notice};
-use basalt_types::function_def::DomainRef;
 use basalt_types::composite::CompositeType;
-use basalt_types::{Datum, TextContext, stored_name};
+use basalt_types::function_def::DomainRef;
+use basalt_types::{Datum, TextContext};
 
 use super::frames::Savepoint;
 use super::host::SqlHost;

@@ -3,9 +3,9 @@
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::{wire_struct, wire_tags};
 
-use super::user_type::DomainDef;
 use super::stored_name::{reference, type_name};
 use super::typmod::format_type;
+use super::user_type::DomainDef;
 use super::{quote_identifier, quote_literal};
 use crate::sql_type::SqlType;
 
@@ -337,7 +337,9 @@ impl FunctionDef {
                 text += &format!("{} ", quote_identifier(name));
             }
             text += &match (style, domain) {
-                (ArgumentStyle::TypesOnly, Some(domain)) => quote_identifier(&domain.name) + domain.suffix(),
+                (ArgumentStyle::TypesOnly, Some(domain)) => {
+                    quote_identifier(&domain.name) + domain.suffix()
+                }
                 (ArgumentStyle::TypesOnly, None) => format_type(*ty, -1),
                 _ => declared_type_name(*ty, domain.as_ref()),
             };

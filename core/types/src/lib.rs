@@ -76,7 +76,7 @@ pub mod partition;
 pub mod point;
 pub mod policy;
 pub mod privilege;
-mod quoted_tokens;
+pub mod quoted_tokens;
 pub mod range;
 pub mod range_format;
 pub mod record;

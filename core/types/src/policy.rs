@@ -89,6 +89,12 @@ impl PolicyDef {
 }
 
 wire_tags!(PolicyCommand { All = 0, Select = 1, Insert = 2, Update = 3, Delete = 4 });
-wire_struct!(PolicyCondition { text, sources, reads_relations, #[since(2)] columns });
+wire_struct!(PolicyCondition {
+    text,
+    sources,
+    reads_relations,
+    #[since(2)]
+    columns
+});
 wire_struct!(PolicyDef { oid, name, command, is_permissive, roles, using, with_check });
 wire_struct!(RowSecurity { is_enabled, is_forced, policies });

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 /// Returns the byte ranges of the quoted identifiers and single-quoted strings in `text`, with their
 /// quotes. Skips comments, dollar-quoted strings and escape strings.
-pub(crate) fn quoted_tokens(text: &str) -> impl Iterator<Item = Range<usize>> {
+pub fn quoted_tokens(text: &str) -> impl Iterator<Item = Range<usize>> {
     // An escape string can continue in another literal, after white space and comments.
     let (mut at, mut has_escapes) = (0, false);
     std::iter::from_fn(move || {

@@ -157,7 +157,7 @@ impl Wire for Constraints {
         self.foreign_keys.write(w);
         oids.write(w);
         self.triggers.write(w);
-w.field_since(FormatVersion(2), &self.key_include);
+        w.field_since(FormatVersion(2), &self.key_include);
     }
 
     fn read(r: &mut Reader) -> CodecResult<Constraints> {
@@ -171,7 +171,7 @@ w.field_since(FormatVersion(2), &self.key_include);
             referenced_by,
             disabled_keys,
             triggers: Wire::read(r)?,
-key_include: r.field_since(FormatVersion(2))?,
+            key_include: r.field_since(FormatVersion(2))?,
         })
     }
 }
@@ -263,7 +263,16 @@ impl Wire for RelationKind {
     }
 }
 
-wire_struct!(ViewDef { query, sources, zone, date_order, base, options, #[since(2)] columns });
+wire_struct!(ViewDef {
+    query,
+    sources,
+    zone,
+    date_order,
+    base,
+    options,
+    #[since(2)]
+    columns
+});
 wire_tags!(CheckOption { Local = 0, Cascaded = 1 });
 wire_struct!(ViewOptions { security_barrier, security_invoker, check_option });
 wire_struct!(TableDef {
@@ -351,7 +360,7 @@ mod tests {
                 exclusion: None,
             }],
             constraints: Constraints {
-key_include: vec![0],
+                key_include: vec![0],
                 triggers: Vec::new(),
                 checks: vec![CheckDef {
                     id: ConstraintId(16_387),

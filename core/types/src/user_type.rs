@@ -195,5 +195,23 @@ impl Wire for TypeKind {
     }
 }
 
-wire_struct!(TypeDef { schema, owner, version, kind, #[since(2)] field_domains });
-wire_struct!(DomainDef { oid, array_oid, name, ty, typmod, nullable, default, checks, #[since(2)] is_array });
+wire_struct!(TypeDef {
+    schema,
+    owner,
+    version,
+    kind,
+    #[since(2)]
+    field_domains
+});
+wire_struct!(DomainDef {
+    oid,
+    array_oid,
+    name,
+    ty,
+    typmod,
+    nullable,
+    default,
+    checks,
+    #[since(2)]
+    is_array
+});

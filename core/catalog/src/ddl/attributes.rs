@@ -52,9 +52,11 @@ impl Resolver<'_> {
         for change in changes.iter().filter(is_drop).chain(changes.iter().filter(|c| !is_drop(c))) {
             match change {
                 AttributeChange::Add(new) => {
-self.add_attribute(def, new)?;
-field_domains.extend(new.domain.iter().map(|domain| (def.last_field_id, domain.type_oid())));
-}
+                    self.add_attribute(def, new)?;
+                    field_domains.extend(
+                        new.domain.iter().map(|domain| (def.last_field_id, domain.type_oid())),
+                    );
+                }
                 AttributeChange::Drop { name, if_exists } => match position(def, name) {
                     Ok(at) => {
                         def.fields.remove(at);
@@ -84,10 +86,7 @@ field_domains.extend(new.domain.iter().map(|domain| (def.last_field_id, domain.t
         def.check_size()
     }
 
-    fn add_attribute(
-        &self,
-        def: &mut CompositeDef,
-new: &Attribute,    ) -> SqlResult<()> {
+    fn add_attribute(&self, def: &mut CompositeDef, new: &Attribute) -> SqlResult<()> {
         check_new_attribute(def, &new.field.name)?;
         check_column_count(def.fields.len() + 1)?;
         def.fields.push(self.checked_attribute(new)?);
@@ -96,9 +95,12 @@ new: &Attribute,    ) -> SqlResult<()> {
         Ok(())
     }
 
-    fn checked_attribute(&self, Attribute { field, domain }: &Attribute) -> SqlResult<CompositeField> {
+    fn checked_attribute(
+        &self,
+        Attribute { field, domain }: &Attribute,
+    ) -> SqlResult<CompositeField> {
         let mut column = ColumnDef::plain(&field.name, field.ty, field.typmod);
-column.domain.clone_from(domain);
+        column.domain.clone_from(domain);
         check_column(&column)?;
         self.refresh_column_type(&mut column)?;
         Ok(CompositeField { ty: column.ty, ..field.clone() })
@@ -106,7 +108,11 @@ column.domain.clone_from(domain);
 
     /// Refuses (0A000) to alter the type `name` if a table stores, at any depth, values of a
     /// composite type that `is_affected` accepts. As in PostgreSQL, those are not checked again.
-    pub(super) fn check_not_stored(&self, name: &str, is_affected: impl Fn(&CompositeDef) -> bool) -> SqlResult<()> {
+    pub(super) fn check_not_stored(
+        &self,
+        name: &str,
+        is_affected: impl Fn(&CompositeDef) -> bool,
+    ) -> SqlResult<()> {
         let is_wanted = |ty| match ty {
             SqlType::Composite(row) | SqlType::CompositeArray(row) => is_affected(row.def()),
             _ => false,

@@ -54,7 +54,7 @@ impl<'a> Resolver<'a> {
                 }
                 let kind =
                     TypeKind::Collation(CollationDef { oid: self.allocate_oid(), ..def.clone() });
-TypeDef::new(schema.clone(), self.requester, self.version, kind)
+                TypeDef::new(schema.clone(), self.requester, self.version, kind)
             }
             CollationRequest::Alter { oid, alteration } => {
                 self.altered_collation(*oid, alteration)?

@@ -57,7 +57,7 @@ impl Resolver<'_> {
         }
         match request {
             ConstraintRequest::PrimaryKey { name, columns, include } => {
-set_key_include(&mut builder.table, include)?;
+                set_key_include(&mut builder.table, include)?;
                 self.set_primary_key(builder, columns, name.as_deref())?;
                 // OIDs order the indexes by age, which decides the one that a foreign key uses.
                 builder.table.primary_key_id = IndexId(self.allocate_oid());
@@ -196,7 +196,7 @@ set_key_include(&mut builder.table, include)?;
         let columns: Vec<ColumnIndex> = index.columns.iter().map(|key| key.column).collect();
         self.set_primary_key(builder, &columns, None)?;
         (builder.table.primary_key_name, builder.table.primary_key_id) = (name, index.id);
-set_key_include(&mut builder.table, &index.include)
+        set_key_include(&mut builder.table, &index.include)
     }
 
     /// Drops the constraint `name`. Returns `false` if it does not exist and `if_exists` is set.
@@ -429,9 +429,9 @@ pub fn literal_objects(check: &CheckDef) -> Vec<u32> {
     let mut oids = Vec::new();
     if let Ok(condition) = check_condition(check) {
         condition.walk(&mut |node| {
-let cast = node.as_expansion().filter(|mark| mark.kind == ExpansionKind::DomainCast);
-oids.extend(node.object_literal().or(cast.map(|mark| mark.oid)));
-});
+            let cast = node.as_expansion().filter(|mark| mark.kind == ExpansionKind::DomainCast);
+            oids.extend(node.object_literal().or(cast.map(|mark| mark.oid)));
+        });
     }
     oids
 }

@@ -38,7 +38,8 @@ impl Resolver<'_> {
         let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
         if is_stricter {
             self.check_not_stored(def.name(), |row| {
-                let mut domains = row.field_ids.iter().filter_map(|id| self.catalog.field_domain(row, *id));
+                let mut domains =
+                    row.field_ids.iter().filter_map(|id| self.catalog.field_domain(row, *id));
                 domains.any(|domain| domain.oid == def.oid())
             })?;
         }

@@ -845,17 +845,17 @@ impl<'a> Resolver<'a> {
             let oid = ty.definition_oid().or(ty.extension().map(Extension::first_oid));
             oid.is_some_and(is_dropped).then(|| describe_definition(ty))
         };
-let lost_domain = |domain: &Option<Arc<DomainDef>>| {
-let domain = domain.as_ref().filter(|domain| is_dropped(domain.oid))?;
-Some(format!("type {}{}", domain.name, if domain.is_array { "[]" } else { "" }))
-};
+        let lost_domain = |domain: &Option<Arc<DomainDef>>| {
+            let domain = domain.as_ref().filter(|domain| is_dropped(domain.oid))?;
+            Some(format!("type {}{}", domain.name, if domain.is_array { "[]" } else { "" }))
+        };
         let types = &self.catalog.types;
         let drops_collation =
             types.with_collations().any(|def| def.collation().is_some() && is_dropped(def.oid()));
         let mut dependents = Vec::new();
         for table in self.possible_dependents(dropped, false) {
             for column in table.columns.iter().filter(|column| !column.hidden) {
-let domain = lost_domain(&column.domain);
+                let domain = lost_domain(&column.domain);
                 let Some(depends_on) = domain.or_else(|| lost(column.ty)) else { continue };
                 let object = format!("column {} of {}", column.name, describe_relation(table));
                 dependents.push(Dependent { object, depends_on });
@@ -874,11 +874,16 @@ let domain = lost_domain(&column.domain);
             }));
         }
         for def in types.iter().filter(|def| !is_dropped(def.oid())) {
-            let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = &**def else { continue };
+            let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = &**def else {
+                continue;
+            };
             dependents.extend(def.fields.iter().zip(&def.field_ids).filter_map(|(field, id)| {
-let domain = field_domains.get(id).and_then(|oid| types.domain(*oid));
+                let domain = field_domains.get(id).and_then(|oid| types.domain(*oid));
                 let object = format!("column {} of composite type {}", field.name, def.name);
-                Some(Dependent { object, depends_on: lost_domain(&domain).or_else(|| lost(field.ty))? })
+                Some(Dependent {
+                    object,
+                    depends_on: lost_domain(&domain).or_else(|| lost(field.ty))?,
+                })
             }));
         }
         dependents

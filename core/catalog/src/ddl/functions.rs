@@ -251,7 +251,8 @@ fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()>
             .as_deref()
             .and_then(|text| basalt_types::stored_name::referenced_oids(text).next());
         let domains = returns.domains.iter().enumerate();
-        let domains = Vec::from_iter(domains.filter_map(|(at, of)| Some((at, of.as_ref()?.type_oid))));
+        let domains =
+            Vec::from_iter(domains.filter_map(|(at, of)| Some((at, of.as_ref()?.type_oid))));
         (returns.is_set, returns.ty, domains, relation.ok_or_else(|| returns.columns.clone()))
     };
     if shape(&existing.returns) != shape(&new.returns) {

@@ -105,7 +105,8 @@ impl Resolver<'_> {
         if !is_copy_of_index(parent, from, &builder.table, builder.table.primary_key_id.0)? {
             let columns = same_columns(parent, parent.declared_key(), &builder.table);
             self.set_primary_key(builder, &columns, None)?;
-builder.table.constraints.key_include = same_columns(parent, &parent.constraints.key_include, &builder.table);
+            builder.table.constraints.key_include =
+                same_columns(parent, &parent.constraints.key_include, &builder.table);
             builder.table.primary_key_id = IndexId(self.allocate_oid());
         }
         let oid = builder.table.primary_key_id.0;
@@ -352,7 +353,8 @@ pub(super) fn is_copy_of_index(
         return Ok(parent.has_primary_key()
             && table.has_primary_key()
             && table.primary_key_id.0 == oid
-&& table.constraints.key_include == same_columns(parent, &parent.constraints.key_include, table)
+            && table.constraints.key_include
+                == same_columns(parent, &parent.constraints.key_include, table)
             && table.declared_key() == same_columns(parent, parent.declared_key(), table));
     };
     let (copy, _) = translate_index(parent, index, table)?;

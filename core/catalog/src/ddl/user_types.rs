@@ -16,7 +16,10 @@ use basalt_types::{SqlType, stored_name};
 
 use super::stored_texts::texts_with_type;
 use super::type_dependents::with_definition;
-use super::{Attribute, AttributeChange, CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
+use super::{
+    Attribute, AttributeChange, CreateDomainRequest, ObjectName, Resolver, SchemaOp,
+    TypeAlteration, check_name,
+};
 use crate::catalog::Access;
 
 type ByName = BTreeMap<(String, String), Arc<TypeDef>>;
@@ -155,7 +158,8 @@ impl Resolver<'_> {
             typmod: *typmod,
             nullable: *nullable,
             default: default.clone(),
-            checks: existing, is_array: false,
+            checks: existing,
+            is_array: false,
         };
         let (schema, owner, version) = (name.schema.clone(), *owner, self.version);
         let def = TypeDef::new(schema, owner, version, TypeKind::Domain(def.into()));
@@ -176,8 +180,8 @@ impl Resolver<'_> {
         let def = CompositeDef { oid, array_oid, relation_oid, name: name.name, ..empty };
         let (schema, owner, version) = (name.schema, self.requester, self.version);
         let mut def = TypeDef::new(schema, owner, version, TypeKind::Composite(def));
-let additions = Vec::from_iter(fields.iter().cloned().map(AttributeChange::Add));
-self.alter_attributes(&mut def, &additions)?;
+        let additions = Vec::from_iter(fields.iter().cloned().map(AttributeChange::Add));
+        self.alter_attributes(&mut def, &additions)?;
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 

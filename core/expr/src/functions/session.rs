@@ -112,8 +112,9 @@ fn format_type(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
         return Ok(Datum::Text(name));
     }
     let modifier = given.and_then(|m| i32::try_from(m).ok()).unwrap_or(-1);
-    // With a NULL type modifier, PostgreSQL shows `bpchar` as `character`.
-    let plain = given.is_none() && ty == SqlType::Bpchar;
-    let shown = if plain { "character".to_owned() } else { typmod::format_type(ty, modifier) };
+    // With a NULL type modifier, PostgreSQL shows `bpchar` as `character`, and `bit` unquoted.
+    let plain = given.is_none();
+    let shown =
+        if plain { ty.info().sql_name.to_owned() } else { typmod::format_type(ty, modifier) };
     Ok(Datum::text(shown))
 }

@@ -697,7 +697,7 @@ impl AlterTableState {
         if !had_key && !draft.primary_key.is_empty() {
             let (name, columns) = (draft.primary_key_name.take(), draft.primary_key.clone());
             let include = std::mem::take(&mut draft.key_include);
-requests.push(ConstraintRequest::PrimaryKey { name, columns, include });
+            requests.push(ConstraintRequest::PrimaryKey { name, columns, include });
         }
         requests.extend(draft.uniques.drain(..).map(ConstraintRequest::Unique));
         requests.extend(draft.indexes.drain(..).map(ConstraintRequest::Exclusion));

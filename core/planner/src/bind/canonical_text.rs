@@ -36,7 +36,9 @@ impl Binder<'_> {
         let text = Deparser { column: &column, style: DeparseStyle::Definition }.text(&value);
         // A missing name means that the binder has evaluated something, such as `enum_range`.
         let is_same = names(&written).is_subset(&names(&text))
-            && self.printable(&text, scope).is_some_and(|again| comparable(again).is_identical(&comparable(value)));
+            && self
+                .printable(&text, scope)
+                .is_some_and(|again| comparable(again).is_identical(&comparable(value)));
         if is_same { text } else { written }
     }
 
@@ -44,18 +46,23 @@ impl Binder<'_> {
     fn printable(&self, text: &str, scope: &Scope) -> Option<Expr> {
         let source = Source::new(text);
         let mut binder = Binder::new(self.context, &source, Vec::new());
-        (binder.forbids_inlining, binder.in_resolved_text, binder.only_defines) = (true, true, true);
+        (binder.forbids_inlining, binder.in_resolved_text, binder.only_defines) =
+            (true, true, true);
         let (parsed, mut at) = (parse_expression(text).ok()?, ExprBinder::new(scope, "DEFAULT"));
         let value = binder.printed(|binder| binder.expr(&parsed, &mut at)).ok()?;
         let mut is_fixed = at.reject_marks().is_ok() && binder.subqueries.is_empty();
         // A row can gain fields, and the operators of extensions depend on the search path.
-        value.walk(&mut |node| is_fixed &= !node.ty().has_rows() && node.ty().extension().is_none());
+        value
+            .walk(&mut |node| is_fixed &= !node.ty().has_rows() && node.ty().extension().is_none());
         is_fixed &= !text.to_ascii_lowercase().contains("operator");
         for oid in &binder.access.relations.calls {
             let def = self.context.catalog.function_by_oid(*oid)?;
-            is_fixed &= def.inputs().all(|input| input.default.is_none() && input.mode != ParameterMode::Variadic);
+            is_fixed &= def
+                .inputs()
+                .all(|input| input.default.is_none() && input.mode != ParameterMode::Variadic);
         }
-        (is_fixed && !binder.exprs.has_folded_session_cast && value.ty() != SqlType::Unknown).then_some(value)
+        (is_fixed && !binder.exprs.has_folded_session_cast && value.ty() != SqlType::Unknown)
+            .then_some(value)
     }
 }
 
@@ -76,7 +83,8 @@ fn comparable(mut value: Expr) -> Expr {
 
 /// Returns the OIDs and the unquoted names in the stored `text`, other than keywords and types.
 fn names(text: &str) -> BTreeSet<String> {
-    let mut bare = stored_name::display(text, |oid| Some(format!(" oid{oid} "))).to_ascii_lowercase();
+    let mut bare =
+        stored_name::display(text, |oid| Some(format!(" oid{oid} "))).to_ascii_lowercase();
     for token in Vec::from_iter(quoted_tokens(&bare)) {
         if bare[token.clone()].starts_with('\'') {
             bare.replace_range(token.clone(), &" ".repeat(token.len()));

@@ -197,12 +197,13 @@ pub(super) fn set_primary_key(
         return Err(multiple_keys(&table.name));
     }
     let names: Vec<String> = key.include.iter().map(fold).collect();
-    let include = names.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
+    let include =
+        names.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
     let deferral = deferral(key.characteristics.as_ref())?;
     if deferral != Deferral::NotDeferrable {
         let key = Exclusion::key(ExclusionKind::PrimaryKey, deferral, columns.len());
         let index = deferrable_key(table, name, &columns, key);
-table.indexes.push(CreateIndexRequest { include: names, ..index });
+        table.indexes.push(CreateIndexRequest { include: names, ..index });
         return Ok(());
     }
     (table.primary_key, table.key_include) = (columns, include);

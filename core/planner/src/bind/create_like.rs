@@ -70,7 +70,8 @@ impl Binder<'_> {
                     return Err(multiple_keys(&table.name));
                 }
                 table.primary_key = columns;
-table.key_include = source.constraints.key_include.iter().copied().map(remap).collect();
+                table.key_include =
+                    source.constraints.key_include.iter().copied().map(remap).collect();
             }
             copy_indexes(&source, remap, table)?;
         }

@@ -4,13 +4,13 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::cast::CastContext;
 use basalt_expr::expansion::{Expansion, ExpansionKind};
-use basalt_types::function_def::DomainRef;
 use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::SLICE;
 use basalt_fiber::preemption::charge;
 use basalt_parser::sentinels::parenthesized_name;
 use basalt_parser::{fold, in_list_elements, object_name};
+use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
     self, AccessExpr, BinaryOperator, CaseWhen, Ident, Spanned, Subscript, UnaryOperator, Value,

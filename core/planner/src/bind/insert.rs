@@ -1,19 +1,19 @@
 //! Binding of `INSERT`, including `ON CONFLICT`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::generation_expr;
 use basalt_catalog::index_deparse::plain_column;
 use basalt_expr::Expr;
 use basalt_parser::conflict_target::{self, ConflictInference};
 use basalt_parser::insert_overriding::{self, Overriding};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
+use basalt_plan::normalize::normalize;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
 use basalt_types::{Datum, SqlType};
-use basalt_catalog::ddl::generation_expr;
-use basalt_plan::normalize::normalize;
 use sqlparser::ast::{
     self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, Spanned, TableObject,
 };
@@ -417,7 +417,8 @@ impl Binder<'_> {
         for key in &inference.keys {
             key_columns.push(match without_parens(self.without_own_collation(key, table)?) {
                 ast::Expr::Identifier(ident) => self.conflict_column(table, ident)?,
-expr => unique_expression(table, self.index_expression(expr, &draft)?).ok_or_else(no_arbiter)?,
+                expr => unique_expression(table, self.index_expression(expr, &draft)?)
+                    .ok_or_else(no_arbiter)?,
             });
         }
         key_columns.sort_unstable();

@@ -442,7 +442,8 @@ impl<'a> Binder<'a> {
             only_defines: false,
             in_resolved_text: false,
             new_table: None,
-            has_unchecked_domain: false, stored_reads: BTreeSet::new(),
+            has_unchecked_domain: false,
+            stored_reads: BTreeSet::new(),
             stores_body: false,
             renaming: None,
         }

@@ -94,7 +94,7 @@ impl Binder<'_> {
         let reads_relations =
             binder.access.relations.direct_reads.iter().any(|id| *id >= TableId::FIRST_USER);
         let (sources, columns) = (binder.view_dependencies(&text), binder.stored_reads);
-Ok(PolicyCondition { text, sources, columns, reads_relations })
+        Ok(PolicyCondition { text, sources, columns, reads_relations })
     }
 
     /// Binds the condition `text` of a policy as a filter on the rows of `table`.

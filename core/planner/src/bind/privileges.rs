@@ -148,8 +148,11 @@ impl Binder<'_> {
         for at in columns {
             self.count_target_read(scope, at);
             self.access.relations.required.extend(scope.columns[at].required);
-if self.edits.is_some() && let Some((relation, number)) = scope.columns[at].origin {
-self.stored_reads.insert((relation, number.unsigned_abs().into())); }
+            if self.edits.is_some()
+                && let Some((relation, number)) = scope.columns[at].origin
+            {
+                self.stored_reads.insert((relation, number.unsigned_abs().into()));
+            }
         }
     }
 

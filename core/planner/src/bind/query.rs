@@ -171,7 +171,8 @@ impl Binder<'_> {
             outermost,
             is_volatile,
             subquery,
-            has_rows: true, unbound: None,
+            has_rows: true,
+            unbound: None,
             max_inlined_uses,
             relations,
             uses: 0,
@@ -929,10 +930,18 @@ fn reserved_name(name: String) -> BoundCte {
     let error = SqlError::unsupported(format_args!("a forward reference to WITH query \"{name}\""))
         .with_hint("Move it before the queries that read it.");
     BoundCte {
-        name, unbound: Some(error),
+        name,
+        unbound: Some(error),
         bound: BoundQuery { plan: Logical::one_row(), columns: Vec::new() }.into(),
-        outermost: usize::MAX, is_volatile: false, subquery: None, has_rows: true,
-        max_inlined_uses: 0, relations: 0, uses: 0, required: Vec::new(), hidden_columns: 0,
+        outermost: usize::MAX,
+        is_volatile: false,
+        subquery: None,
+        has_rows: true,
+        max_inlined_uses: 0,
+        relations: 0,
+        uses: 0,
+        required: Vec::new(),
+        hidden_columns: 0,
     }
 }
 

@@ -10,9 +10,9 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::window::WindowFunction;
 use basalt_expr::Expr;
 use basalt_expr::expansion::{Expansion, ExpansionKind};
+use basalt_expr::window::WindowFunction;
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::window::WindowKind;
 use basalt_types::function_def::{FunctionDef, FunctionVolatility, ParameterMode};
@@ -99,7 +99,10 @@ impl Binder<'_> {
         if matches!(&value, Expr::Call { function, .. } if function.oid == def.oid) {
             return Ok(value);
         }
-        self.marked(&Expansion { kind: ExpansionKind::Call, oid: def.oid, name: &def.name, args: &args }, value)
+        self.marked(
+            &Expansion { kind: ExpansionKind::Call, oid: def.oid, name: &def.name, args: &args },
+            value,
+        )
     }
 
     /// Resolves a call as [`Binder::sql_call`] does. Also returns the OID of the domain that its
@@ -134,7 +137,8 @@ impl Binder<'_> {
         if let Some(def) = domain.and_then(|oid| self.context.catalog.user_type_by_oid(oid)) {
             self.access.relations.definitions.push(def.version);
             self.has_unchecked_domain = true;
-            call.checked_domain = domain.filter(|_| def.domain().is_some_and(|def| def.has_constraints()));
+            call.checked_domain =
+                domain.filter(|_| def.domain().is_some_and(|def| def.has_constraints()));
         }
         let declared = call.def.returns.value_domain().map(|domain| domain.type_oid);
         // The NULL of a strict function has not been checked.

@@ -167,8 +167,11 @@ impl Binder<'_> {
                 Some(if stored.eq_ignore_ascii_case("null") {
                     format!("NULL::{}", basalt_types::stored_name::type_name(ty, -1))
                 } else {
-                    super::default_deparse::literal(&basalt_parser::parse_expression(&stored)?, &value)
-                        .unwrap_or_else(|| self.canonical_text(stored, &super::Scope::default()))
+                    super::default_deparse::literal(
+                        &basalt_parser::parse_expression(&stored)?,
+                        &value,
+                    )
+                    .unwrap_or_else(|| self.canonical_text(stored, &super::Scope::default()))
                 })
             }
             None if is_input && before.iter().any(|other| other.default.is_some()) => {
@@ -183,7 +186,9 @@ impl Binder<'_> {
         }
         let is_array =
             ty.element().is_some() || matches!(ty, SqlType::AnyArray | SqlType::AnyCompatibleArray);
-        if *mode == ParameterMode::Variadic && (!is_array || domain.as_ref().is_some_and(|domain| domain.type_oid == domain.oid)) {
+        if *mode == ParameterMode::Variadic
+            && (!is_array || domain.as_ref().is_some_and(|domain| domain.type_oid == domain.oid))
+        {
             return Err(invalid_definition("VARIADIC parameter must be an array"));
         }
         // An input and an output parameter may have the same name.
@@ -480,8 +485,7 @@ fn declared_type(ty: SqlType, domain: Option<&DomainDef>) -> SqlResult<DeclaredT
             "a domain over a composite type in a function signature",
         ));
     }
-    let domain =
-        domain.map(DomainRef::new);
+    let domain = domain.map(DomainRef::new);
     Ok((ty.uncollated(), domain))
 }
 

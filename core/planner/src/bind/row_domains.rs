@@ -59,7 +59,9 @@ impl Binder<'_> {
             }
         }
         for (name, domain) in self.field_domains(row.ty(), alias)? {
-if !domain.has_constraints() { continue; }
+            if !domain.has_constraints() {
+                continue;
+            }
             let field = self.exprs.field(row, &name)?;
             self.charge_inlined_nodes(row.node_count())?;
             conditions.extend(self.domain_conditions(&field, &domain)?);
@@ -78,8 +80,10 @@ if !domain.has_constraints() { continue; }
     pub(super) fn check_converted_rows(&mut self, operands: Vec<&mut Expr>) -> SqlResult<()> {
         use Expr::{Array, Cast, Constant, Param, Row};
         for operand in operands {
-            if matches!(operand, Array { .. } | Cast { .. } | Constant { .. } | Param { .. } | Row { .. })
-                && operand.ty().has_rows()
+            if matches!(
+                operand,
+                Array { .. } | Cast { .. } | Constant { .. } | Param { .. } | Row { .. }
+            ) && operand.ty().has_rows()
             {
                 *operand = self.with_field_checks(std::mem::replace(operand, Expr::bool(true)))?;
             }

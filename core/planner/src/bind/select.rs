@@ -503,7 +503,8 @@ impl Binder<'_> {
     ) -> SqlResult<()> {
         let (is_column, name) = (self.is_starred_column(name, at.scope), object_name(name)?);
         self.check_table_reference(name.schema.as_deref(), &name.name, at.scope)?;
-        let Some(table) = at.scope.table(name.schema.as_deref(), &name.name).filter(|_| !is_column) else {
+        let Some(table) = at.scope.table(name.schema.as_deref(), &name.name).filter(|_| !is_column)
+        else {
             if self.expand_composite_star(&name, at, outputs)? {
                 return Ok(());
             }

@@ -266,7 +266,8 @@ impl Binder<'_> {
 fn is_declared_immutable(expr: &Expr) -> bool {
     let mut trusted = expr.clone();
     trusted.rewrite(&mut |part| {
-        let is_trusted = part.as_expansion().is_some_and(|mark| mark.kind == ExpansionKind::Call) && !part.is_volatile();
+        let is_trusted = part.as_expansion().is_some_and(|mark| mark.kind == ExpansionKind::Call)
+            && !part.is_volatile();
         if let (true, Expr::Case { arms, ty, .. }) = (is_trusted, part) {
             arms[0].then = Expr::null(*ty);
         }

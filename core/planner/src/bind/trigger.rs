@@ -95,8 +95,9 @@ impl Binder<'_> {
             self.adopt_requirements(&mut binder);
             check_condition(&def, table, &condition)?;
             binder.check_object_literals(StoredAs::Text)?;
-            let text = self.canonical_text(binder.apply_edits(0..text.len()), &trigger_scope(table)?);
-def.condition = Some(split_trigger_condition(&text)?);
+            let text =
+                self.canonical_text(binder.apply_edits(0..text.len()), &trigger_scope(table)?);
+            def.condition = Some(split_trigger_condition(&text)?);
         }
         for (at, name) in def.columns.iter().enumerate() {
             self.target_column(table, &Ident::with_quote('"', name))?;
@@ -125,7 +126,7 @@ def.condition = Some(split_trigger_condition(&text)?);
 
     /// Binds a `WHEN` condition over the old row of `table` followed by the new one.
     fn trigger_condition(&mut self, table: &TableRef, text: &str) -> SqlResult<Expr> {
-let scope = trigger_scope(table)?;
+        let scope = trigger_scope(table)?;
         let mut at = ExprBinder::new(&scope, "trigger WHEN conditions");
         self.forbids_inlining = true;
         let condition = self.expr(&parse_expression(text)?, &mut at)?;

@@ -79,7 +79,8 @@ impl Binder<'_> {
             Some(domain) => {
                 let is_array = is_array || Self::referenced_oid(&name) == Some(domain.array_oid);
                 let domain = def.domain_as(if is_array { domain.array_oid } else { domain.oid });
-                let domain = domain.ok_or_else(|| SqlError::unsupported("an array of a domain over an array"))?;
+                let domain = domain
+                    .ok_or_else(|| SqlError::unsupported("an array of a domain over an array"))?;
                 ResolvedType { ty: domain.ty, typmod: domain.typmod, domain: Some(domain) }
             }
             None => {
@@ -130,7 +131,7 @@ impl Binder<'_> {
         value: &Expr,
         domain: &DomainDef,
     ) -> SqlResult<Vec<Expr>> {
-Self::check_repeatable(value)?;
+        Self::check_repeatable(value)?;
         check_domain_cast_size(value, domain)?;
         let mut conditions = Vec::new();
         for check in RowCheckStep::for_domain(domain, value)? {

@@ -54,7 +54,9 @@ impl Binder<'_> {
         }
         for (k, (column, def)) in bound.columns.iter_mut().zip(declared).enumerate() {
             column.name.clone_from(&def.name);
-            column.domain.take_if(|oid| def.domain.as_ref().is_none_or(|own| own.type_oid() != *oid));
+            column
+                .domain
+                .take_if(|oid| def.domain.as_ref().is_none_or(|own| own.type_oid() != *oid));
             column.origin = Some((relation.id, i16::try_from(k + 1).unwrap_or(i16::MAX)));
         }
         Ok(BoundQuery { plan: behind_barrier(bound.plan, view), ..bound })
@@ -154,7 +156,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::SyntaxError, too_many));
         }
         let named = bound.iter().enumerate().map(|(k, column)| {
-let domain = column.domain.and_then(|oid| self.domain(oid));
+            let domain = column.domain.and_then(|oid| self.domain(oid));
             let typmod = domain.as_ref().map_or(column.typmod, |domain| domain.typmod);
             let name = names.get(k).unwrap_or(&column.name);
             ColumnDef { domain, ..ColumnDef::plain(name, column.ty, typmod) }
@@ -166,7 +168,7 @@ let domain = column.domain.and_then(|oid| self.domain(oid));
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
         let (sources, options) = (self.view_dependencies(&query), Default::default());
-let columns = self.stored_reads.clone();
+        let columns = self.stored_reads.clone();
         ViewDef { sources, columns, query, zone, date_order, base: None, options }
     }
 

@@ -43,8 +43,7 @@ pub(super) fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows: Vec<Vec<Datum>> =
         keys.map(|(table, index)| row(view, &index_constraint(table, &index))).collect();
     for table in user_tables(view) {
-        let checks =
-            table.constraints.checks.iter().map(|check| check_constraint(view, table, check));
+        let checks = table.constraints.checks.iter().map(|check| check_constraint(table, check));
         rows.extend(checks.map(|check| row(view, &check)));
         let keys =
             table.constraints.foreign_keys.iter().map(|key| foreign_key_constraint(table, key));
@@ -54,18 +53,12 @@ pub(super) fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     }
     for def in view.ring.catalog.types.iter() {
         let Some(domain) = def.domain() else { continue };
-        rows.extend(
-            domain.checks.iter().map(|check| row(view, &domain_constraint(view, def, check))),
-        );
+        rows.extend(domain.checks.iter().map(|check| row(view, &domain_constraint(def, check))));
     }
     rows
 }
 
-fn domain_constraint<'a>(
-    view: &VirtualTableContext<'_>,
-    def: &'a TypeDef,
-    check: &'a CheckDef,
-) -> ConstraintRow<'a> {
+fn domain_constraint<'a>(def: &'a TypeDef, check: &'a CheckDef) -> ConstraintRow<'a> {
     ConstraintRow {
         oid: check.id.0,
         name: &check.name,
@@ -110,11 +103,7 @@ fn index_constraint<'a>(table: &'a TableDef, index: &IndexInfo<'a>) -> Constrain
     }
 }
 
-fn check_constraint<'a>(
-    view: &VirtualTableContext<'_>,
-    table: &'a TableDef,
-    check: &'a CheckDef,
-) -> ConstraintRow<'a> {
+fn check_constraint<'a>(table: &'a TableDef, check: &'a CheckDef) -> ConstraintRow<'a> {
     ConstraintRow {
         oid: check.id.0,
         name: &check.name,

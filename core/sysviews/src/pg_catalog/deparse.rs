@@ -3,15 +3,15 @@
 
 use basalt_catalog::index_deparse;
 use basalt_cluster::ring::RingState;
+use basalt_expr::Expr;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::function::Body;
-use basalt_expr::Expr;
 use basalt_types::index_options::IndexParameter;
-use basalt_types::{SqlType, quote_identifier};
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, ReferentialAction, TableDef,
     ViewDef,
 };
+use basalt_types::{SqlType, quote_identifier};
 
 use super::{IndexInfo, visible_indexes};
 
@@ -188,12 +188,12 @@ pub(super) fn domain_condition(check: &CheckDef, style: DeparseStyle) -> String 
 }
 
 /// Deparses the condition of a table's `CHECK` constraint, using the current column names.
-pub(super) fn condition(table: &TableDef,
-    check: &CheckDef,
-    style: DeparseStyle,
-) -> String {
+pub(super) fn condition(table: &TableDef, check: &CheckDef, style: DeparseStyle) -> String {
     match Expr::from_bytes(check.condition.clone()) {
-        Ok(mut condition) => { show_base_types(&mut condition, table); index_deparse::deparse_expr(table, &condition, style) }
+        Ok(mut condition) => {
+            show_base_types(&mut condition, table);
+            index_deparse::deparse_expr(table, &condition, style)
+        }
         Err(error) => format!("({error})"),
     }
 }
@@ -203,7 +203,9 @@ pub(super) fn condition(table: &TableDef,
 fn show_base_types(condition: &mut Expr, table: &TableDef) {
     condition.rewrite(&mut |node| {
         let takes_base_types = match node {
-            Expr::Call { function, .. } => !function.variadic && !matches!(function.body, Body::User(_)),
+            Expr::Call { function, .. } => {
+                !function.variadic && !matches!(function.body, Body::User(_))
+            }
             _ => matches!(node, Expr::Compare { .. } | Expr::InList { .. } | Expr::Like { .. }),
         };
         for operand in node.children_mut().into_iter().filter(|_| takes_base_types) {
@@ -212,7 +214,8 @@ fn show_base_types(condition: &mut Expr, table: &TableDef) {
                 && ty.element().is_none()
             {
                 let ty = if ty.uncollated() == SqlType::Varchar { SqlType::Text } else { ty };
-                *operand = Expr::Cast { input: Box::new(operand.clone()), ty, typmod: -1, explicit: true };
+                *operand =
+                    Expr::Cast { input: Box::new(operand.clone()), ty, typmod: -1, explicit: true };
             }
         }
     });

@@ -211,7 +211,12 @@ impl Dependencies<'_> {
 
     /// Adds the dependencies of a stored text on the `columns` that it reads, and on those of its
     /// `sources` that have none of them.
-    fn add_reads(&mut self, dependent: Address, sources: &[TableId], columns: &BTreeSet<(TableId, u32)>) {
+    fn add_reads(
+        &mut self,
+        dependent: Address,
+        sources: &[TableId],
+        columns: &BTreeSet<(TableId, u32)>,
+    ) {
         let is_whole = |id: &&TableId| columns.iter().all(|(relation, _)| relation != *id);
         self.add_normal(dependent, sources.iter().filter(is_whole).map(|id| id.0));
         for (table, at) in read_columns(self.catalog, columns) {
@@ -275,7 +280,10 @@ impl Dependencies<'_> {
             );
             let read = trigger.condition.iter().flat_map(|when| &when.columns);
             self.add_columns(at, relation, read.filter_map(|name| relation.column(name)), 'n');
-            self.add_normal(at, trigger.condition.iter().flat_map(|when| Vec::from_iter(referenced(&when.text()))));
+            self.add_normal(
+                at,
+                trigger.condition.iter().flat_map(|when| Vec::from_iter(referenced(&when.text()))),
+            );
             self.add_partition_copy(at, relation);
             if trigger.constraint.is_some() {
                 self.add(Address::new(PG_CONSTRAINT, trigger.oid), own, 'a');
@@ -284,7 +292,13 @@ impl Dependencies<'_> {
         }
         for policy in &relation.security.policies {
             self.add(Address::new(PG_POLICY, policy.oid), own, 'a');
-            for condition in policy.conditions() { self.add_reads(Address::new(PG_POLICY, policy.oid), &condition.sources, &condition.columns); }
+            for condition in policy.conditions() {
+                self.add_reads(
+                    Address::new(PG_POLICY, policy.oid),
+                    &condition.sources,
+                    &condition.columns,
+                );
+            }
         }
         for (position, _) in (0..).zip(&relation.columns).filter(|(_, column)| !column.hidden) {
             self.add_column(relation, position);
@@ -370,7 +384,8 @@ impl Dependencies<'_> {
             self.add(own, whole, 'a');
             self.add(own, table, 'a');
             let filter = published.filter.clone().and_then(|bytes| Expr::from_bytes(bytes).ok());
-            let tested = BTreeSet::from_iter(filter.iter().flat_map(Expr::columns).map(|id| id as u32));
+            let tested =
+                BTreeSet::from_iter(filter.iter().flat_map(Expr::columns).map(|id| id as u32));
             for column in published.columns.iter().flatten().chain(&tested) {
                 self.add(own, Address { column: *column as i32, ..table }, 'n');
             }
@@ -427,7 +442,11 @@ impl Dependencies<'_> {
             let relation = Address::new(PG_CLASS, def.relation_oid);
             self.add(relation, own, 'i');
             for (id, field) in def.field_ids.iter().zip(&def.fields) {
-                self.add_value_type(Address { column: *id as i32, ..relation }, field.ty, field_domains.get(id).copied());
+                self.add_value_type(
+                    Address { column: *id as i32, ..relation },
+                    field.ty,
+                    field_domains.get(id).copied(),
+                );
             }
         }
     }
@@ -473,7 +492,10 @@ impl Dependencies<'_> {
 }
 
 /// Returns the user-defined relation and the position of each of the `columns` of a stored text.
-pub(super) fn read_columns<'a>(catalog: &'a Catalog, columns: &BTreeSet<(TableId, u32)>) -> impl Iterator<Item = (&'a TableDef, ColumnIndex)> {
+pub(super) fn read_columns<'a>(
+    catalog: &'a Catalog,
+    columns: &BTreeSet<(TableId, u32)>,
+) -> impl Iterator<Item = (&'a TableDef, ColumnIndex)> {
     columns.iter().filter_map(|(relation, id)| {
         let table = catalog.by_id(*relation)?;
         Some((&**table, table.position_of_attnum(*id as i32)? as ColumnIndex))

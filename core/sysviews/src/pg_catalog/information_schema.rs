@@ -383,7 +383,10 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     type_schema: type_schema(view, c.ty),
                     typmod: c.typmod,
                     domain: c.domain.as_ref().map(|domain| domain.type_oid()),
-                    nullable: c.nullable && c.domain.as_ref().is_none_or(|domain| domain.nullable || domain.is_array),
+                    nullable: c.nullable
+                        && c.domain
+                            .as_ref()
+                            .is_none_or(|domain| domain.nullable || domain.is_array),
                     default: display_default(view, c),
                     identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
                     generation: index_deparse::deparse_generation_expr(
@@ -516,12 +519,14 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
     row.extend(collation_names(view, c.ty));
     let mut udt = [view.database(), c.type_schema.unwrap_or(PG_CATALOG), info.name].map(text);
     match c.domain.and_then(|oid| view.ring.catalog.types.by_oid(oid)) {
-        Some(def) if c.domain == Some(def.oid()) => row.extend([view.database(), &def.schema, def.name()].map(text)),
+        Some(def) if c.domain == Some(def.oid()) => {
+            row.extend([view.database(), &def.schema, def.name()].map(text))
+        }
         Some(def) => udt = [view.database(), &def.schema, &format!("_{}", def.name())].map(text),
         None => {}
     }
     row.resize(25, Datum::Null);
-row.extend(udt);
+    row.extend(udt);
     row.resize(32, Datum::Null);
     row.extend([text(c.number.to_string()), text("NO"), yes_or_no(c.identity.is_some())]);
     if let Some((identity, s)) = &c.identity {
@@ -691,11 +696,7 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
         all.extend(table.constraints.checks.iter().map(|check| CheckConstraintRow {
             table,
             name: check.name.clone(),
-            clause: check_clause(
-                view,
-                check,
-                &condition(table, check, DeparseStyle::Definition),
-            ),
+            clause: check_clause(view, check, &condition(table, check, DeparseStyle::Definition)),
             columns: check_columns(check),
         }));
         let visible = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden && !c.nullable);

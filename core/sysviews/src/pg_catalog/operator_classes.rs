@@ -162,7 +162,9 @@ fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 pub(super) fn families(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut families = BTreeMap::new();
     for class in rows(view) {
-        let [_, method, Datum::Text(name), schema, owner, Datum::Oid(oid), ..] = &class[..] else { continue };
+        let [_, method, Datum::Text(name), schema, owner, Datum::Oid(oid), ..] = &class[..] else {
+            continue;
+        };
         let (ty, suffix) = name.split_at(name.find('_').unwrap_or(0));
         let group = match ty {
             _ if Extension::of_oid(*oid).is_some() => ty,
@@ -171,11 +173,18 @@ pub(super) fn families(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             "inet" | "cidr" => "network",
             "name" if suffix != "_ops" => ty,
             "name" | "varchar" => "text",
-            "date" | "timestamp" | "timestamptz" if *method != Datum::Oid(TreeMethod::Hash.oid()) => "datetime",
+            "date" | "timestamp" | "timestamptz"
+                if *method != Datum::Oid(TreeMethod::Hash.oid()) =>
+            {
+                "datetime"
+            }
             _ => ty,
         };
         let name = text(format!("{group}{suffix}"));
-        families.insert(*oid, vec![Datum::Oid(*oid), method.clone(), name, schema.clone(), owner.clone()]);
+        families.insert(
+            *oid,
+            vec![Datum::Oid(*oid), method.clone(), name, schema.clone(), owner.clone()],
+        );
     }
     families.into_values().collect()
 }

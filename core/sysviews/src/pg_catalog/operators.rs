@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::ADMIN;
-use basalt_expr::{CastContext, CompareOp, cast};
 use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::operator::{self, Operator, OperatorAction};
+use basalt_expr::{CastContext, CompareOp, cast};
 use basalt_types::extension::Extension;
 use basalt_types::function_def::AggregateDef;
 use basalt_types::{Datum, SqlType, quote_identifier};
@@ -111,10 +111,17 @@ pub(super) fn casts(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let (installed, mut rows) = (view.ring.catalog.installed_extensions(), Vec::new());
     for (oid, (from, to, context)) in (FIRST_OID..).zip(cast::declared()) {
         let (source, target) = (from.info().oid, to.info().oid);
-        let context = match context { CastContext::Implicit => 'i', CastContext::Assignment => 'a', CastContext::Explicit => 'e' };
+        let context = match context {
+            CastContext::Implicit => 'i',
+            CastContext::Assignment => 'a',
+            CastContext::Explicit => 'e',
+        };
         let method = if cast::is_relabel(from, to) { 'b' } else { 'f' };
         if installed.provides(source) && installed.provides(target) {
-            rows.push([&[oid, source, target, 0].map(Datum::Oid)[..], &[context, method].map(letter)].concat());
+            rows.push(
+                [&[oid, source, target, 0].map(Datum::Oid)[..], &[context, method].map(letter)]
+                    .concat(),
+            );
         }
     }
     rows

@@ -4,8 +4,8 @@ use basalt_base::UserId;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Char, Name, NameArray, Oid, OidArray, Text};
 use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition, PolicyDef};
-use basalt_types::stored_name;
 use basalt_types::schema::TableDef;
+use basalt_types::stored_name;
 
 use super::functions::stored_text::default_display;
 use super::table;

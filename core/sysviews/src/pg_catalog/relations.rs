@@ -606,7 +606,8 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
     let no = Datum::Bool(false);
-    let dimensions = i32::from(a.ty.info().category == 'A' && a.domain.is_none_or(|domain| domain.is_array));
+    let dimensions =
+        i32::from(a.ty.info().category == 'A' && a.domain.is_none_or(|domain| domain.is_array));
     vec![
         Datum::Oid(a.relation),
         text(a.name),

@@ -138,8 +138,8 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("pg_catalog.pg_ts_parser", extensions::parsers),
     ("pg_catalog.pg_ts_template", extensions::templates),
     ("pg_catalog.pg_operator", super::operators::operators),
-("pg_catalog.pg_cast", super::operators::casts),
-("pg_catalog.pg_opfamily", super::operator_classes::families),
+    ("pg_catalog.pg_cast", super::operators::casts),
+    ("pg_catalog.pg_opfamily", super::operator_classes::families),
     ("pg_catalog.pg_shadow", server_objects::shadow),
     ("pg_catalog.pg_shdepend", super::dependencies::shared_dependencies),
     ("pg_catalog.pg_stat_bgwriter", background_writer),
@@ -195,7 +195,8 @@ fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("rngtypid", Datum::Oid(family.range.info().oid)),
             ("rngsubtype", Datum::Oid(family.subtype.info().oid)),
             ("rngmultitypid", Datum::Oid(family.multirange.info().oid)),
-("rngcanonical", no_function()), ("rngsubdiff", no_function()),
+            ("rngcanonical", no_function()),
+            ("rngsubdiff", no_function()),
             ("rngcollation", Datum::Oid(0)),
             ("rngsubopc", Datum::Oid(class.map_or(0, |class| class.oid))),
         ]
@@ -321,7 +322,11 @@ pub(super) fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseR
 
 /// Like [`type_names`], for a parameter or result with the type `oid`. That is `ty`, a domain or an
 /// array of one, or the row type of a table.
-pub(super) fn declared_type_names(view: &VirtualTableContext<'_>, ty: SqlType, oid: u32) -> SparseRow {
+pub(super) fn declared_type_names(
+    view: &VirtualTableContext<'_>,
+    ty: SqlType,
+    oid: u32,
+) -> SparseRow {
     let catalog = &view.ring.catalog;
     let table = || catalog.by_id(TableId(oid)).map(|table| (&table.schema, table.name.as_str()));
     let domain = catalog.types.by_oid(oid).filter(|def| def.domain().is_some());
@@ -329,7 +334,10 @@ pub(super) fn declared_type_names(view: &VirtualTableContext<'_>, ty: SqlType, o
         return type_names(view, ty);
     };
     let values = if domain.is_some_and(|def| def.array_oid() == oid) {
-["ARRAY", view.database(), schema, &format!("_{name}")].map(text) } else { ["USER-DEFINED", view.database(), schema, name].map(text) };
+        ["ARRAY", view.database(), schema, &format!("_{name}")].map(text)
+    } else {
+        ["USER-DEFINED", view.database(), schema, name].map(text)
+    };
     ["data_type", "udt_catalog", "udt_schema", "udt_name"].into_iter().zip(values).collect()
 }
 
@@ -401,7 +409,9 @@ fn column_domain_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let (mut rows, rights) = (Vec::new(), rights(view));
     for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
         for column in table.columns.iter().filter(|column| !column.hidden) {
-            let Some(domain) = column.domain.as_ref().filter(|domain| !domain.is_array) else { continue };
+            let Some(domain) = column.domain.as_ref().filter(|domain| !domain.is_array) else {
+                continue;
+            };
             let def = view.ring.catalog.types.by_oid(domain.oid);
             let Some(def) = def.filter(|def| rights.includes(def.owner)) else { continue };
             rows.push(vec![

@@ -111,10 +111,8 @@ pub(super) fn information_schema_rows(view: &VirtualTableContext<'_>) -> Vec<Vec
                     && other.events.contains(event)
             };
             let peers = table.constraints.triggers.iter().filter(is_peer);
-            let condition = trigger
-                .condition
-                .as_ref()
-                .map(|when| default_display(view.ring, &when.text()));
+            let condition =
+                trigger.condition.as_ref().map(|when| default_display(view.ring, &when.text()));
             let (database, schema) = (text(view.database()), text(table.schema.as_str()));
             let mut row = vec![
                 database.clone(),

@@ -9,10 +9,13 @@ use basalt_types::{Datum, SqlType};
 use super::dependencies::read_columns;
 use super::information_schema::{can_see_column, collation_names, rights, type_schema, yes_or_no};
 use super::stubs::{
-    SparseRow, declared_type_names, specific_name, type_modifiers, type_names, visible_functions, visible_types,
+    SparseRow, declared_type_names, specific_name, type_modifiers, type_names, visible_functions,
+    visible_types,
 };
 use super::types_and_functions::{all_parameters, result_oid};
-use crate::virtual_table::{VirtualTableContext, int, text, text_or_null, user_relations, user_views};
+use crate::virtual_table::{
+    VirtualTableContext, int, text, text_or_null, user_relations, user_views,
+};
 
 type Rows = Vec<Vec<Datum>>;
 
@@ -43,10 +46,18 @@ fn descriptors<'a>(view: &VirtualTableContext<'a>) -> Vec<Descriptor<'a>> {
     for def in visible_types(view) {
         let name = text(def.name());
         match &def.kind {
-            TypeKind::Domain(domain) => add(&def.schema, &name, "DOMAIN", Some(1), (domain.ty, None)),
+            TypeKind::Domain(domain) => {
+                add(&def.schema, &name, "DOMAIN", Some(1), (domain.ty, None))
+            }
             TypeKind::Composite(row) => {
                 for (id, field) in row.field_ids.iter().zip(&row.fields) {
-                    add(&def.schema, &name, "USER-DEFINED TYPE", Some(*id), (field.ty, def.field_domains.get(id).copied()));
+                    add(
+                        &def.schema,
+                        &name,
+                        "USER-DEFINED TYPE",
+                        Some(*id),
+                        (field.ty, def.field_domains.get(id).copied()),
+                    );
                 }
             }
             TypeKind::Enum(_) | TypeKind::Collation(_) => {}
@@ -127,9 +138,10 @@ pub(super) fn attributes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let TypeKind::Composite(composite) = &def.kind else { continue };
         for (id, field) in composite.field_ids.iter().zip(&composite.fields) {
             let declared = def.field_domains.get(id).copied().unwrap_or(field.ty.info().oid);
-let domain = view.ring.catalog.types.domain(declared);
-let is_nullable = domain.is_none_or(|domain| domain.nullable || domain.is_array);
-let names = declared_type_names(view, field.ty, declared).into_iter().map(|(_, value)| value);
+            let domain = view.ring.catalog.types.domain(declared);
+            let is_nullable = domain.is_none_or(|domain| domain.nullable || domain.is_array);
+            let names =
+                declared_type_names(view, field.ty, declared).into_iter().map(|(_, value)| value);
             let columns = [
                 "data_type",
                 "attribute_udt_catalog",
@@ -229,7 +241,8 @@ pub(super) fn view_column_usage(view: &VirtualTableContext<'_>) -> Rows {
             let is_listed = table.kind == RelationKind::Table || table.view().is_some();
             if is_listed && rights.includes(table.owner) {
                 let reader = [database, &relation.schema, &relation.name];
-                let read = [database, &table.schema, &table.name, &table.columns[usize::from(at)].name];
+                let read =
+                    [database, &table.schema, &table.name, &table.columns[usize::from(at)].name];
                 rows.push(reader.into_iter().chain(read).map(text).collect());
             }
         }

@@ -314,10 +314,26 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         rows.extend(domain_rows(view, domain, schema_oid(catalog, &def.schema), def.owner.0));
     }
     let listed = SIGNATURE_TYPES.iter().filter(|(oid, name, ..)| view.selects(*oid, name));
-    rows.extend(listed.map(|(oid, name, len, alignment)| type_row(&TypeRow {
-        oid: *oid, schema: PG_CATALOG_OID, owner: ADMIN.0, name: (*name).to_owned(), len: *len, relation: 0,
-        by_value: *len > 0, kind: 'p', category: 'P', preferred: false, element: 0, array: 0, io: io(SqlType::Void),
-        alignment: *alignment, storage: 'p', collation: 0 })));
+    rows.extend(listed.map(|(oid, name, len, alignment)| {
+        type_row(&TypeRow {
+            oid: *oid,
+            schema: PG_CATALOG_OID,
+            owner: ADMIN.0,
+            name: (*name).to_owned(),
+            len: *len,
+            relation: 0,
+            by_value: *len > 0,
+            kind: 'p',
+            category: 'P',
+            preferred: false,
+            element: 0,
+            array: 0,
+            io: io(SqlType::Void),
+            alignment: *alignment,
+            storage: 'p',
+            collation: 0,
+        })
+    }));
     for row in &mut rows {
         if let [Datum::Oid(oid), .., typacl] = &mut row[..] {
             *typacl = stored_acl(catalog, AclObject::Type(*oid));
@@ -498,8 +514,14 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
         ..ARRAY_IO
     };
     let [input, _, receive, _] = io_functions(&domain, "\"any\"", ANY_OID);
-    let handlers = [(ARRAY_SUBSCRIPTS, "array"), (JSONB_SUBSCRIPTS, "jsonb")].map(|(oid, ty)| IoFunction {
-        oid, name: format!("{ty}_subscript_handler"), arguments: "internal".to_owned(), argument_oids: vec![INTERNAL_TYPE], returns: INTERNAL_TYPE });
+    let handlers =
+        [(ARRAY_SUBSCRIPTS, "array"), (JSONB_SUBSCRIPTS, "jsonb")].map(|(oid, ty)| IoFunction {
+            oid,
+            name: format!("{ty}_subscript_handler"),
+            arguments: "internal".to_owned(),
+            argument_oids: vec![INTERNAL_TYPE],
+            returns: INTERNAL_TYPE,
+        });
     let own = own.chain([input, receive]).chain(handlers);
     // Types can share their functions, as all range types do.
     let mut seen = std::collections::BTreeSet::new();

@@ -138,7 +138,8 @@ pub fn read_exactly(text: &str, parts: &[DateToken]) -> SqlResult<ParsedDateTime
             DateToken::Text(c) => skip("character", *c)?,
             DateToken::Field(part) => {
                 let is_variable_width = ends_number(part, parts.get(at + 1));
-                let mut reader = FieldParser { rest, part, is_variable_width, skipped_minus: false };
+                let mut reader =
+                    FieldParser { rest, part, is_variable_width, skipped_minus: false };
                 reader.field(&mut fields)?;
                 reader.rest
             }

@@ -5,8 +5,8 @@
 //! items. In strict mode it is an error. An error inside a predicate makes the predicate unknown.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeMap;
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::Charging;
@@ -75,7 +75,10 @@ const OPERATOR: Mode = Mode { is_silent: true, uses_zone: false };
 impl Mode {
     /// Returns the mode of a call of the function `name` with `args`.
     fn of(args: &[Datum], name: &str) -> Mode {
-        Mode { is_silent: args.get(3) == Some(&Datum::Bool(true)), uses_zone: name.ends_with("_tz") }
+        Mode {
+            is_silent: args.get(3) == Some(&Datum::Bool(true)),
+            uses_zone: name.ends_with("_tz"),
+        }
     }
 }
 
@@ -185,7 +188,9 @@ fn with_path<T>(
     let evaluator = PathEvaluator {
         root: &root,
         current: &Value::Borrowed(&root),
- object_ids: &ObjectIds::default(), copied_bytes: &Cell::new(0), uses_zone: mode.uses_zone,
+        object_ids: &ObjectIds::default(),
+        copied_bytes: &Cell::new(0),
+        uses_zone: mode.uses_zone,
         vars: &vars,
         array_length: 0,
         is_lax,
@@ -227,9 +232,7 @@ fn to_datum(value: &Json) -> Datum {
 }
 
 fn query(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
-    Ok(Datum::Array(
-        query_items(args, mode, context)?.iter().charging(50).map(to_datum).collect(),
-    ))
+    Ok(Datum::Array(query_items(args, mode, context)?.iter().charging(50).map(to_datum).collect()))
 }
 
 fn query_array(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
@@ -241,8 +244,7 @@ fn query_first(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<D
 }
 
 fn exists(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Datum> {
-    let exists =
-        with_path(args, mode, context, |evaluator, path| evaluator.exists(&path.root))?;
+    let exists = with_path(args, mode, context, |evaluator, path| evaluator.exists(&path.root))?;
     Ok(exists.map_or(Datum::Null, Datum::Bool))
 }
 
@@ -373,8 +375,12 @@ impl<'v> PathEvaluator<'v> {
         let mut all = Vec::with_capacity(results.len());
         for item in results {
             match &item {
-                Value::Borrowed(Json::Array(elements)) => all.extend(elements.iter().map(Value::Borrowed)),
-                Value::Owned(Json::Array(elements)) => all.extend(elements.iter().cloned().map(Value::Owned)),
+                Value::Borrowed(Json::Array(elements)) => {
+                    all.extend(elements.iter().map(Value::Borrowed))
+                }
+                Value::Owned(Json::Array(elements)) => {
+                    all.extend(elements.iter().cloned().map(Value::Owned))
+                }
                 _ => all.push(item),
             }
         }
@@ -757,18 +763,23 @@ impl<'v> PathEvaluator<'v> {
             Item::Compare(op, left, right) => {
                 let right = suppress_data_errors(self.operands(right, true))?;
                 let session = self.uses_zone.then_some(self.context);
-self.any_pair(left, right, |left, right| compare(*op, left, right, session))
+                self.any_pair(left, right, |left, right| compare(*op, left, right, session))
             }
             Item::StartsWith(text, initial) => {
                 let initial = suppress_data_errors(self.operands(initial, false))?;
-                self.any_pair(text, initial, |text, initial| { Ok(text.string().zip(initial.string()).map(|(text, start)| text.starts_with(start)))
+                self.any_pair(text, initial, |text, initial| {
+                    Ok(text
+                        .string()
+                        .zip(initial.string())
+                        .map(|(text, start)| text.starts_with(start)))
                 })
             }
             Item::Like(text, pattern) => {
                 let regex = self.context.regex_cache.get(&pattern.text, flags_of(pattern))?;
                 // The pattern is the same for all items, so the right operand is a placeholder.
                 let right = Some(vec![Value::Owned(Json::Null)]);
-                self.any_pair(text, right, |text, _| match text.string() { Some(text) => regex.is_match(text, self.context.budget).map(Some),
+                self.any_pair(text, right, |text, _| match text.string() {
+                    Some(text) => regex.is_match(text, self.context.budget).map(Some),
                     _ => Ok(None),
                 })
             }
@@ -834,13 +845,20 @@ fn double(value: Value<'_>) -> Result<Option<Value<'_>>, ()> {
 
 /// Compares two scalars. Values of different types are incomparable (`None`), except that null is
 /// unequal to every other value. `session` supplies a missing time zone.
-fn compare(op: Comparison, left: &Value<'_>, right: &Value<'_>, session: Option<&EvalContext>) -> SqlResult<Option<bool>> {
+fn compare(
+    op: Comparison,
+    left: &Value<'_>,
+    right: &Value<'_>,
+    session: Option<&EvalContext>,
+) -> SqlResult<Option<bool>> {
     let order = match (left.json(), right.json()) {
         (Some(Json::Null), Some(Json::Null)) => Some(Ordering::Equal),
         (Some(Json::Null), _) | (_, Some(Json::Null)) => return Ok(Some(op == Comparison::Ne)),
         (Some(Json::Bool(left)), Some(Json::Bool(right))) => Some(left.cmp(right)),
         (Some(Json::String(left)), Some(Json::String(right))) => Some(left.cmp(right)),
-        (Some(Json::Number(left)), Some(Json::Number(right))) if left == right => Some(Ordering::Equal),
+        (Some(Json::Number(left)), Some(Json::Number(right))) if left == right => {
+            Some(Ordering::Equal)
+        }
         (Some(Json::Number(left)), Some(Json::Number(right))) => {
             Some(Numeric::parse(left)?.cmp(&Numeric::parse(right)?))
         }

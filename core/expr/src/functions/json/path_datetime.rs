@@ -29,7 +29,10 @@ impl DateTime {
     /// `22007` or `22008` if `text` does not match the template, or `22031` without a template.
     pub fn parse(text: &str, template: Option<&str>, context: &EvalContext) -> SqlResult<DateTime> {
         if let Some(template) = template {
-            return DateTime::read(text, &date_pattern::parse(checked_template(template, context)?));
+            return DateTime::read(
+                text,
+                &date_pattern::parse(checked_template(template, context)?),
+            );
         }
         for template in iso_templates(text) {
             context.budget.charge(text.len() as u64)?;
