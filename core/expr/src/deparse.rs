@@ -43,7 +43,8 @@ const VALUE_FUNCTIONS: [&str; 10] = [
 
 /// Returns whether the function `name` implements a cast to `result`, an OID alias type.
 fn is_oid_alias_cast(name: &str, result: SqlType) -> bool {
-    result.is_oid_alias() && matches!(name.strip_prefix(result.info().sql_name), Some("in" | "out"))
+    result.element().unwrap_or(result).is_oid_alias()
+        && matches!(name.strip_prefix(result.info().name), Some("in" | "out"))
 }
 
 /// A converter from expressions to SQL text.

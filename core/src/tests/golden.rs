@@ -219,6 +219,37 @@ fn type_dependents_script() {
 }
 
 #[test]
+fn unusual_names_script() {
+    check_on_one_and_three_sets("unusual_names.txt", include_str!("scripts/unusual_names.txt"));
+}
+
+#[test]
+fn nested_domains_script() {
+    check_on_one_and_three_sets("nested_domains.txt", include_str!("scripts/nested_domains.txt"));
+}
+
+#[test]
+fn key_include_script() {
+    check_on_one_and_three_sets("key_include.txt", include_str!("scripts/key_include.txt"));
+}
+
+#[test]
+fn jsonpath_methods_script() {
+    check_on_one_and_three_sets(
+        "jsonpath_methods.txt",
+        include_str!("scripts/jsonpath_methods.txt"),
+    );
+}
+
+#[test]
+fn printed_expressions_script() {
+    check_on_one_and_three_sets(
+        "printed_expressions.txt",
+        include_str!("scripts/printed_expressions.txt"),
+    );
+}
+
+#[test]
 fn row_domains_script() {
     check_on_one_and_three_sets("row_domains.txt", include_str!("scripts/row_domains.txt"));
 }

@@ -88,6 +88,11 @@ impl DomainRef {
         reference(self.oid, &self.name) + self.suffix()
     }
 
+    /// Returns the declared type as messages name it.
+    pub fn display_name(&self) -> String {
+        quote_identifier(&self.name) + self.suffix()
+    }
+
     fn suffix(&self) -> &'static str {
         if self.type_oid == self.oid { "" } else { "[]" }
     }
@@ -337,9 +342,7 @@ impl FunctionDef {
                 text += &format!("{} ", quote_identifier(name));
             }
             text += &match (style, domain) {
-                (ArgumentStyle::TypesOnly, Some(domain)) => {
-                    quote_identifier(&domain.name) + domain.suffix()
-                }
+                (ArgumentStyle::TypesOnly, Some(domain)) => domain.display_name(),
                 (ArgumentStyle::TypesOnly, None) => format_type(*ty, -1),
                 _ => declared_type_name(*ty, domain.as_ref()),
             };

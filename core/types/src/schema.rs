@@ -156,6 +156,9 @@ pub struct ViewDef {
     /// The single base relation of a simple view. The view is automatically updatable if this
     /// relation is.
     pub base: Option<TableId>,
+    /// For each column, the number of the column of `base` that it shows, or 0 if it is computed.
+    /// It is empty for a view from release 0.1.
+    pub base_columns: Vec<u32>,
     pub options: ViewOptions,
 }
 

@@ -271,7 +271,9 @@ wire_struct!(ViewDef {
     base,
     options,
     #[since(2)]
-    columns
+    columns,
+    #[since(2)]
+    base_columns
 });
 wire_tags!(CheckOption { Local = 0, Cascaded = 1 });
 wire_struct!(ViewOptions { security_barrier, security_invoker, check_option });

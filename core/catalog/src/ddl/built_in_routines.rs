@@ -39,13 +39,15 @@ BEGIN
     RETURN ts_rewrite(result, 'a <9999> a', 'a <9999> a');
 END";
 
-static ROUTINES: LazyLock<[Arc<FunctionDef>; 5]> = LazyLock::new(|| {
-    use SqlType::{Int4, Text, Trigger, TsQuery};
+static ROUTINES: LazyLock<[Arc<FunctionDef>; 7]> = LazyLock::new(|| {
+    use SqlType::{Int4, Int8, Oid, Text, Trigger, TsQuery};
     let value = |ty| FunctionReturn { ty: Some(ty), ..FunctionReturn::default() };
     let columns = [("word", Text), ("ndoc", Int4), ("nentry", Int4)];
     let columns = columns.map(|(name, ty)| (name.to_owned(), ty)).into();
     let rows = FunctionReturn { is_set: true, columns, ..FunctionReturn::default() };
     [
+        routine(2878, "pg_stat_get_live_tuples", &[Oid], value(Int8), &counter("n_live_tup")),
+        routine(2879, "pg_stat_get_dead_tuples", &[Oid], value(Int8), &counter("n_dead_tup")),
         routine(3685, "ts_rewrite", &[TsQuery, Text], value(TsQuery), REWRITE),
         routine(3689, "ts_stat", &[Text], rows.clone(), STATISTICS),
         routine(3690, "ts_stat", &[Text, Text], rows, STATISTICS_BY_WEIGHT),
@@ -53,6 +55,12 @@ static ROUTINES: LazyLock<[Arc<FunctionDef>; 5]> = LazyLock::new(|| {
         routine(VECTOR_TRIGGER_COLUMN, "tsvector_update_trigger_column", &[], value(Trigger), ""),
     ]
 });
+
+/// Returns the body of a function that returns one `column` of a table's cumulative statistics.
+fn counter(column: &str) -> String {
+    let query = format!("SELECT {column} FROM pg_catalog.pg_stat_all_tables WHERE relid = $1");
+    format!("BEGIN RETURN coalesce(({query}), 0); END")
+}
 
 fn routine(
     oid: u32,

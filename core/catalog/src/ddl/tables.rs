@@ -207,6 +207,18 @@ impl Tables {
         bases.take(DEPTH_MAX).any(|base| base.kind == RelationKind::Table)
     }
 
+    /// Returns whether DML can assign to the column of `relation` with the one-based `number`.
+    pub fn is_column_updatable(&self, relation: &TableDef, number: u32) -> bool {
+        let mut shown = std::iter::successors(Some((relation, number)), |(relation, number)| {
+            let view = relation.view()?;
+            Some((
+                &**self.get(view.base?)?,
+                *view.base_columns.get(number.checked_sub(1)? as usize)?,
+            ))
+        });
+        self.is_updatable(relation) && shown.all(|(_, number)| number > 0)
+    }
+
     /// Adds a table or replaces its definition. Panics if one of its names is used by another
     /// relation.
     pub fn put(&mut self, table: TableRef) {

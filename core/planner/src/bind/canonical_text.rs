@@ -6,7 +6,7 @@
 //!   stored    ((owner = CURRENT_USER) AND (state = ANY (ARRAY['new'::text, 'open'::text])))
 //! ```
 //!
-//! The binder loses information, so a text is replaced only if that provably keeps its meaning.
+//! The binder loses information, so a text is replaced only if the new one binds alike.
 
 use std::collections::BTreeSet;
 
@@ -51,9 +51,22 @@ impl Binder<'_> {
         let (parsed, mut at) = (parse_expression(text).ok()?, ExprBinder::new(scope, "DEFAULT"));
         let value = binder.printed(|binder| binder.expr(&parsed, &mut at)).ok()?;
         let mut is_fixed = at.reject_marks().is_ok() && binder.subqueries.is_empty();
-        // A row can gain fields, and the operators of extensions depend on the search path.
-        value
-            .walk(&mut |node| is_fixed &= !node.ty().has_rows() && node.ty().extension().is_none());
+        // A row can gain fields. The operators of extensions, and the names that are cast to
+        // `regclass`, depend on the search path.
+        let can_change = |ty: SqlType| {
+            ty.has_rows()
+                || ty == SqlType::Oid
+                || ty.extension().is_some()
+                || ty.element().unwrap_or(ty).is_oid_alias()
+        };
+        value.walk(&mut |node| is_fixed &= !can_change(node.ty()));
+        // PostgreSQL does not compare an array of a domain with an array of its base type.
+        value.walk(&mut |node| {
+            let column = node.column_position().and_then(|at| scope.columns.get(at));
+            let has_domain = column.is_some_and(|column| column.domain.is_some())
+                || node.as_expansion().is_some();
+            is_fixed &= !has_domain || node.ty().element().is_none();
+        });
         is_fixed &= !text.to_ascii_lowercase().contains("operator");
         for oid in &binder.access.relations.calls {
             let def = self.context.catalog.function_by_oid(*oid)?;

@@ -380,6 +380,12 @@ impl Binder<'_> {
                 args.push(Expr::literal("NFC"));
                 self.exprs.call(name, args)
             }
+            // The result is computed now, and would miss the labels that are added later.
+            ("enum_first" | "enum_last" | "enum_range", _) if self.is_printed => {
+                Err(SqlError::unsupported(format_args!(
+                    "{name}() in a constraint, an index or a generated column"
+                )))
+            }
             ("current_timestamp", 0) => self.exprs.call(name, args),
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", 1) => {
                 self.rounded_now(name, &args[0])

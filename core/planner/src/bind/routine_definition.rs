@@ -165,7 +165,9 @@ impl Binder<'_> {
                 let value = self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
                 let stored = self.stored_default(default, ty)?;
                 Some(if stored.eq_ignore_ascii_case("null") {
-                    format!("NULL::{}", basalt_types::stored_name::type_name(ty, -1))
+                    let array = domain.as_ref().filter(|domain| domain.type_oid != domain.oid);
+                    let base = || basalt_types::stored_name::type_name(ty, -1);
+                    format!("NULL::{}", array.map_or_else(base, DomainRef::type_name))
                 } else {
                     super::default_deparse::literal(
                         &basalt_parser::parse_expression(&stored)?,
@@ -356,6 +358,9 @@ impl Binder<'_> {
                 return self.column_type(name);
             }
             let name = object_name(name)?;
+            if name.name == "event_trigger" && self.find_type(&name).is_none() {
+                return Err(SqlError::unsupported("an event trigger function"));
+            }
             let is_pseudo = |ty: &SqlType| ty.is_signature_only() && ty.info().name == name.name;
             if let Some(ty) = SqlType::ALL.into_iter().find(is_pseudo) {
                 return Ok((ty, None));
@@ -416,7 +421,9 @@ impl Binder<'_> {
                 }
                 // A procedure may also be named with the types of its output parameters.
                 let oids = || {
-                    expected.iter().map(|(ty, of)| of.as_ref().map_or(ty.info().oid, |of| of.oid))
+                    expected
+                        .iter()
+                        .map(|(ty, of)| of.as_ref().map_or(ty.info().oid, |of| of.type_oid))
                 };
                 let takes = |def: &FunctionDef| def.inputs().map(Parameter::type_oid).eq(oids());
                 let has_inputs = overloads.iter().any(|def| takes(def));
@@ -424,10 +431,10 @@ impl Binder<'_> {
                     true => takes(def),
                     false => def.parameters.iter().map(Parameter::type_oid).eq(oids()),
                 });
-                let types = expected
-                    .iter()
-                    .map(|(ty, of)| of.as_ref().map_or(ty.info().sql_name, |of| &of.name));
-                let types: Vec<&str> = types.collect();
+                let types = expected.iter().map(|(ty, of)| {
+                    of.as_ref().map_or(ty.info().sql_name.to_owned(), DomainRef::display_name)
+                });
+                let types: Vec<String> = types.collect();
                 display_name = format!("{}({})", name.name, types.join(","));
             }
             let is_other_kind =

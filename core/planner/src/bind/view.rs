@@ -128,7 +128,9 @@ impl Binder<'_> {
                 .with_hint("Use CREATE TEMPORARY VIEW instead."));
         }
         let (base, options) = (self.updatable_base(&query), stmt.options);
-        let view = ViewDef { base, options, ..self.view_def(query) };
+        let number = |column: &ResultColumn| column.origin.map_or(0, |(_, number)| number as u32);
+        let base_columns = bound.columns.iter().map(number).collect();
+        let view = ViewDef { base, base_columns, options, ..self.view_def(query) };
         view.validate_check_option()?;
         let request = CreateViewRequest {
             schema,
@@ -169,7 +171,16 @@ impl Binder<'_> {
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
         let (sources, options) = (self.view_dependencies(&query), Default::default());
         let columns = self.stored_reads.clone();
-        ViewDef { sources, columns, query, zone, date_order, base: None, options }
+        ViewDef {
+            sources,
+            columns,
+            query,
+            zone,
+            date_order,
+            base: None,
+            base_columns: Vec::new(),
+            options,
+        }
     }
 
     pub(super) fn alter_view(

@@ -5,6 +5,7 @@ use basalt_catalog::index_deparse;
 use basalt_cluster::ring::RingState;
 use basalt_expr::Expr;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
+use basalt_expr::expansion::ExpansionKind;
 use basalt_expr::function::Body;
 use basalt_types::index_options::IndexParameter;
 use basalt_types::schema::{
@@ -198,7 +199,7 @@ pub(super) fn condition(table: &TableDef, check: &CheckDef, style: DeparseStyle)
     }
 }
 
-/// Adds to `condition` the casts by which PostgreSQL passes a column of a domain to an operator or
+/// Adds to `condition` the casts by which PostgreSQL passes a value of a domain to an operator or
 /// function of its base type.
 fn show_base_types(condition: &mut Expr, table: &TableDef) {
     condition.rewrite(&mut |node| {
@@ -208,11 +209,17 @@ fn show_base_types(condition: &mut Expr, table: &TableDef) {
             }
             _ => matches!(node, Expr::Compare { .. } | Expr::InList { .. } | Expr::Like { .. }),
         };
+        // An array needs the cast only beside another one, which has the base type.
+        let arrays = node.children().iter().filter(|part| part.ty().element().is_some()).count();
         for operand in node.children_mut().into_iter().filter(|_| takes_base_types) {
-            if let Expr::Column { index, ty, .. } = *operand
-                && table.columns[index].domain.is_some()
-                && ty.element().is_none()
-            {
+            let has_domain = match operand.column_position() {
+                Some(at) => table.columns[at].domain.is_some(),
+                None => operand
+                    .as_expansion()
+                    .is_some_and(|mark| mark.kind == ExpansionKind::DomainCast),
+            };
+            let ty = operand.ty();
+            if has_domain && (ty.element().is_none() || arrays > 1) {
                 let ty = if ty.uncollated() == SqlType::Varchar { SqlType::Text } else { ty };
                 *operand =
                     Expr::Cast { input: Box::new(operand.clone()), ty, typmod: -1, explicit: true };

@@ -412,6 +412,12 @@ impl Dependencies<'_> {
         }
         let catalog = self.catalog;
         let tables = query.sources.iter().filter_map(|source| catalog.by_id(*source));
+        // A view from release 0.1 does not list its columns.
+        let tables = tables.filter(|table| {
+            let is_read =
+                |at: &ColumnIndex| query.columns.contains(&(table.id, table.column_id(*at)));
+            query.columns.is_empty() || table.declared_key().iter().all(is_read)
+        });
         for key in tables.flat_map(|table| visible_indexes(table)).filter(|key| key.primary) {
             self.add(rule, Address::new(PG_CONSTRAINT, key.oid), 'n');
         }

@@ -18,6 +18,7 @@ type Rows = Vec<Vec<Datum>>;
 const PG_TYPE: u32 = 1247;
 const PG_PROC: u32 = 1255;
 const PG_CLASS: u32 = 1259;
+const PG_OPFAMILY: u32 = 2753;
 const PG_OPCLASS: u32 = 2616;
 const PG_TS_DICT: u32 = 3600;
 const SIMPLE_TEMPLATE: u32 = 3727;
@@ -39,7 +40,9 @@ pub(super) fn members() -> impl Iterator<Item = (u32, u32)> {
         function::of_extensions().map(|of| of.oid).chain(AGGREGATES.iter().map(|of| of.oid));
     let functions =
         functions.chain(super::types_and_functions::io_functions_of_types().map(|of| of.oid));
-    let classes = operator_classes::of_extensions().map(|oid| (PG_OPCLASS, oid));
+    // Each class of an extension is a family of its own.
+    let classes =
+        operator_classes::of_extensions().flat_map(|oid| [(PG_OPCLASS, oid), (PG_OPFAMILY, oid)]);
     let all = types.chain(functions.map(|oid| (PG_PROC, oid))).chain(classes);
     let all = all.chain(virtual_table::of_extensions().map(|view| (PG_CLASS, view.oid)));
     all.chain([(PG_TS_DICT, Dictionary::Unaccent.oid())])

@@ -191,7 +191,12 @@ impl<'a> RingFunctions<'a> {
                 Ok(Datum::Int4(if self.is_updatable(*oid) { 8 | 4 | 16 } else { 0 }))
             }
             ("pg_column_is_updatable", [Datum::Oid(oid), Datum::Int2(column), _]) => {
-                Ok(Datum::Bool(*column > 0 && self.is_updatable(*oid)))
+                let (tables, number) =
+                    (&self.ring.catalog.tables, u32::try_from(*column).unwrap_or(0));
+                let relation = tables.get(TableId(*oid));
+                let is_plain =
+                    relation.is_none_or(|relation| tables.is_column_updatable(relation, number));
+                Ok(Datum::Bool(number > 0 && self.is_updatable(*oid) && is_plain))
             }
             ("pg_relation_filenode", [Datum::Oid(oid)]) => {
                 let has_rows = self.ring.catalog.by_id(TableId(*oid)).is_some_and(|t| t.has_rows());

@@ -395,7 +395,11 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                         DeparseStyle::Definition,
                     )
                     .map(|value| default_display(view.ring, &value)),
-                    updatable: view.ring.catalog.tables.is_updatable(table),
+                    updatable: view
+                        .ring
+                        .catalog
+                        .tables
+                        .is_column_updatable(table, table.column_id(k as u16)),
                 },
             )
         }));

@@ -118,11 +118,18 @@ impl RingFunctions<'_> {
                     |view| Some(self.relation_identity(view.id.0)?.member("rule", "_RETURN")),
                 )
             }
-            "pg_opclass" => operator_classes::name_and_method(oid).map(|(name, method)| {
-                let description = format!("operator class {name} for access method {method}");
-                let qualified = format!("{name} USING {method}");
-                Identity { description, kind: "operator class", qualified, ..Identity::default() }
-            }),
+            // The families in `pg_depend` belong to extensions, and have the OIDs of their classes.
+            listing @ ("pg_opclass" | "pg_opfamily")
+                if listing == "pg_opclass" || catalog.extension_of(oid).is_some() =>
+            {
+                operator_classes::name_and_method(oid).map(|(name, method)| {
+                    let kind =
+                        if listing == "pg_opclass" { "operator class" } else { "operator family" };
+                    let description = format!("{kind} {name} for access method {method}");
+                    let qualified = format!("{name} USING {method}");
+                    Identity { description, kind, qualified, ..Identity::default() }
+                })
+            }
             "pg_attrdef" => tables.find_map(|table| self.default_identity(table, oid)),
             _ => {
                 return Err(SqlError::unsupported(format_args!(
