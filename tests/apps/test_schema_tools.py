@@ -1,5 +1,6 @@
 """Tools that read a schema must report the same one for Basalt as for PostgreSQL."""
 
+import functools
 import re
 import urllib.parse
 
@@ -12,6 +13,16 @@ from tests.harness.postgres import Postgres
 from tests.harness.process import run
 
 pytestmark = [pytest.mark.optional, pytest.mark.needs("initdb")]
+
+# The modules that schema_readers.mjs can use, and their packages.
+NODE_READERS = {
+    "@dbml/connector": ["@dbml/connector@10.1.1"],
+    "@supabase/postgres-meta": ["@supabase/postgres-meta@0.99.0"],
+    "knex-schema-inspector": ["knex-schema-inspector@3.1.0", "knex@3.3.0"],
+    "kysely-codegen": ["kysely-codegen@0.20.0", "kysely@0.28.21", "typescript@5.9.3"],
+    "sequelize-auto": ["sequelize-auto@0.8.8", "sequelize@6.37.8"],
+    "zapatos/generate": ["zapatos@6.6.1"],
+}
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +64,6 @@ def test_migra(shops):
         run(migra, *urls)
 
 
-@pytest.mark.xfail(reason="There is no cast from regproc to regprocedure.", strict=True)
 def test_pyrseas(shops):
     def report(shop):
         server = ["-H", shop.host, "-p", str(shop.port), "-U", shop.user]
@@ -89,6 +99,20 @@ def test_pg_structure(shops, tmp_path_factory):
         return run_node("pg_structure", ["pg-structure@7.15.3"], shop, directory)
 
     assert_same(shops, report, "by_email")
+
+
+@pytest.mark.needs("node", "npm")
+def test_node_readers(shops, tmp_path_factory):
+    packages = [package for needed in NODE_READERS.values() for package in needed]
+    for shop in shops:
+        shop.rows((PROGRAMS / "shop_rules.sql").read_text())
+
+    def report(reader, shop):
+        directory = tmp_path_factory.mktemp("project")
+        return run_node("schema_readers", packages, shop, directory, READER=reader)
+
+    for reader in NODE_READERS:
+        assert_same(shops, functools.partial(report, reader), "email")
 
 
 @pytest.mark.needs("postgresql_autodoc")

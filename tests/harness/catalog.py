@@ -28,6 +28,7 @@ NAMES = {
     "pg_am": "amname",
     "pg_attrdef": "adrelid::regclass || '.' || adnum",
     "pg_authid": "rolname",
+    "pg_cast": "castsource::regtype || ' ' || casttarget::regtype",
     "pg_class": "oid::regclass",
     "pg_collation": "collname",
     "pg_constraint": "conrelid::regclass || '.' || conname",
@@ -39,6 +40,7 @@ NAMES = {
     "pg_namespace": "nspname",
     "pg_opclass": "opcname",
     "pg_operator": "oid::regoperator",
+    "pg_opfamily": "opfname || ' ' || opfmethod",
     "pg_policy": "polname",
     "pg_proc": "oid::regprocedure",
     "pg_publication": "pubname",
@@ -106,6 +108,19 @@ class Layout:
                 for catalog, name in NAMES.items()
             }
             return {relation: self._rows(connection, relation, names) for relation in self.columns}
+
+    def dangling_references(self, url):
+        """Returns the columns in which an OID other than 0 identifies no row."""
+        found = []
+        with psycopg.connect(url, autocommit=True) as connection:
+            for reference, target in sorted(self.references.items()):
+                relation, column = reference.split(".")
+                is_list = self.columns.get(relation, {}).get(column) in ("oid[]", "oidvector")
+                value = f"unnest({column})" if is_list else column
+                query = f"SELECT {value}::oid FROM {relation} EXCEPT SELECT oid FROM {target}"
+                if relation in self.columns and any(oid for (oid,) in connection.execute(query)):
+                    found.append(reference)
+        return found
 
     def _rows(self, connection, relation, names):
         selected = {column: readable(column, of) for column, of in self.columns[relation].items()}

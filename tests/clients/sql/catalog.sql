@@ -13,6 +13,7 @@ CREATE TYPE shop.pair AS (id integer, label varchar(5) COLLATE "C", tags text[],
 CREATE DOMAIN shop.price AS numeric(8, 2) NOT NULL DEFAULT 0 CHECK (VALUE >= 0);
 CREATE DOMAIN shop.code AS varchar(4) COLLATE "C";
 CREATE DOMAIN shop.numbers AS integer[];
+CREATE TYPE shop.offer AS (amount shop.price, codes shop.code[]);
 CREATE SEQUENCE shop.ticket AS integer START 10 INCREMENT 5 MAXVALUE 1000 CACHE 2 CYCLE;
 
 CREATE TABLE shop.every_type (
@@ -30,7 +31,7 @@ CREATE TABLE shop.every_type (
     a_citext citext, a_hstore hstore, a_enum shop.mood, a_pair shop.pair, a_price shop.price,
     a_code shop.code, a_numbers shop.numbers, a_collated text COLLATE shop.caseless,
     a_int4s integer[], a_varchars varchar(2)[], a_times timestamptz[], a_enums shop.mood[],
-    a_pairs shop.pair[]
+    a_pairs shop.pair[], a_prices shop.price[]
 );
 
 CREATE FUNCTION shop.twice(n integer) RETURNS integer IMMUTABLE STRICT PARALLEL SAFE
@@ -57,7 +58,7 @@ CREATE TABLE shop.purchase (
     pairs integer GENERATED ALWAYS AS (shop.twice(quantity)) STORED,
     amount shop.price,
     during tstzrange,
-    PRIMARY KEY (id, customer),
+    PRIMARY KEY (id, customer) INCLUDE (quantity),
     UNIQUE NULLS NOT DISTINCT (ticket) INCLUDE (amount),
     CONSTRAINT once UNIQUE (email, ticket) DEFERRABLE INITIALLY DEFERRED,
     CONSTRAINT apart EXCLUDE USING gist (customer WITH =, during WITH &&)
@@ -75,6 +76,7 @@ CREATE INDEX by_tags ON shop.customer USING gin (tags);
 CREATE INDEX by_profile ON shop.customer USING gin (profile jsonb_path_ops);
 CREATE INDEX by_trigram ON shop.customer USING gin (name gin_trgm_ops);
 CREATE INDEX by_words ON shop.customer USING gin (to_tsvector('english', name));
+CREATE INDEX by_call ON shop.customer (shop.twice(id), left(name, 1));
 CREATE INDEX by_types ON shop.every_type (a_enum, a_price, a_uuid, a_int4s, a_citext, a_daterange);
 
 CREATE TABLE shop.event (
@@ -88,7 +90,7 @@ CREATE TABLE shop.event_other PARTITION OF shop.event DEFAULT;
 CREATE INDEX by_kind ON shop.event (kind);
 
 CREATE VIEW shop.active WITH (security_barrier = true) AS
-    SELECT id, email, name FROM shop.customer WHERE is_active WITH CASCADED CHECK OPTION;
+    SELECT id, email, upper(name) FROM shop.customer WHERE is_active WITH CASCADED CHECK OPTION;
 CREATE VIEW shop.totals AS
     SELECT customer, shop.twice(count(*)::integer) AS n FROM shop.purchase GROUP BY customer;
 CREATE MATERIALIZED VIEW shop.names AS SELECT name FROM shop.customer WITH NO DATA;
@@ -98,6 +100,8 @@ CREATE FUNCTION shop.find(wanted shop.code, VARIADIC moods shop.mood[] DEFAULT '
     RETURNS TABLE (id integer, amount shop.price) STABLE SECURITY DEFINER COST 5 ROWS 10
     SET search_path = shop, public LANGUAGE plpgsql AS 'BEGIN END';
 CREATE FUNCTION shop.split(INOUT a text, OUT b integer) LANGUAGE plpgsql AS 'BEGIN END';
+CREATE FUNCTION shop.prices(shop.code[] DEFAULT NULL, at date DEFAULT current_date + 1)
+    RETURNS shop.price[] LANGUAGE plpgsql AS 'BEGIN END';
 CREATE FUNCTION shop.everyone() RETURNS SETOF shop.customer LANGUAGE sql AS 'TABLE shop.customer';
 CREATE FUNCTION shop.next_of(n bigint) RETURNS bigint RETURN n + 1;
 CREATE FUNCTION shop.keep(anyelement, anyelement) RETURNS anyelement STRICT LANGUAGE sql AS 'SELECT $1';
