@@ -68,7 +68,11 @@ def test_pyrseas(shops):
     def report(shop):
         server = ["-H", shop.host, "-p", str(shop.port), "-U", shop.user]
         program = install_application("schema_tools") / "dbtoyaml"
-        return run(program, *server, "-n", "public", shop.name, env={"PGPASSWORD": shop.password})
+        # Pyrseas fails on a generated column, also in PostgreSQL.
+        shop.rows("ALTER TABLE purchase DROP twice")
+        text = run(program, *server, "-n", "public", shop.name, env={"PGPASSWORD": shop.password})
+        # The built-in extension has another owner, and no comment.
+        return re.sub(r"extension plpgsql:\n(  .*\n)*", "", text)
 
     assert_same(shops, report, "purchase_customer_fkey")
 

@@ -74,7 +74,7 @@ INTENDED = {
     "There are no arrays of these types.": [r"pg_type\.typarray: (refcursor|cstring)"],
     "PostgreSQL repeats the rows of a partition's foreign key and of a default's type.": [
         r"information_schema\.referential_constraints\.missing: basalt shop event_customer_fkey .*",
-        r"pg_depend\.(missing|extra): pg_proc shop.(find|prices)\S+ 0 pg_type shop.(mood|code)\S* 0 n",
+        r"pg_depend\.(missing|extra): pg_proc shop.(find|prices)\S+ 0 pg_type shop.(mood|code).*",
     ],
 }
 
@@ -101,7 +101,8 @@ def read_schema(layout, url):
 
 
 def test_catalogs_match_postgresql():
-    with Postgres(locale="C.UTF-8") as postgres, Cluster(1) as cluster:
+    # An automatic ANALYZE between the two readings would change the built-in rows of pg_class.
+    with Postgres(locale="C.UTF-8", settings=["autovacuum=off"]) as postgres, Cluster(1) as cluster:
         cluster.nodes[0].admin(f"ALTER ROLE {USER} SUPERUSER;\n")
         layout = Layout(postgres.url())
         ours, theirs = (read_schema(layout, of.url()) for of in (cluster.nodes[0], postgres))

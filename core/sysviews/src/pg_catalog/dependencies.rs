@@ -93,6 +93,8 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             all.add(Address::new(class, oid), Address::new(PG_EXTENSION, def.oid), 'e');
         }
     }
+    let plpgsql = Address::new(PG_EXTENSION, basalt_catalog::ddl::PLPGSQL.2);
+    all.add(Address::new(PG_LANGUAGE, PLPGSQL), plpgsql, 'e');
     all.rows
 }
 

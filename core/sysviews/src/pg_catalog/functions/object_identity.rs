@@ -7,6 +7,7 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::{RingFunctions, text_or_null};
 use crate::pg_catalog::relations::{default_oid, rule_oid};
+use crate::pg_catalog::types_and_functions::PLPGSQL;
 use crate::pg_catalog::{operator_classes, schemas, triggers, visible_indexes};
 use crate::virtual_table;
 
@@ -129,6 +130,14 @@ impl RingFunctions<'_> {
                     let qualified = format!("{name} USING {method}");
                     Identity { description, kind, qualified, ..Identity::default() }
                 })
+            }
+            "pg_language" if oid == PLPGSQL => Some(Identity::global("language", "plpgsql")),
+            "pg_extension" => {
+                let (name, _, built_in) = basalt_catalog::ddl::PLPGSQL;
+                let installed = catalog.extensions.iter().find(|def| def.oid == oid);
+                let installed = installed.map(|def| def.extension.name());
+                let name = installed.or((oid == built_in).then_some(name));
+                name.map(|name| Identity::global("extension", name))
             }
             "pg_attrdef" => tables.find_map(|table| self.default_identity(table, oid)),
             _ => {
