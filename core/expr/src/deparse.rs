@@ -130,6 +130,10 @@ impl Deparser<'_> {
             }
             // The cast of a row to `record` has no syntax.
             Expr::Cast { input, ty: SqlType::Record, .. } => self.bare(input),
+            // The arguments already have the declared types, which can be `varchar`.
+            Expr::Call { function, args } if matches!(function.body, Body::User(_)) => {
+                format!("{}({})", self.function_name(function), self.list(args, expr))
+            }
             Expr::Call { function, args } if takes_any_types(function) => {
                 format!("{}({})", function.name, self.untyped_arguments(function, args))
             }
@@ -163,8 +167,7 @@ impl Deparser<'_> {
             }
             Expr::Case { .. } => match expr.as_expansion() {
                 Some(Expansion { kind: ExpansionKind::Call, oid, name, args }) => {
-                    let args: Vec<String> = args.iter().map(text).collect();
-                    format!("{}({})", self.object_name(oid, name), args.join(", "))
+                    format!("{}({})", self.object_name(oid, name), self.list(args, expr))
                 }
                 Some(Expansion { name, args, .. }) => {
                     format!("({})::{name}", self.list(args, expr))

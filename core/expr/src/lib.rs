@@ -29,7 +29,7 @@
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
 //! | [`eval`], [`step_budget`] | evaluation, and the step budget that bounds it |
 //! | [`fold`], `volatility` | constant folding and volatility analysis |
-//! | [`codec`], [`deparse`] | binary encoding, and conversion back to SQL text |
+//! | [`codec`], [`deparse`], [`expansion`] | binary encoding, and conversion back to SQL text |
 //!
 //! # Invariants
 //!

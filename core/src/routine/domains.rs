@@ -68,6 +68,30 @@ impl SqlHost<'_> {
         Ok(())
     }
 
+    /// Checks the domains of the fields of `rows`, a set of the type `ty`, because `RETURN QUERY`
+    /// accepts their base types. A NULL may stand for the missing row of an outer join.
+    pub(super) fn check_field_domains(&mut self, ty: SqlType, rows: &[Datum]) -> SqlResult<()> {
+        let SqlType::Composite(row) = ty else { return Ok(()) };
+        for id in row.def().field_ids.iter().filter(|_| !row.is_anonymous()) {
+            let domain = self
+                .instance
+                .borrow()
+                .ring_for(&self.context)?
+                .catalog
+                .field_domain(row.def(), *id);
+            let Some(domain) = domain.filter(|domain| domain.has_constraints()) else { continue };
+            for value in rows {
+                if let Datum::Record(record) = value
+                    && let Some(at) = record.ty().def().position(*id)
+                    && !record.fields()[at].is_null()
+                {
+                    self.check_domain(domain.type_oid(), domain.ty, &record.fields()[at])?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn convert_to_domain(
         &mut self,
         domain: &DomainRef,

@@ -62,6 +62,7 @@ impl SqlHost<'_> {
                 self.results_in_domains(def, body, std::slice::from_mut(&mut value)).map(|()| value)
             }
             Returned::Set(mut rows, _) => {
+                self.check_field_domains(body.row, &rows)?;
                 self.results_in_domains(def, body, &mut rows).map(|()| Datum::Array(rows.into()))
             }
         }

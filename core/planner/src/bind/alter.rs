@@ -437,7 +437,7 @@ impl Binder<'_> {
                 bound
             }
         };
-        let value = self.exprs.coerce(input, ty, typmod, CastContext::Assignment);
+        let value = self.coerce_checking_fields(input, ty, typmod, CastContext::Assignment);
         let value = value.map_err(|error| cannot_convert(error, &old.name, ty, using.is_some()))?;
         let default = match &old.default {
             Some(text) if old.identity.is_none() => {

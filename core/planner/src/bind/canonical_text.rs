@@ -50,7 +50,8 @@ impl Binder<'_> {
             (true, true, true);
         let (parsed, mut at) = (parse_expression(text).ok()?, ExprBinder::new(scope, "DEFAULT"));
         let value = binder.printed(|binder| binder.expr(&parsed, &mut at)).ok()?;
-        let mut is_fixed = at.reject_marks().is_ok() && binder.subqueries.is_empty();
+        let mut is_fixed =
+            at.reject_marks().is_ok() && binder.subqueries.is_empty() && !binder.has_whole_row;
         // A row can gain fields. The operators of extensions, and the names that are cast to
         // `regclass`, depend on the search path.
         let can_change = |ty: SqlType| {

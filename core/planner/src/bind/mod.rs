@@ -262,6 +262,8 @@ pub struct Binder<'a> {
     edits: Option<Vec<stored_text::TextEdit>>,
     /// The relation and the identifier of each column that such a text reads.
     stored_reads: BTreeSet<(TableId, u32)>,
+    /// Whether a whole-row reference has been expanded to the current columns of its table.
+    has_whole_row: bool,
     /// Whether the query or expression being bound is only stored, so that its plan is not run.
     only_defines: bool,
     /// Whether the text being bound was normalized earlier. See [`Binder::has_resolved_names`].
@@ -444,6 +446,7 @@ impl<'a> Binder<'a> {
             new_table: None,
             has_unchecked_domain: false,
             stored_reads: BTreeSet::new(),
+            has_whole_row: false,
             stores_body: false,
             renaming: None,
         }

@@ -135,6 +135,7 @@ impl Binder<'_> {
         if row.table.is_scalar {
             return Ok(values.swap_remove(0));
         }
+        self.has_whole_row = true;
         let witnesses = values.split_off(row.fields.len());
         let relation = row.table.row_type.and_then(|id| self.context.catalog.table(id));
         let named = relation.map(|table| (table.row_type(), table.version)).filter(|(ty, _)| {

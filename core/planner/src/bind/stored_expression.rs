@@ -191,6 +191,9 @@ impl Binder<'_> {
             return Err(not_immutable("generation expression is not immutable"));
         }
         let from = bound.ty();
+        if from != column.ty && self.has_field_domains(column.ty)? {
+            return Err(SqlError::unsupported("generating a row with a field of a domain"));
+        }
         let value = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
         let value = value.map_err(|error| match error.state {
             SqlState::CannotCoerce => column_type_mismatch(column, "default expression", from),

@@ -208,7 +208,10 @@ impl Binder<'_> {
             )?;
         }
         match args {
-            [value, _, default] => drop(self.exprs.unify(name, &mut [value, default])?),
+            [value, _, default] => {
+                self.exprs.unify(name, &mut [&mut *value, &mut *default])?;
+                self.check_converted_rows(vec![value, default])?;
+            }
             [value, ..] if value.ty() == SqlType::Unknown => self.unknown_to_text(value)?,
             _ => {}
         }
