@@ -29,7 +29,7 @@
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
 //! | [`eval`], [`step_budget`] | evaluation, and the step budget that bounds it |
 //! | [`fold`], `volatility` | constant folding and volatility analysis |
-//! | [`codec`], [`deparse`] | binary encoding, and conversion back to SQL text |
+//! | [`codec`], [`deparse`], [`expansion`] | binary encoding, and conversion back to SQL text |
 //!
 //! # Invariants
 //!
@@ -49,6 +49,7 @@ pub mod codec;
 pub mod context;
 pub mod deparse;
 pub mod eval;
+pub mod expansion;
 pub mod fold;
 pub mod foreign_key_types;
 pub mod function;

@@ -1,6 +1,7 @@
 //! Table definitions, shared by the catalog, the planner and storage.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TierBuckets};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::ids::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
@@ -146,6 +147,8 @@ pub struct ViewDef {
     /// The OIDs of the relations, functions and types on which the view depends. They cannot be
     /// dropped without also dropping the view.
     pub sources: Vec<TableId>,
+    /// The relation and the [identifier](TableDef::column_id) of each column that the query reads.
+    pub columns: BTreeSet<(TableId, u32)>,
     /// The `TimeZone` of the session that created the view. It is used with `date_order` to parse
     /// the query's date and time literals.
     pub zone: String,
@@ -153,6 +156,9 @@ pub struct ViewDef {
     /// The single base relation of a simple view. The view is automatically updatable if this
     /// relation is.
     pub base: Option<TableId>,
+    /// For each column, the number of the column of `base` that it shows, or 0 if it is computed.
+    /// It is empty for a view from release 0.1.
+    pub base_columns: Vec<u32>,
     pub options: ViewOptions,
 }
 
@@ -414,6 +420,9 @@ pub struct Constraints {
     pub disabled_keys: Vec<ConstraintId>,
     /// The triggers, sorted by name, which is the order in which they fire.
     pub triggers: Vec<crate::trigger::TriggerDef>,
+    /// The `INCLUDE` columns of the primary key. They need no storage, because that key leads to
+    /// the whole row.
+    pub key_include: Vec<ColumnIndex>,
 }
 
 /// A foreign key constraint.
@@ -609,6 +618,11 @@ impl TableDef {
             *id = id.saturating_add(column.removed_before).saturating_add(1);
             Some(*id)
         })
+    }
+
+    /// Returns whether dropping the column at `position` drops the primary key.
+    pub fn primary_key_uses(&self, position: ColumnIndex) -> bool {
+        self.primary_key.contains(&position) || self.constraints.key_include.contains(&position)
     }
 
     /// Returns the identifier of the column at `position`, or 0 if there is no such column.

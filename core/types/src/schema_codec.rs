@@ -159,6 +159,7 @@ impl Wire for Constraints {
         self.foreign_keys.write(w);
         oids.write(w);
         self.triggers.write(w);
+        w.field_since(FormatVersion(2), &self.key_include);
     }
 
     fn read(r: &mut Reader) -> CodecResult<Constraints> {
@@ -172,6 +173,7 @@ impl Wire for Constraints {
             referenced_by,
             disabled_keys,
             triggers: Wire::read(r)?,
+            key_include: r.field_since(FormatVersion(2))?,
         })
     }
 }
@@ -263,7 +265,18 @@ impl Wire for RelationKind {
     }
 }
 
-wire_struct!(ViewDef { query, sources, zone, date_order, base, options });
+wire_struct!(ViewDef {
+    query,
+    sources,
+    zone,
+    date_order,
+    base,
+    options,
+    #[since(2)]
+    columns,
+    #[since(2)]
+    base_columns
+});
 wire_tags!(CheckOption { Local = 0, Cascaded = 1 });
 wire_struct!(ViewOptions { security_barrier, security_invoker, check_option });
 wire_struct!(TableDef {
@@ -352,6 +365,7 @@ mod tests {
                 is_invalid: false,
             }],
             constraints: Constraints {
+                key_include: vec![0],
                 triggers: Vec::new(),
                 checks: vec![CheckDef {
                     id: ConstraintId(16_387),

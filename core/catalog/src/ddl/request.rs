@@ -5,7 +5,6 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::wire_enum;
 use basalt_base::{CatalogVersion, ConstraintId, TableId, UserId, Wire, wire_struct};
 use basalt_types::SqlType;
-use basalt_types::composite::CompositeField;
 use basalt_types::exclusion::Exclusion;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::index_options::{IndexOptions, IndexParameter};
@@ -120,7 +119,7 @@ pub enum DdlRequest {
     /// `CREATE TYPE … AS (…)`.
     CreateComposite {
         name: ObjectName,
-        fields: Vec<CompositeField>,
+        fields: Vec<super::Attribute>,
     },
     Collation(CollationRequest),
     Extension(super::ExtensionRequest),
@@ -240,6 +239,8 @@ pub struct CreateTableRequest {
     pub primary_key: Vec<ColumnIndex>,
     /// The primary key's explicit constraint name. `None` generates a name like `t_pkey`.
     pub primary_key_name: Option<String>,
+    /// The `INCLUDE` columns of the primary key.
+    pub key_include: Vec<ColumnIndex>,
     pub uniques: Vec<UniqueRequest>,
     /// The indexes to create together with the table, including those of exclusion constraints.
     pub indexes: Vec<CreateIndexRequest>,
@@ -266,6 +267,7 @@ impl CreateTableRequest {
             columns: Vec::new(),
             primary_key: Vec::new(),
             primary_key_name: None,
+            key_include: Vec::new(),
             uniques: Vec::new(),
             indexes: Vec::new(),
             checks: Vec::new(),
@@ -571,6 +573,7 @@ pub enum ConstraintRequest {
     PrimaryKey {
         name: Option<String>,
         columns: Vec<ColumnIndex>,
+        include: Vec<ColumnIndex>,
     },
     Unique(UniqueRequest),
     /// An exclusion constraint or a deferrable key.
@@ -1027,7 +1030,7 @@ wire_enum!(DomainAlteration {
     4 = RenameConstraint { from, to },
 });
 wire_enum!(ConstraintRequest {
-    0 = PrimaryKey { name, columns },
+    0 = PrimaryKey { name, columns, include },
     1 = Unique(unique),
     2 = Check { check, is_validated },
     3 = ForeignKey { key, is_validated },
@@ -1055,6 +1058,7 @@ wire_struct!(CreateTableRequest {
     columns,
     primary_key,
     primary_key_name,
+    key_include,
     uniques,
     indexes,
     checks,

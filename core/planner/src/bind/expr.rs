@@ -3,11 +3,14 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::cast::CastContext;
+use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::SLICE;
 use basalt_fiber::preemption::charge;
+use basalt_parser::sentinels::parenthesized_name;
 use basalt_parser::{fold, in_list_elements, object_name};
+use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
     self, AccessExpr, BinaryOperator, CaseWhen, Ident, Spanned, Subscript, UnaryOperator, Value,
@@ -29,7 +32,14 @@ impl Binder<'_> {
     /// parameters keep the type `unknown` until the caller coerces them.
     pub fn expr(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         charge(200);
-        self.with_depth_check(|binder| binder.bind_expr_node(expr, at))
+        let mut bound = self.with_depth_check(|binder| binder.bind_expr_node(expr, at))?;
+        use ast::Expr as E;
+        if matches!(expr, E::Function(_) | E::Case { .. } | E::BinaryOp { .. } | E::Array(_))
+            && bound.ty().has_rows()
+        {
+            self.check_converted_rows(bound.children_mut())?;
+        }
+        Ok(bound)
     }
 
     /// Binds an operand of a construct that implies an operator, such as `BETWEEN`.
@@ -208,6 +218,17 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::AmbiguousAlias, message));
         }
         Ok(())
+    }
+
+    /// Returns whether `name` is a column of `scope` or of an enclosing scope.
+    fn is_column(&self, name: &Ident, scope: &Scope) -> bool {
+        let (name, outer) = (fold(name), self.outer.iter().map(|outer| &*outer.scope));
+        outer.chain([scope]).any(|scope| scope.column(&name) != ColumnLookup::NotFound)
+    }
+
+    /// Returns whether `name.*` was written as `(column).*`, and so cannot mean a table.
+    pub(super) fn is_starred_column(&self, name: &ast::ObjectName, scope: &Scope) -> bool {
+        parenthesized_name(name).is_some_and(|name| self.is_column(name, scope))
     }
 
     fn qualified_column(
@@ -518,10 +539,13 @@ impl Binder<'_> {
         if typmod != value.typmod() {
             value = Expr::Cast { input: Box::new(value), ty, typmod, explicit: true };
         }
-        match domain {
-            Some(domain) => self.coerce_to_domain(value, &domain),
-            None => Ok(value),
+        let Some(domain) = domain else { return Ok(value) };
+        if !self.marks_expansions() {
+            return self.coerce_to_domain(value, &domain);
         }
+        let (kind, name) = (ExpansionKind::DomainCast, &DomainRef::new(&domain).type_name());
+        let body = self.coerce_to_domain(value.clone(), &domain)?;
+        self.marked(&Expansion { kind, oid: domain.oid, name, args: &[value] }, body)
     }
 
     fn case(
@@ -729,6 +753,13 @@ impl Binder<'_> {
         });
         let names: Vec<Ident> = match root {
             ast::Expr::Identifier(first) => std::iter::once(first.clone()).chain(names).collect(),
+            // `(t).a` reads only one column of the table `t`.
+            ast::Expr::Nested(inner) => match &**inner {
+                ast::Expr::Identifier(first) if !self.is_column(first, at.scope) => {
+                    std::iter::once(first.clone()).chain(names.take(1)).collect()
+                }
+                _ => Vec::new(),
+            },
             _ => Vec::new(),
         };
         let (mut value, chain) = match names.len() {

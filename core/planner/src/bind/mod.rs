@@ -23,6 +23,7 @@ mod alter;
 mod alter_distribution;
 mod arguments;
 mod attach_subplans;
+mod canonical_text;
 mod collation;
 mod comment;
 mod constraint;
@@ -114,6 +115,7 @@ pub use statement::{
 };
 pub use temporary_tables::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA, is_temporary};
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use basalt_base::limits::EXPR_DEPTH_MAX;
@@ -200,8 +202,8 @@ pub struct Binder<'a> {
     forbids_inlining: bool,
     /// Whether no user code can run, so that even simple PL/pgSQL functions are inlined.
     needs_inlining: bool,
-    /// Whether the inlined calls of `IMMUTABLE` functions are [marked](basalt_expr::user_function).
-    marks_inlined_calls: bool,
+    /// Whether the expression being bound is printed from its bound form.
+    is_printed: bool,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
     ctes: Vec<BoundCte>,
     /// The scopes of the enclosing queries, innermost last.
@@ -258,6 +260,10 @@ pub struct Binder<'a> {
     /// The edits to apply to a text before it is stored in the catalog. `None` unless such a text
     /// is being bound.
     edits: Option<Vec<stored_text::TextEdit>>,
+    /// The relation and the identifier of each column that such a text reads.
+    stored_reads: BTreeSet<(TableId, u32)>,
+    /// Whether a whole-row reference has been expanded to the current columns of its table.
+    has_whole_row: bool,
     /// Whether the query or expression being bound is only stored, so that its plan is not run.
     only_defines: bool,
     /// Whether the text being bound was normalized earlier. See [`Binder::has_resolved_names`].
@@ -285,6 +291,8 @@ struct BoundCte {
     subquery: Option<usize>,
     /// Whether the CTE can be read. False for a data-modifying statement without `RETURNING`.
     has_rows: bool,
+    /// The error for a reference, if this only reserves the name of a query that is not bound yet.
+    unbound: Option<SqlError>,
     /// The highest number of references at which the CTE is still inlined. With more, it is
     /// materialized once.
     max_inlined_uses: usize,
@@ -407,7 +415,7 @@ impl<'a> Binder<'a> {
             needs_host: false,
             forbids_inlining: false,
             needs_inlining: false,
-            marks_inlined_calls: false,
+            is_printed: false,
             ctes: Vec::new(),
             outer: Vec::new(),
             siblings: Vec::new(),
@@ -437,6 +445,8 @@ impl<'a> Binder<'a> {
             in_resolved_text: false,
             new_table: None,
             has_unchecked_domain: false,
+            stored_reads: BTreeSet::new(),
+            has_whole_row: false,
             stores_body: false,
             renaming: None,
         }

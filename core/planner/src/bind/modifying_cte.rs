@@ -72,6 +72,7 @@ impl Binder<'_> {
             is_volatile: true,
             subquery: Some(self.subqueries.len() - 1),
             has_rows,
+            unbound: None,
             max_inlined_uses: 0,
             relations: 0,
             uses: 0,

@@ -93,6 +93,11 @@ impl Binder<'_> {
     }
 
     fn bind_ctes(&mut self, with: &ast::With, allows_dml: bool) -> SqlResult<()> {
+        // With `RECURSIVE`, each name hides a table of that name in all of the clause's queries.
+        let first = self.ctes.len();
+        for cte in with.cte_tables.iter().filter(|_| with.recursive) {
+            self.ctes.push(reserved_name(fold(&cte.alias.name)));
+        }
         for (at, cte) in with.cte_tables.iter().enumerate() {
             let name = fold(&cte.alias.name);
             if with.cte_tables[..at].iter().any(|other| fold(&other.alias.name) == name) {
@@ -100,6 +105,9 @@ impl Binder<'_> {
                 return Err(self.error_at(SqlState::DuplicateAlias, message, cte.alias.name.span));
             }
             let is_recursive = with.recursive && mentions(&cte.query, &name);
+            if is_recursive {
+                self.ctes[first + at].unbound = Some(misplaced_recursion(cte, &name));
+            }
             let table = match as_dml(&cte.query) {
                 Some(change) => self.modifying_cte(
                     cte,
@@ -164,6 +172,7 @@ impl Binder<'_> {
             is_volatile,
             subquery,
             has_rows: true,
+            unbound: None,
             max_inlined_uses,
             relations,
             uses: 0,
@@ -180,6 +189,9 @@ impl Binder<'_> {
         // inlined there. It then produces only as many rows as are consumed.
         let is_run_once = self.outer.is_empty() && !self.in_cte && self.view_owner.is_none();
         let table = &mut self.ctes[at];
+        if let Some(error) = &table.unbound {
+            return Err(error.clone());
+        }
         table.uses += 1;
         self.access.relations.required.extend(table.required.iter().copied());
         // A correlated CTE cannot be materialized, so every reference copies it.
@@ -398,6 +410,7 @@ impl Binder<'_> {
             } else {
                 self.exprs.unify("VALUES", &mut cells)?
             };
+            self.check_converted_rows(cells)?;
             let name = format!("column{}", index + 1);
             columns.push(ResultColumn { name, ty, typmod: -1, origin: None, domain });
         }
@@ -582,7 +595,7 @@ impl Binder<'_> {
             let mut exprs: Vec<Expr> =
                 (0..bound.columns.len()).map(|at| column_expr(&bound.columns, at)).collect();
             let taken = std::mem::replace(&mut exprs[index], Expr::bool(true));
-            exprs[index] = self.exprs.coerce(taken, ty, typmod, context)?;
+            exprs[index] = self.coerce_checking_fields(taken, ty, typmod, context)?;
             bound.plan = Logical::Project { input: Box::new(input), exprs };
             let column = &mut bound.columns[index];
             (column.ty, column.typmod, column.origin, column.domain) = (ty, typmod, None, None);
@@ -639,7 +652,7 @@ impl Binder<'_> {
         }
         for cell in &mut cells {
             let taken = std::mem::replace(*cell, Expr::bool(true));
-            **cell = self.exprs.coerce(taken, ty, typmod, CastContext::Implicit)?;
+            **cell = self.coerce_checking_fields(taken, ty, typmod, CastContext::Implicit)?;
         }
         Ok(true)
     }
@@ -912,11 +925,48 @@ pub(super) fn as_dml(query: &Query) -> Option<&ast::Statement> {
     }
 }
 
-/// Returns whether `name` occurs as a word in the query's text. This overapproximates whether the
+/// Returns the entry for a query of `WITH RECURSIVE` that follows the one being bound.
+fn reserved_name(name: String) -> BoundCte {
+    let error = SqlError::unsupported(format_args!("a forward reference to WITH query \"{name}\""))
+        .with_hint("Move it before the queries that read it.");
+    BoundCte {
+        name,
+        unbound: Some(error),
+        bound: BoundQuery { plan: Logical::one_row(), columns: Vec::new() }.into(),
+        outermost: usize::MAX,
+        is_volatile: false,
+        subquery: None,
+        has_rows: true,
+        max_inlined_uses: 0,
+        relations: 0,
+        uses: 0,
+        required: Vec::new(),
+        hidden_columns: 0,
+    }
+}
+
+/// Returns the `42P19` error for a reference of `cte` to itself outside of a recursive term.
+fn misplaced_recursion(cte: &Cte, name: &str) -> SqlError {
+    let message = match &*cte.query.body {
+        SetExpr::SetOperation { op: ast::SetOperator::Union, .. } => format!(
+            "recursive reference to query \"{name}\" must not appear within its non-recursive term"
+        ),
+        _ => format!(
+            "recursive query \"{name}\" does not have the form \
+             non-recursive-term UNION [ALL] recursive-term"
+        ),
+    };
+    SqlError::new(SqlState::InvalidRecursion, message)
+}
+
+/// Returns whether `name` occurs as an identifier in the query's text. This overapproximates whether the
 /// query references a table of that name.
 fn mentions(query: &Query, name: &str) -> bool {
-    let text = query.to_string().to_lowercase();
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
+    let text = query.to_string();
+    let is_name = |word: &str| fold(&sqlparser::ast::Ident::new(word)) == name;
+    let is_delimiter = |c: char| c.is_ascii() && !c.is_alphanumeric() && !matches!(c, '_' | '$');
+    text.contains(&format!("\"{}\"", name.replace('"', "\"\"")))
+        || text.split(is_delimiter).any(|word| word == name || is_name(word))
 }
 
 /// Removes the repeated requirements, which would double along a chain of CTEs.

@@ -125,6 +125,7 @@ impl Binder<'_> {
             is_volatile: false,
             subquery: None,
             has_rows: true,
+            unbound: None,
             max_inlined_uses: usize::MAX,
             relations: 0,
             uses: 0,

@@ -10,11 +10,12 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_expr::Expr;
+use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::window::WindowFunction;
-use basalt_expr::{Expr, user_function};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::window::WindowKind;
-use basalt_types::function_def::{FunctionDef, FunctionVolatility};
+use basalt_types::function_def::{FunctionDef, FunctionVolatility, ParameterMode};
 use sqlparser::ast;
 
 use super::arguments::Arguments;
@@ -49,6 +50,17 @@ impl Binder<'_> {
                 self.common_domain(results.chain([last]), at)
             }
             (E::Function(call), _) => self.call_domain(call, value, at),
+            (_, Expr::Field { input, id, .. }) => self.selected_domain(input.ty(), *id),
+            (E::CompoundFieldAccess { root, .. }, Expr::Subscript { array, .. }) => {
+                let array = self.domain_of(root, array, at)?;
+                // The NULL for a subscript that is out of range has not been checked.
+                self.has_unchecked_domain = true;
+                self.domain(array).filter(|array| array.is_array).map(|array| array.oid)
+            }
+            (E::Array(written), Expr::Array { elements, .. }) => {
+                let element = self.common_domain(written.elem.iter().zip(elements), at)?;
+                Some(self.domain(self.domain(element)?.array_oid)?.array_oid)
+            }
             (_, Expr::Column { index, .. }) => at.scope.columns.get(*index)?.domain,
             (_, Expr::Param { .. }) => self.outer.iter().find_map(|outer| {
                 match outer.arguments.iter().find(|argument| argument.param == *value)?.value {
@@ -74,16 +86,23 @@ impl Binder<'_> {
         at.call_domains.extend(domain.map(|domain| (name.span, domain)));
         // A clause that allows no subquery may be stored, or evaluated without a host.
         call.checked_domain.take_if(|_| !at.allows_marks);
-        let is_marked = self.marks_inlined_calls
-            && self.function_stack.is_empty()
-            && call.def.volatility == FunctionVolatility::Immutable;
+        // A generated column trusts a marked call to be immutable. The arguments of a variadic
+        // function are no longer as they were written.
+        let is_marked = self.marks_expansions()
+            && (!self.needs_inlining || call.def.volatility == FunctionVolatility::Immutable)
+            && call.def.inputs().all(|input| input.mode != ParameterMode::Variadic);
         if !is_marked {
             return self.sql_call_value(call, at);
         }
-        // The mark has a copy of the arguments.
-        self.charge_inlined_nodes(call.args.iter().map(Expr::node_count).sum())?;
-        let (oid, args) = (call.def.oid, call.args.clone());
-        Ok(user_function::mark_inlined(oid, args, self.sql_call_value(call, at)?))
+        let (def, args) = (call.def.clone(), call.args.clone());
+        let value = self.sql_call_value(call, at)?;
+        if matches!(&value, Expr::Call { function, .. } if function.oid == def.oid) {
+            return Ok(value);
+        }
+        self.marked(
+            &Expansion { kind: ExpansionKind::Call, oid: def.oid, name: &def.name, args: &args },
+            value,
+        )
     }
 
     /// Resolves a call as [`Binder::sql_call`] does. Also returns the OID of the domain that its
@@ -118,9 +137,10 @@ impl Binder<'_> {
         if let Some(def) = domain.and_then(|oid| self.context.catalog.user_type_by_oid(oid)) {
             self.access.relations.definitions.push(def.version);
             self.has_unchecked_domain = true;
-            call.checked_domain = def.domain().filter(|of| !of.checks.is_empty()).map(|of| of.oid);
+            call.checked_domain =
+                domain.filter(|_| def.domain().is_some_and(|def| def.has_constraints()));
         }
-        let declared = call.def.returns.value_domain().map(|domain| domain.oid);
+        let declared = call.def.returns.value_domain().map(|domain| domain.type_oid);
         // The NULL of a strict function has not been checked.
         self.has_unchecked_domain |= declared.is_some();
         Ok((call, domain.or(declared)))

@@ -101,6 +101,7 @@ impl Binder<'_> {
             name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
         let schema = parts.iter().nth_back(1).map(fold);
         if let [.., table] = parts.as_slice()
+            && !self.is_starred_column(name, at.scope)
             && let Some(row) = self.whole_row(schema.as_deref(), &fold(table), table.span, at)?
         {
             return Ok(row);
@@ -134,6 +135,7 @@ impl Binder<'_> {
         if row.table.is_scalar {
             return Ok(values.swap_remove(0));
         }
+        self.has_whole_row = true;
         let witnesses = values.split_off(row.fields.len());
         let relation = row.table.row_type.and_then(|id| self.context.catalog.table(id));
         let named = relation.map(|table| (table.row_type(), table.version)).filter(|(ty, _)| {

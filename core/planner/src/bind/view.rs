@@ -54,7 +54,9 @@ impl Binder<'_> {
         }
         for (k, (column, def)) in bound.columns.iter_mut().zip(declared).enumerate() {
             column.name.clone_from(&def.name);
-            column.domain.take_if(|oid| def.domain.as_ref().is_none_or(|own| own.oid != *oid));
+            column
+                .domain
+                .take_if(|oid| def.domain.as_ref().is_none_or(|own| own.type_oid() != *oid));
             column.origin = Some((relation.id, i16::try_from(k + 1).unwrap_or(i16::MAX)));
         }
         Ok(BoundQuery { plan: behind_barrier(bound.plan, view), ..bound })
@@ -126,7 +128,9 @@ impl Binder<'_> {
                 .with_hint("Use CREATE TEMPORARY VIEW instead."));
         }
         let (base, options) = (self.updatable_base(&query), stmt.options);
-        let view = ViewDef { base, options, ..self.view_def(query) };
+        let number = |column: &ResultColumn| column.origin.map_or(0, |(_, number)| number as u32);
+        let base_columns = bound.columns.iter().map(number).collect();
+        let view = ViewDef { base, base_columns, options, ..self.view_def(query) };
         view.validate_check_option()?;
         let request = CreateViewRequest {
             schema,
@@ -154,8 +158,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::SyntaxError, too_many));
         }
         let named = bound.iter().enumerate().map(|(k, column)| {
-            let def = column.domain.and_then(|oid| self.context.catalog.user_type_by_oid(oid));
-            let domain = def.and_then(|def| def.domain().cloned());
+            let domain = column.domain.and_then(|oid| self.domain(oid));
             let typmod = domain.as_ref().map_or(column.typmod, |domain| domain.typmod);
             let name = names.get(k).unwrap_or(&column.name);
             ColumnDef { domain, ..ColumnDef::plain(name, column.ty, typmod) }
@@ -167,7 +170,17 @@ impl Binder<'_> {
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
         let (sources, options) = (self.view_dependencies(&query), Default::default());
-        ViewDef { sources, query, zone, date_order, base: None, options }
+        let columns = self.stored_reads.clone();
+        ViewDef {
+            sources,
+            columns,
+            query,
+            zone,
+            date_order,
+            base: None,
+            base_columns: Vec::new(),
+            options,
+        }
     }
 
     pub(super) fn alter_view(

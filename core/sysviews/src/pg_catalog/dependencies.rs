@@ -13,6 +13,7 @@ use basalt_catalog::ddl::{
 use basalt_catalog::index_deparse::{generation_inputs, plain_column};
 use basalt_catalog::replication::PublicationDef;
 use basalt_catalog::roles::{ADMIN, PUBLIC};
+use basalt_expr::Expr;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::extension::Extension;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
@@ -79,7 +80,7 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let catalog = &view.ring.catalog;
     let mut all = Dependencies { catalog, rows: Vec::new() };
     user_relations(view).for_each(|relation| all.add_relation(relation));
-    catalog.types.iter().for_each(|def| all.add_type(def));
+    catalog.types.with_collations().for_each(|def| all.add_type(def));
     catalog.functions.iter().for_each(|function| all.add_function(function));
     publications(view).for_each(|publication| all.add_publication(publication));
     for (oid, scope, _) in default_acls(catalog) {
@@ -92,6 +93,8 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             all.add(Address::new(class, oid), Address::new(PG_EXTENSION, def.oid), 'e');
         }
     }
+    let plpgsql = Address::new(PG_EXTENSION, basalt_catalog::ddl::PLPGSQL.2);
+    all.add(Address::new(PG_LANGUAGE, PLPGSQL), plpgsql, 'e');
     all.rows
 }
 
@@ -113,7 +116,7 @@ pub(super) fn shared_dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Dat
     for def in catalog.namespaces.iter() {
         objects.push((Address::new(PG_NAMESPACE, def.id.0), def.owner, AclObject::Schema(def.id)));
     }
-    for def in catalog.types.iter() {
+    for def in catalog.types.with_collations() {
         objects.push((Address::of_type(def), def.owner, AclObject::Type(def.oid())));
     }
     for def in catalog.functions.iter() {
@@ -208,6 +211,21 @@ impl Dependencies<'_> {
         }
     }
 
+    /// Adds the dependencies of a stored text on the `columns` that it reads, and on those of its
+    /// `sources` that have none of them.
+    fn add_reads(
+        &mut self,
+        dependent: Address,
+        sources: &[TableId],
+        columns: &BTreeSet<(TableId, u32)>,
+    ) {
+        let is_whole = |id: &&TableId| columns.iter().all(|(relation, _)| relation != *id);
+        self.add_normal(dependent, sources.iter().filter(is_whole).map(|id| id.0));
+        for (table, at) in read_columns(self.catalog, columns) {
+            self.add(dependent, Address::column(table, at), 'n');
+        }
+    }
+
     fn add_schema(&mut self, dependent: Address, schema: &str) {
         self.add(dependent, Address::new(PG_NAMESPACE, schema_oid(self.catalog, schema)), 'n');
     }
@@ -262,6 +280,12 @@ impl Dependencies<'_> {
                 trigger.columns.iter().filter_map(|of| relation.column(of)),
                 'n',
             );
+            let read = trigger.condition.iter().flat_map(|when| &when.columns);
+            self.add_columns(at, relation, read.filter_map(|name| relation.column(name)), 'n');
+            self.add_normal(
+                at,
+                trigger.condition.iter().flat_map(|when| Vec::from_iter(referenced(&when.text()))),
+            );
             self.add_partition_copy(at, relation);
             if trigger.constraint.is_some() {
                 self.add(Address::new(PG_CONSTRAINT, trigger.oid), own, 'a');
@@ -270,7 +294,13 @@ impl Dependencies<'_> {
         }
         for policy in &relation.security.policies {
             self.add(Address::new(PG_POLICY, policy.oid), own, 'a');
-            self.add_normal(Address::new(PG_POLICY, policy.oid), policy.sources().map(|id| id.0));
+            for condition in policy.conditions() {
+                self.add_reads(
+                    Address::new(PG_POLICY, policy.oid),
+                    &condition.sources,
+                    &condition.columns,
+                );
+            }
         }
         for (position, _) in (0..).zip(&relation.columns).filter(|(_, column)| !column.hidden) {
             self.add_column(relation, position);
@@ -280,7 +310,7 @@ impl Dependencies<'_> {
     fn add_column(&mut self, table: &TableDef, position: ColumnIndex) {
         let (column, own) =
             (&table.columns[usize::from(position)], Address::column(table, position));
-        self.add_value_type(own, column.ty, column.domain.as_ref().map(|domain| domain.oid));
+        self.add_value_type(own, column.ty, column.domain.as_ref().map(|domain| domain.type_oid()));
         let default = Address::new(PG_ATTRDEF, default_oid(table, position.into()));
         if column.generated.is_some() {
             self.add(default, own, 'i');
@@ -355,7 +385,10 @@ impl Dependencies<'_> {
                 (Address::new(PG_PUBLICATION_REL, published.oid), Address::new(PG_CLASS, id.0));
             self.add(own, whole, 'a');
             self.add(own, table, 'a');
-            for column in published.columns.iter().flatten() {
+            let filter = published.filter.clone().and_then(|bytes| Expr::from_bytes(bytes).ok());
+            let tested =
+                BTreeSet::from_iter(filter.iter().flat_map(Expr::columns).map(|id| id as u32));
+            for column in published.columns.iter().flatten().chain(&tested) {
                 self.add(own, Address { column: *column as i32, ..table }, 'n');
             }
         }
@@ -373,7 +406,7 @@ impl Dependencies<'_> {
         let rule = Address::new(PG_REWRITE, rule_oid(view));
         self.add(rule, Address::new(PG_CLASS, view.id.0), 'i');
         self.add(rule, Address::new(PG_CLASS, view.id.0), 'n');
-        self.add_normal(rule, query.sources.iter().map(|source| source.0));
+        self.add_reads(rule, &query.sources, &query.columns);
         // A query that groups by a primary key may select the table's other columns. This can also
         // match a string literal, but a spurious dependency is harmless.
         if !mentions(&query.query, "group") {
@@ -381,6 +414,12 @@ impl Dependencies<'_> {
         }
         let catalog = self.catalog;
         let tables = query.sources.iter().filter_map(|source| catalog.by_id(*source));
+        // A view from release 0.1 does not list its columns.
+        let tables = tables.filter(|table| {
+            let is_read =
+                |at: &ColumnIndex| query.columns.contains(&(table.id, table.column_id(*at)));
+            query.columns.is_empty() || table.declared_key().iter().all(is_read)
+        });
         for key in tables.flat_map(|table| visible_indexes(table)).filter(|key| key.primary) {
             self.add(rule, Address::new(PG_CONSTRAINT, key.oid), 'n');
         }
@@ -407,11 +446,15 @@ impl Dependencies<'_> {
             }
             self.add_checks(&domain.checks);
         }
-        if let TypeKind::Composite(def) = &def.kind {
+        if let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = def {
             let relation = Address::new(PG_CLASS, def.relation_oid);
             self.add(relation, own, 'i');
             for (id, field) in def.field_ids.iter().zip(&def.fields) {
-                self.add_value_type(Address { column: *id as i32, ..relation }, field.ty, None);
+                self.add_value_type(
+                    Address { column: *id as i32, ..relation },
+                    field.ty,
+                    field_domains.get(id).copied(),
+                );
             }
         }
     }
@@ -454,6 +497,17 @@ impl Dependencies<'_> {
             }
         }
     }
+}
+
+/// Returns the user-defined relation and the position of each of the `columns` of a stored text.
+pub(super) fn read_columns<'a>(
+    catalog: &'a Catalog,
+    columns: &BTreeSet<(TableId, u32)>,
+) -> impl Iterator<Item = (&'a TableDef, ColumnIndex)> {
+    columns.iter().filter_map(|(relation, id)| {
+        let table = catalog.by_id(*relation)?;
+        Some((&**table, table.position_of_attnum(*id as i32)? as ColumnIndex))
+    })
 }
 
 /// Returns the visible columns that the key `column` of `table` is, or is computed from.

@@ -27,7 +27,7 @@ use super::information_schema::{
 };
 use super::privilege_views::{self, PrivilegeView};
 use super::relations::all_indexes;
-use super::types_and_functions::{all_parameters, result_oid};
+use super::types_and_functions::{all_parameters, no_function, result_oid};
 use super::{extensions, server_objects, type_usage};
 use crate::virtual_table::{
     VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text, text_or_null,
@@ -138,6 +138,8 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("pg_catalog.pg_ts_parser", extensions::parsers),
     ("pg_catalog.pg_ts_template", extensions::templates),
     ("pg_catalog.pg_operator", super::operators::operators),
+    ("pg_catalog.pg_cast", super::operators::casts),
+    ("pg_catalog.pg_opfamily", super::operator_classes::families),
     ("pg_catalog.pg_shadow", server_objects::shadow),
     ("pg_catalog.pg_shdepend", super::dependencies::shared_dependencies),
     ("pg_catalog.pg_stat_bgwriter", background_writer),
@@ -152,6 +154,7 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("information_schema.data_type_privileges", type_usage::data_type_privileges),
     ("information_schema.domain_udt_usage", type_usage::domain_udt_usage),
     ("information_schema.triggered_update_columns", type_usage::triggered_update_columns),
+    ("information_schema.view_column_usage", type_usage::view_column_usage),
     ("information_schema.view_routine_usage", type_usage::view_routine_usage),
     ("information_schema.enabled_roles", privilege_views::enabled_roles),
     ("information_schema.column_privileges", |v| PrivilegeView::privileges(v).columns()),
@@ -192,6 +195,8 @@ fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("rngtypid", Datum::Oid(family.range.info().oid)),
             ("rngsubtype", Datum::Oid(family.subtype.info().oid)),
             ("rngmultitypid", Datum::Oid(family.multirange.info().oid)),
+            ("rngcanonical", no_function()),
+            ("rngsubdiff", no_function()),
             ("rngcollation", Datum::Oid(0)),
             ("rngsubopc", Datum::Oid(class.map_or(0, |class| class.oid))),
         ]
@@ -315,16 +320,24 @@ pub(super) fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseR
     ]
 }
 
-/// Like [`type_names`], for a parameter or result with the type `oid`. That is `ty`, a domain over
-/// it, or the row type of a table.
-fn declared_type_names(view: &VirtualTableContext<'_>, ty: SqlType, oid: u32) -> SparseRow {
+/// Like [`type_names`], for a parameter or result with the type `oid`. That is `ty`, a domain or an
+/// array of one, or the row type of a table.
+pub(super) fn declared_type_names(
+    view: &VirtualTableContext<'_>,
+    ty: SqlType,
+    oid: u32,
+) -> SparseRow {
     let catalog = &view.ring.catalog;
     let table = || catalog.by_id(TableId(oid)).map(|table| (&table.schema, table.name.as_str()));
     let domain = catalog.types.by_oid(oid).filter(|def| def.domain().is_some());
     let Some((schema, name)) = domain.map(|def| (&def.schema, def.name())).or_else(table) else {
         return type_names(view, ty);
     };
-    let values = ["USER-DEFINED", view.database(), schema, name].map(text);
+    let values = if domain.is_some_and(|def| def.array_oid() == oid) {
+        ["ARRAY", view.database(), schema, &format!("_{name}")].map(text)
+    } else {
+        ["USER-DEFINED", view.database(), schema, name].map(text)
+    };
     ["data_type", "udt_catalog", "udt_schema", "udt_name"].into_iter().zip(values).collect()
 }
 
@@ -396,7 +409,9 @@ fn column_domain_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let (mut rows, rights) = (Vec::new(), rights(view));
     for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
         for column in table.columns.iter().filter(|column| !column.hidden) {
-            let Some(domain) = &column.domain else { continue };
+            let Some(domain) = column.domain.as_ref().filter(|domain| !domain.is_array) else {
+                continue;
+            };
             let def = view.ring.catalog.types.by_oid(domain.oid);
             let Some(def) = def.filter(|def| rights.includes(def.owner)) else { continue };
             rows.push(vec![

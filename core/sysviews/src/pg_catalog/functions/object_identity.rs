@@ -7,6 +7,7 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::{RingFunctions, text_or_null};
 use crate::pg_catalog::relations::{default_oid, rule_oid};
+use crate::pg_catalog::types_and_functions::PLPGSQL;
 use crate::pg_catalog::{operator_classes, schemas, triggers, visible_indexes};
 use crate::virtual_table;
 
@@ -118,11 +119,26 @@ impl RingFunctions<'_> {
                     |view| Some(self.relation_identity(view.id.0)?.member("rule", "_RETURN")),
                 )
             }
-            "pg_opclass" => operator_classes::name_and_method(oid).map(|(name, method)| {
-                let description = format!("operator class {name} for access method {method}");
-                let qualified = format!("{name} USING {method}");
-                Identity { description, kind: "operator class", qualified, ..Identity::default() }
-            }),
+            // The families in `pg_depend` belong to extensions, and have the OIDs of their classes.
+            listing @ ("pg_opclass" | "pg_opfamily")
+                if listing == "pg_opclass" || catalog.extension_of(oid).is_some() =>
+            {
+                operator_classes::name_and_method(oid).map(|(name, method)| {
+                    let kind =
+                        if listing == "pg_opclass" { "operator class" } else { "operator family" };
+                    let description = format!("{kind} {name} for access method {method}");
+                    let qualified = format!("{name} USING {method}");
+                    Identity { description, kind, qualified, ..Identity::default() }
+                })
+            }
+            "pg_language" if oid == PLPGSQL => Some(Identity::global("language", "plpgsql")),
+            "pg_extension" => {
+                let (name, _, built_in) = basalt_catalog::ddl::PLPGSQL;
+                let installed = catalog.extensions.iter().find(|def| def.oid == oid);
+                let installed = installed.map(|def| def.extension.name());
+                let name = installed.or((oid == built_in).then_some(name));
+                name.map(|name| Identity::global("extension", name))
+            }
             "pg_attrdef" => tables.find_map(|table| self.default_identity(table, oid)),
             _ => {
                 return Err(SqlError::unsupported(format_args!(

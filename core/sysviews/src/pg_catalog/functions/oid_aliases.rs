@@ -13,6 +13,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
 use super::RingFunctions;
+use crate::pg_catalog::types_and_functions::SIGNATURE_TYPES;
 use crate::pg_catalog::{operators, schema_oid, schemas};
 
 /// The pseudo-types that tools name in catalog queries, although Basalt has no values of them.
@@ -223,6 +224,9 @@ impl RingFunctions<'_> {
             let provided = self.member_display_name(element.info().oid);
             return Some(format!("{}[]", provided.as_deref().unwrap_or(element.info().sql_name)));
         }
+        if let Some((_, name, ..)) = SIGNATURE_TYPES.iter().find(|(known, ..)| *known == oid) {
+            return Some(quote_identifier(name));
+        }
         let (schema, name, is_array) = self.user_type_parts(oid)?;
         let name = match self.type_is_visible(oid) {
             Datum::Bool(true) => quote_identifier(name),
@@ -323,7 +327,7 @@ fn find_type(text: &str) -> SqlResult<u32> {
     };
     let missing =
         || SqlError::new(SqlState::UndefinedObject, format!("type \"{text}\" does not exist"));
-    let folded = base.to_lowercase();
+    let folded = base.to_ascii_lowercase();
     let unqualified = folded.trim_start_matches("pg_catalog.");
     if let Some((oid, _)) = PSEUDO_TYPES.iter().find(|(_, name)| *name == unqualified && !is_array)
     {
@@ -377,7 +381,7 @@ pub(super) fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
             Some(quoted) => quoted_part(quoted).ok_or_else(|| invalid_name(text))?,
             None => {
                 let end = rest.find('.').unwrap_or(rest.len());
-                (rest[..end].trim().to_lowercase(), &rest[end..])
+                (rest[..end].trim().to_ascii_lowercase(), &rest[end..])
             }
         };
         if part.is_empty() || part.contains('"') && !rest.starts_with('"') {
