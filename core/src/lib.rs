@@ -5,7 +5,7 @@
 //! simulation. This crate connects the crates under `core/` into an instance, and re-exports them
 //! under short names such as [`storage`] and [`planner`].
 //!
-//! `docs/architecture.md` describes the crates and follows a statement through them.
+//! `docs/internals/architecture.md` describes the crates and follows a statement through them.
 //!
 //! # Subsystems
 //!

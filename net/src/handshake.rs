@@ -73,7 +73,7 @@ pub enum PeerRefusal {
     #[error("peer belongs to another cluster")]
     Cluster,
     #[error(
-        "peer uses an incompatible protocol version, such as that of release 0.1 (see docs/upgrades.md)"
+        "peer uses an incompatible protocol version, such as that of release 0.1 (see docs/operating/upgrades.md)"
     )]
     Version,
 }
@@ -100,7 +100,7 @@ impl PeerRefusal {
             }
             PeerRefusal::Version => {
                 "the peer runs an incompatible version of Basalt; release 0.1 cannot share a cluster with later \
-                 releases, so move its data with a backup or logical replication (see docs/upgrades.md)"
+                 releases, so move its data with a backup or logical replication (see docs/operating/upgrades.md)"
             }
         }
     }

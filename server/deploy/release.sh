@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release archive for this machine's architecture, with its SHA-256 checksum, and prints
-# its path. The archive unpacks into /usr/local; see docs/production.md.
+# its path. The archive unpacks into /usr/local; see docs/operating/production.md.
 set -euo pipefail
 
 usage() {

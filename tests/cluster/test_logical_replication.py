@@ -377,7 +377,7 @@ def test_subscriber_logs_in_over_tls(urls, method, tmp_path):
 @pytest.mark.needs("pgbench", "pg_dump")
 def test_documented_migration_of_a_running_application(urls):
     source, target = urls["postgres"], urls["basalt"]
-    steps = [script for script, _ in examples("docs/logical-replication.md", "sh")]
+    steps = [script for script, _ in examples("docs/operating/logical-replication.md", "sh")]
     functions = steps[2].rpartition("}\n")[0] + "}\n"
 
     def run_steps(*scripts):

@@ -60,13 +60,13 @@ def run(command, directory):
     [
         "README.md",
         "docs/tutorial.md",
-        "docs/cold-tables.md",
-        "docs/partitioning.md",
-        "docs/collations.md",
-        "docs/databases.md",
-        "docs/plpgsql.md",
-        "docs/text-search.md",
-        "docs/monitoring.md",
+        "docs/cluster/cold-tables.md",
+        "docs/sql/partitioning.md",
+        "docs/sql/collations.md",
+        "docs/sql/databases.md",
+        "docs/sql/plpgsql.md",
+        "docs/sql/text-search.md",
+        "docs/operating/monitoring.md",
     ],
 )
 def test_sql_examples_print_the_documented_output(document, tmp_path):
@@ -79,7 +79,8 @@ def test_sql_examples_print_the_documented_output(document, tmp_path):
 @pytest.mark.needs("psql", "curl")
 @pytest.mark.parametrize(
     "document",
-    [f"docs/{name}.md" for name in ("tutorial", "operations", "tiers", "backup", "live-copy")],
+    ["docs/tutorial.md", "docs/cluster/tiers.md"]
+    + [f"docs/operating/{name}.md" for name in ("operations", "backup", "live-copy")],
 )
 def test_shell_examples_succeed(document, tmp_path):
     shell = examples(document, "sh")
@@ -98,7 +99,7 @@ def test_upgrade_guide_succeeds(tmp_path, monkeypatch):
     if "only by test builds" in run([new, "run", "--data-dir", os.devnull], tmp_path)[1]:
         pytest.skip("the server lacks the trial format: use the one that `cargo test` builds")
     monkeypatch.setenv("NEW_BASALT", str(new))
-    test_shell_examples_succeed("docs/upgrades.md", tmp_path)
+    test_shell_examples_succeed("docs/operating/upgrades.md", tmp_path)
 
 
 @pytest.mark.optional  # It compiles a project and its dependencies from scratch.
@@ -106,4 +107,4 @@ def test_upgrade_guide_succeeds(tmp_path, monkeypatch):
 def test_plugin_guide_succeeds(tmp_path, monkeypatch):
     monkeypatch.setenv("BASALT_SDK", str(ROOT / "sdk"))
     monkeypatch.setenv("BASALT_SEED", "0")
-    test_shell_examples_succeed("docs/plugins.md", tmp_path)
+    test_shell_examples_succeed("docs/cluster/plugins.md", tmp_path)

@@ -48,5 +48,6 @@ def test_missing_file_and_heading_are_reported(tmp_path):
 
 def test_index_links_to_every_page():
     index = (ROOT / "docs/README.md").read_text()
-    pages = {path.name for path in (ROOT / "docs").glob("*.md")} - {"README.md"}
+    paths = (ROOT / "docs").rglob("*.md")
+    pages = {str(path.relative_to(ROOT / "docs")) for path in paths} - {"README.md"}
     assert {page for page in pages if f"]({page})" not in index} == set()

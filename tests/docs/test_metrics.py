@@ -1,4 +1,4 @@
-"""Generates docs/metrics.md from the metrics that a running server exports."""
+"""Generates docs/reference/metrics.md from the metrics that a running server exports."""
 
 import re
 
@@ -7,7 +7,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT
 
-REFERENCE = ROOT / "docs/metrics.md"
+REFERENCE = ROOT / "docs/reference/metrics.md"
 INTRODUCTION = """\
 # Metrics reference
 

@@ -95,7 +95,7 @@ pub enum FormatMismatch {
     #[error(
         "the data was written by release 0.1, which cannot be upgraded in place; start the instance \
          with release 0.1, run `basalt backup`, and load the backup into a new cluster with `basalt \
-         restore`, or use logical replication (see docs/upgrades.md)"
+         restore`, or use logical replication (see docs/operating/upgrades.md)"
     )]
     Retired,
 }

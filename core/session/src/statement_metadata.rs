@@ -1,5 +1,5 @@
 //! The metadata that shard-aware drivers request for their prepared statements, in the format of
-//! Picodata's protocol extension. `docs/drivers.md` specifies it.
+//! Picodata's protocol extension. `docs/cluster/drivers.md` specifies it.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::{KeyParam, Prepared, RoutingKey};

@@ -19,7 +19,7 @@
 //! | the session's instance | [`routing`], [`selection`], [`client`], [`explain`] |
 //! | the follower | [`read_index`], [`query`], [`participant`] |
 //!
-//! `docs/follower-reads.md` describes the guarantees.
+//! `docs/cluster/follower-reads.md` describes the guarantees.
 
 pub mod client;
 pub mod explain;

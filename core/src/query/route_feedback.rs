@@ -1,5 +1,5 @@
 //! Feedback to clients about the routes of their statements: the `forward` restriction, routing
-//! notices and counters. `docs/drivers.md` specifies them.
+//! notices and counters. `docs/cluster/drivers.md` specifies them.
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_parser::ForwardMode;

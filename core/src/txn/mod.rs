@@ -10,7 +10,7 @@
 //!
 //! State that is valid for one leader term lives in [`leader_state`] and is dropped when the term
 //! ends. [`basalt_shard::transactions`] implements concurrency control within one replica set, and
-//! `docs/transactions.md` describes the guarantees.
+//! `docs/sql/transactions.md` describes the guarantees.
 
 pub mod apply;
 pub mod apply_batches;

@@ -1,4 +1,4 @@
-# Prometheus alert rules for Basalt. See docs/monitoring.md.
+# Prometheus alert rules for Basalt. See docs/operating/monitoring.md.
 #
 # Scrape each cluster as one job whose name starts with "basalt". A critical alert means that clients
 # are affected now, and a warning that they may be soon.

@@ -1,4 +1,4 @@
-# A Prometheus configuration for one Basalt cluster. See docs/monitoring.md.
+# A Prometheus configuration for one Basalt cluster. See docs/operating/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

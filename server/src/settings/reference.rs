@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from the definitions of the settings and parameters.
+//! Generates `docs/reference/configuration.md` from the definitions of the settings and parameters.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use basalt_core::cluster::parameters::{PARAMETERS, ValueKind};
 
 use super::SETTINGS;
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
 
 const SETTINGS_INTRODUCTION: &str = "\
 # Configuration reference
@@ -78,5 +78,8 @@ fn configuration_reference_is_current() {
         std::fs::write(PATH, render()).unwrap();
     }
     let current = std::fs::read_to_string(PATH).unwrap();
-    assert!(current == render(), "docs/configuration.md is outdated: rerun with GOLDEN_UPDATE=1");
+    assert!(
+        current == render(),
+        "docs/reference/configuration.md is outdated: rerun with GOLDEN_UPDATE=1"
+    );
 }
