@@ -91,7 +91,7 @@ pub async fn create(
         let Some((table, _)) = added else { return Ok(()) };
         lock(owners, call, &table, TableLockMode::ShareRowExclusive).await
     };
-    let prepared = &plan_stage(call.prepared, IndexStage::Add(request.clone()));
+    let prepared = &plan_stage(call.prepared, IndexStage::Add(Box::new(request.clone())));
     let notices =
         apply_and_commit(instance, &Call { prepared, ..*call }, deadline, exclude_writers).await?;
     let Some(index) = invalid.get() else { return Ok(notices) };

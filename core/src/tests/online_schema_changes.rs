@@ -245,8 +245,8 @@ fn schema_changes_visit_no_unrelated_tables() {
         "drop function one cascade; drop table u; drop type mood; drop domain level",
     ] {
         let steps = std::cell::Cell::new(0);
-        let meter = |charged| {
-            steps.set(steps.get() + charged as usize);
+        let meter = |charged: basalt_fiber::preemption::Usage| {
+            steps.set(steps.get() + charged.steps as usize);
             Ok::<(), ()>(())
         };
         let fails =

@@ -32,6 +32,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "affinity",
             "saturation",
             "stall_detector",
+            "tls_client",
             "metrics",
             "wakeup",
             "frame",

@@ -15,7 +15,7 @@ use super::{CreateIndexRequest, DropRequest, ObjectName, Resolver, SchemaOp};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexStage {
     /// Adds the index, which is [invalid](IndexDef::is_invalid) if existing rows can violate it.
-    Add(CreateIndexRequest),
+    Add(Box<CreateIndexRequest>),
     /// Checks the existing rows, and marks the index as valid.
     Validate(IndexId),
     /// Drops the index if it is still invalid.
