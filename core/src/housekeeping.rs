@@ -4,7 +4,7 @@ use basalt_base::{CatalogVersion, InstanceId, LogIndex, Term};
 use basalt_consensus::group::Group;
 use basalt_runtime::Mono;
 
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 
 /// The times at which timers and housekeeping are next due, and the state that housekeeping last
 /// saw.

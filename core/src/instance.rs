@@ -25,8 +25,8 @@ use basalt_storage::wal::{Wal, WalEvent};
 use uuid::Uuid;
 
 use crate::config::Config;
-use crate::membership::phase::Phase;
 use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown, upgrade};
+use crate::phase::Phase;
 use crate::plugin;
 use crate::rebalance::{destination, founding, handover};
 use crate::replication::log_compaction;
@@ -58,7 +58,7 @@ impl Instance {
             config,
             Rng::from_seed(seed),
             executor.spawner(),
-            crate::rpc::dispatch::dispatch_local,
+            crate::dispatch::dispatch_local,
             crate::routine::call::execute,
         );
         Instance {
@@ -220,7 +220,7 @@ impl Instance {
             upgrade::advance(&self.state);
             crate::analyze::refresh::advance(&self.state);
             readiness::advance(&self.state);
-            crate::rpc::notifications::advance(&self.state);
+            crate::notify::advance(&self.state);
             plugin::supervisor::advance(&self.state);
             crate::logical::supervisor::advance(&self.state);
         }
@@ -321,7 +321,7 @@ impl Instance {
                 if !state.rpc.request_dedup.is_new(&from, request.id) {
                     return;
                 }
-                crate::rpc::dispatch::spawn_request(shared, state, from, request);
+                crate::dispatch::spawn_request(shared, state, from, request);
             }
             Body::Response(response) => state.on_response(from, response),
             Body::SnapshotPull(pull) => {

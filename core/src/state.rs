@@ -2,9 +2,6 @@
 //!
 //! A task holds an [`InstanceHandle`] and borrows the state between await points, never across one.
 
-pub use crate::membership::phase::Phase;
-
-use crate::ddl::state::DecisionState;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -27,10 +24,10 @@ use basalt_storage::disk::DiskHandle;
 
 use crate::advisory::state::AdvisoryState;
 use crate::analyze::state::AnalyzeState;
-use crate::budgets::Budgets;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::config::Config;
+use crate::ddl::state::DecisionState;
 use crate::disk_space::state::DiskSpace;
 use crate::feed::state::FeedState;
 use crate::follower::state::FollowerState;
@@ -38,13 +35,16 @@ use crate::governor::state::GovernorState;
 use crate::housekeeping::Deadlines;
 use crate::logical::state::LogicalState;
 use crate::membership::state::MembershipState;
+use crate::memory::budgets::Budgets;
+use crate::memory::state::MemorySample;
 use crate::monitor::state::MonitorState;
 use crate::monitor::wait_events::SessionWait;
+use crate::phase::Phase;
 use crate::plugin::state::PluginState;
-use crate::query::shared_resources::{MemorySample, StatementResources};
+use crate::query::shared_resources::StatementResources;
 use crate::query::state::QueryState;
-use crate::rebalance::bucket_map::BucketMap;
-use crate::replication::ring_replica::RingReplica;
+use crate::replicas::bucket_map::BucketMap;
+use crate::replicas::ring_replica::RingReplica;
 use crate::replication::state::ReplicationState;
 use crate::replication::witness::Witness;
 use crate::rpc::message::{Body, BootId, Envelope, Msg, RequestKind, ResponseKind};

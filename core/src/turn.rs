@@ -19,9 +19,9 @@ use basalt_shard::ShardReplica;
 use super::state::State;
 use crate::advisory::lock_table::AdvisoryTable;
 use crate::housekeeping::{GroupView, HousekeepingView};
-use crate::membership::phase::Phase;
-use crate::rebalance::bucket_map::BucketMap;
-use crate::replication::ring_replica::RingReplica;
+use crate::phase::Phase;
+use crate::replicas::bucket_map::BucketMap;
+use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::message::{Body, Response, ResponseKind};
 use crate::txn::leader_state::LeaderState;
 

@@ -15,7 +15,7 @@ use basalt_runtime::{Completion, Mono};
 use basalt_session::Interrupt;
 
 use super::state::InstanceHandle;
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::rpc::message::ResponseKind;
 
 /// The default delay between retries, for example when looking for a leader.

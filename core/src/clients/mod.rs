@@ -14,8 +14,8 @@ use basalt_session::{SessionLimits, Sessions};
 use bytes::Bytes;
 
 use super::state::{InstanceHandle, State};
-use crate::membership::phase::Phase;
 use crate::monitor::signals;
+use crate::phase::Phase;
 use crate::query::engine::InstanceEngine;
 use state::RejectedClient;
 

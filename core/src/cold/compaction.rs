@@ -13,7 +13,7 @@ use basalt_storage::lsm::{LsmError, Merge, Tree};
 
 use super::admission::{FULL, share};
 use super::state::RUNS_BEFORE_COMPACTION;
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

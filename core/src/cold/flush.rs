@@ -12,7 +12,7 @@ use basalt_storage::{AsOf, Store};
 
 use super::admission::share;
 use super::compaction::{self, RETRY_DELAY, next_slice};
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{compaction, flush, read, repair, spill};
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 
 /// The interval between the checks that examine all files.

@@ -27,7 +27,7 @@ use super::owners::Owners;
 use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, no_leader, outcome_unknown};
 use crate::membership::readiness;
-use crate::replication::ring_replica::RingReplica;
+use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};

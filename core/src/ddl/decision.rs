@@ -13,7 +13,7 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, outcome_unknown};
-use crate::replication::ring_replica::ProposalOutcome;
+use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;

@@ -22,7 +22,7 @@ use super::message::{DraftRequest, DraftStatus, Installation};
 use super::ring_view::RingView;
 use crate::errors::{check_ring_change_size, no_leader, starting};
 use crate::membership::readiness;
-use crate::rebalance::bucket_map::BucketMap;
+use crate::replicas::bucket_map::BucketMap;
 use crate::rpc::client::call_shard;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;

@@ -9,7 +9,7 @@ use basalt_cluster::RingState;
 use basalt_session::Transaction;
 
 use crate::errors::starting;
-use crate::replication::ring_replica::RingReplica;
+use crate::replicas::ring_replica::RingReplica;
 
 /// The ring state against which a statement is planned and executed.
 pub enum RingView<'a> {

@@ -17,7 +17,7 @@ use basalt_cluster::governor::DiskUse;
 use basalt_runtime::{DiskOk, DiskOp};
 use basalt_types::RowWrite;
 
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 
 /// The intervals between measurements while the instance is using the disk, and while it is not.

@@ -21,7 +21,7 @@ use super::message::{BucketRanges, CopyPosition, FeedRequest};
 use super::position::group_end;
 use super::slots::call;
 use super::stream::{Message, Row, Rows, Shape};
-use crate::rebalance::bucket_map::BucketMap;
+use crate::replicas::bucket_map::BucketMap;
 use crate::rpc::message::ResponseKind;
 use crate::state::InstanceHandle;
 use crate::wait;

@@ -10,7 +10,7 @@ use basalt_shard::ShardReplica;
 use basalt_shard::feed::{FeedChange, FeedRetention};
 use basalt_storage::cold::ColdWait;
 
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::rebalance::global_copies::announce;
 use crate::state::{InstanceHandle, State};
 use crate::{cold, wait};

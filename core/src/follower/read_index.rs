@@ -15,10 +15,11 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::message::ReadIndex;
 use super::state::{Freshness, IndexRequest};
+use crate::phase::Phase;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, Phase, State};
+use crate::state::{InstanceHandle, State};
 use crate::txn::write_admission::wait_for_resolution;
 use crate::wait::{self, unless_interrupted};
 

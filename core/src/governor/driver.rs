@@ -13,8 +13,8 @@ use basalt_cluster::topology::{Instance, ReplicasetState};
 use basalt_consensus::raft::MemberChange;
 
 use super::state::GovernorState;
-use crate::membership::phase::Phase;
 use crate::membership::registration::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
+use crate::phase::Phase;
 use crate::rpc::client;
 use crate::rpc::message::{Report, RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;

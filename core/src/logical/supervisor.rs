@@ -19,8 +19,9 @@ use basalt_session::{Interrupt, InterruptReason};
 use super::state::Worker;
 use super::worker_session::{self, Progress, is_transient};
 use super::{apply, cluster_copy, table_copy};
+use crate::phase::Phase;
 use crate::routine::host::SqlHost;
-use crate::state::{InstanceHandle, Phase, State};
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted, with_background};
 
 /// The delay after the first failure. It doubles until the worker advances.

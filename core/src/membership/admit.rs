@@ -6,7 +6,7 @@ use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
 use basalt_cluster::topology::{Endpoints, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
-use crate::replication::ring_replica::ProposalOutcome;
+use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::message::{Body, Join, JoinReply};
 use crate::state::{InstanceHandle, State};
 

@@ -9,7 +9,7 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_shard::ShardReplica;
 
-use super::phase::Phase;
+use crate::phase::Phase;
 use crate::rpc::message::{Body, GroupReport, Report};
 use crate::state::State;
 

@@ -38,12 +38,13 @@ use basalt_storage::wal::WAL_DIR;
 use uuid::Uuid;
 
 use super::boot_error::{BootError, unusable};
-use super::identity::{self, Identity};
 use super::join::join;
 use super::peer_file::{self, PeerList};
-use super::phase::Phase;
 use super::recovery::start_groups;
-use super::{atomic_file, readiness, upgrade};
+use super::{readiness, upgrade};
+use crate::atomic_file;
+use crate::identity::{self, Identity};
+use crate::phase::Phase;
 use crate::state::InstanceHandle;
 use crate::wait::wait_wal_durable;
 

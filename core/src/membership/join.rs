@@ -10,9 +10,9 @@ use basalt_runtime::{Lane, PeerAddr, StopReason};
 
 use super::boot_error::BootError;
 use super::discovery::WARNING_PERIOD;
-use super::identity::Identity;
-use super::phase::Phase;
 use crate::config::Config;
+use crate::identity::Identity;
+use crate::phase::Phase;
 use crate::rpc::message::{Body, Join, JoinReply};
 use crate::state::{InstanceHandle, State};
 

@@ -6,20 +6,17 @@
 //! ```
 
 pub mod admit;
-pub mod atomic_file;
 pub mod boot_error;
 pub mod catalog_lag;
 pub mod controls;
 pub mod discovery;
 pub mod discovery_state;
 pub mod heartbeat;
-pub mod identity;
 pub mod instance_startup;
 pub mod join;
 pub mod message;
 pub mod peer_file;
 pub mod peer_file_update;
-pub mod phase;
 pub mod readiness;
 pub mod recovery;
 pub mod registration;

@@ -36,7 +36,7 @@ use basalt_consensus::raft::Membership;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::atomic_file::{FileFraming, read_uuid};
+use crate::atomic_file::{FileFraming, read_uuid};
 
 const FRAME: FileFraming =
     FileFraming { description: "members file", magic: *b"BSLTMB\0\0", version: 1 };

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::atomic_file;
 use super::peer_file::{FILE, PeerList, has_quorum_without};
-use super::phase::Phase;
+use crate::atomic_file;
+use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 
 /// Rewrites the `members` file, as part of housekeeping, if the cluster membership has changed.

@@ -21,9 +21,9 @@ use basalt_session::Interrupt;
 use basalt_shard::schema_change::ShardDraft;
 
 use super::catalog_lag::CatalogLag;
-use super::phase::Phase;
 use crate::errors::stale_catalog;
-use crate::replication::ring_replica::RingReplica;
+use crate::phase::Phase;
+use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::message::{ReadIndex, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};

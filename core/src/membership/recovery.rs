@@ -18,9 +18,9 @@ use basalt_storage::wal::{
 };
 
 use super::boot_error::{BootError, corrupt_group, unusable};
-use super::identity::Identity;
+use crate::identity::Identity;
+use crate::replicas::ring_replica::RingReplica;
 use crate::replication::persist::{ORIGIN, from_log, meta_from_mark, origin};
-use crate::replication::ring_replica::RingReplica;
 use crate::replication::snapshot::file;
 use crate::replication::snapshot::state::LoadedSnapshot;
 use crate::replication::witness::Witness;

@@ -12,9 +12,9 @@ use basalt_cluster::topology::{Endpoints, FailureDomain, InstanceSeed, Replicase
 use basalt_cluster::{RingEntry, RingState, tiers};
 use basalt_runtime::StopReason;
 
-use super::identity::Identity;
 use crate::config::Config;
-use crate::replication::ring_replica::ProposalOutcome;
+use crate::identity::Identity;
+use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;

@@ -9,11 +9,12 @@ use basalt_cluster::topology::ReplicasetState;
 use basalt_runtime::{Lane, PeerAddr, StopReason};
 use basalt_shard::ShardReplica;
 
-use super::phase::Phase;
-use crate::replication::ring_replica::RingReplica;
+use crate::notify;
+use crate::phase::Phase;
+use crate::replicas::ring_replica::RingReplica;
+use crate::rpc::client;
 use crate::rpc::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::{client, notifications};
 use crate::state::{InstanceHandle, State};
 use crate::{errors, wait};
 
@@ -73,7 +74,7 @@ pub async fn shut_down(instance: InstanceHandle) {
         };
         pause.await;
     }
-    notifications::withdraw(&instance).await;
+    notify::withdraw(&instance).await;
     instance.borrow_mut().stop(StopReason::Shutdown);
 }
 

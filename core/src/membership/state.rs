@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use basalt_base::format::FormatVersion;
 use basalt_runtime::PeerAddr;
 
-use super::catalog_lag::{CatalogClock, CatalogLag};
+use super::catalog_lag::CatalogLag;
 use super::discovery_state::Discovery;
-use super::identity::Identity;
 use super::peer_file::PeerFile;
 use super::status_report_state::ReportState;
+use crate::identity::Identity;
+use crate::replicas::catalog_clock::CatalogClock;
 use crate::rpc::message::{Join, JoinReply};
 
 /// An instance's identity, its progress in joining the cluster, and its status reports.

@@ -20,11 +20,12 @@ use basalt_cluster::RingEntry;
 use basalt_runtime::{DiskError, Lane, PeerAddr, StopReason};
 use basalt_storage::disk::DiskHandle;
 
-use super::atomic_file::{self, FileFraming};
 use super::boot_error::BootError;
-use super::phase::Phase;
-use super::{identity, readiness, shutdown};
+use super::{readiness, shutdown};
+use crate::atomic_file::{self, FileFraming};
 use crate::errors::no_leader;
+use crate::identity;
+use crate::phase::Phase;
 use crate::rpc::message::Body;
 use crate::state::{InstanceHandle, State};
 use crate::wait;

@@ -16,7 +16,7 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
 
 use super::activity;
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::rpc::client;
 use crate::rpc::message::{Body, DescribeFormat, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;

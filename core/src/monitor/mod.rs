@@ -11,7 +11,6 @@ pub mod handover_view;
 pub mod home_load;
 pub mod index_audit;
 pub(crate) mod inspect;
-pub(crate) mod metrics;
 pub mod outcome_view;
 pub(crate) mod signals;
 pub mod sim_view;

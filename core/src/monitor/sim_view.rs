@@ -15,8 +15,8 @@ use basalt_storage::wal::Wal;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Instance;
-use crate::membership::phase::Phase;
-use crate::replication::ring_replica::RingReplica;
+use crate::phase::Phase;
+use crate::replicas::ring_replica::RingReplica;
 use crate::state::State;
 
 /// The Raft state of this instance's replica of one group.

@@ -2,9 +2,9 @@
 
 use basalt_base::TransactionId;
 
-use super::metrics::MetricsCollector;
 use super::statements::StatementTracker;
 use super::wait_events::WaitEvents;
+use crate::metrics::MetricsCollector;
 
 /// An instance's metrics and the wait events of its sessions.
 #[derive(Default)]

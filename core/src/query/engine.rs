@@ -46,7 +46,7 @@ use crate::errors::failed;
 use crate::logical::session_slots::check_replication_role;
 use crate::logical::walsender;
 use crate::monitor::signals;
-use crate::rpc::notifications;
+use crate::notify;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, deferred_fk, definitions, exported_snapshot};
@@ -480,11 +480,11 @@ impl Engine for InstanceEngine {
     }
 
     async fn admit_sender(&self, channels: &Channels, interrupt: &Interrupt) -> SqlResult<()> {
-        boxed(|| notifications::admit_sender(&self.instance, channels, interrupt)).await
+        boxed(|| notify::admit_sender(&self.instance, channels, interrupt)).await
     }
 
     fn notify(&self, all: Vec<Notification>) -> impl Future<Output = ()> {
-        boxed(|| notifications::notify(&self.instance, all))
+        boxed(|| notify::notify(&self.instance, all))
     }
 
     fn lose_notifications(&self) {
@@ -698,8 +698,7 @@ async fn run_and_finish(
         return ExecutionResult::Remote(failed(error));
     }
     if needs_admission(call) {
-        let admit =
-            || notifications::admit_sender(instance, &call.context.channels, call.interrupt);
+        let admit = || notify::admit_sender(instance, &call.context.channels, call.interrupt);
         if let Err(error) = boxed(admit).await {
             return ExecutionResult::Remote(failed(error));
         }

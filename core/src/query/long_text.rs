@@ -17,8 +17,8 @@ use basalt_exec::{Memory, Slice};
 use basalt_session::{Interrupt, SessionContext};
 
 use super::fiber::FiberHost;
-use super::scheduler::Ticket;
 use crate::memory::planning_bytes;
+use crate::scheduler::Ticket;
 use crate::state::InstanceHandle;
 use crate::wait::unless_interrupted;
 

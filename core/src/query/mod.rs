@@ -51,7 +51,6 @@ pub mod remote_sequences;
 pub mod route;
 mod route_feedback;
 mod routine_check;
-pub mod scheduler;
 pub mod sequence_prefetch;
 pub mod sequences;
 pub mod shared_resources;

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use super::call_context::{CallContext, CallMode};
 use super::planning::{is_set_constraints, reads_ring_only};
 use super::statement::Statement;
-use crate::rebalance::bucket_map::BucketMap;
+use crate::replicas::bucket_map::BucketMap;
 use crate::state::State;
 
 /// The destination of a statement.

@@ -1,4 +1,4 @@
-//! The resources shared by an instance's statements, and its latest memory measurement.
+//! The resources shared by an instance's statements.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -6,7 +6,7 @@ use std::rc::Rc;
 use basalt_base::LogIndex;
 use basalt_exec::PointScratch;
 use basalt_planner::cache::{CacheLimits, PlanCache};
-use basalt_runtime::{Mono, Rng};
+use basalt_runtime::Rng;
 use basalt_session::CommitBarrier;
 
 /// The resources shared by all statements: the plan cache, a key buffer and the generator for
@@ -48,15 +48,4 @@ pub enum WaitReason {
     /// The response only reflects data written by the entry. If the entry's fate is unknown, the
     /// statement fails as having had no effect.
     Read,
-}
-
-/// The latest memory measurement from the host.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct MemorySample {
-    /// The bytes that were allocated but not accounted at the time of the measurement.
-    pub uncounted: u64,
-    /// The resident set size, in bytes.
-    pub resident: u64,
-    /// The end of the current period of memory pressure, which a refused allocation starts.
-    pub pressure_until: Mono,
 }

@@ -16,8 +16,8 @@ use basalt_types::function_def::FunctionDef;
 
 use super::delegation::Delegation;
 use super::distributed::held_writes::HeldWrites;
-use super::scheduler::SliceScheduler;
 use super::shared_resources::StatementResources;
+use crate::scheduler::SliceScheduler;
 use crate::txn::waiting_readers::WaitingReaders;
 
 /// The identity of a parsed routine body, which keeps the plans of its statements.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::message::{ForceRequest, InstanceFacts, LogEnd, ReplicaFacts};
 use crate::errors::starting;
-use crate::replication::ring_replica::RingReplica;
+use crate::replicas::ring_replica::RingReplica;
 use crate::state::State;
 
 /// The maximum number of unapplied entries that a survey examines, because it takes one turn.

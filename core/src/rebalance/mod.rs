@@ -15,7 +15,6 @@
 //! | [`global_copies`] | the copy of the global tables on each replica set |
 
 pub mod admission;
-pub mod bucket_map;
 pub mod destination;
 pub mod drain;
 pub mod founding;

@@ -70,7 +70,7 @@ use super::snapshot::create::{create_snapshot, run_cleanup};
 use super::snapshot::progress::PULL_TIMEOUT;
 use super::snapshot::send::close;
 use super::snapshot::state::SnapshotState;
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 
 /// The time without a newly applied entry after which a snapshot stops waiting for the end of a

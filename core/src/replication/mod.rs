@@ -11,7 +11,6 @@ pub mod copy_rate;
 pub mod local_shard;
 pub mod log_compaction;
 pub mod persist;
-pub mod ring_replica;
 pub mod snapshot;
 pub mod state;
 pub mod witness;

@@ -16,7 +16,7 @@ use basalt_shard::transactions::transaction_lost;
 use super::message::{Body, RequestKind, ResponseKind, ShardRequest};
 use super::pending_requests::RpcOutcome;
 use super::relay_state::Interest;
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::state::InstanceHandle;
 use crate::wait::{self, RETRY_DELAY, pause_for, pause_for_leader, with_timeout};
 

@@ -15,6 +15,7 @@ use super::relay_state::Reachability;
 use super::riders::Riders;
 use super::streams::Streams;
 use super::templates::{ReceivedTemplates, SentTemplates};
+use crate::notify::state::NotificationDelivery;
 
 /// An instance's outstanding requests and its knowledge of peers.
 pub struct RpcState {
@@ -47,34 +48,6 @@ pub struct RpcState {
     pub notifications: NotificationDelivery,
     /// A token of which each task that is about to release locks on other instances holds a copy.
     pub unsent_releases: Rc<()>,
-}
-
-/// The state with which an instance detects that listeners may have missed notifications.
-#[derive(Default)]
-pub struct NotificationDelivery {
-    /// The instances that may have missed a notification of this instance and have not been told.
-    pub missed: BTreeSet<InstanceId>,
-    /// The earliest time at which to send the next loss reports.
-    pub next_report: Mono,
-    /// Whether this process or an earlier one of the instance may have sent a notification.
-    pub may_have_sent: bool,
-    /// Whether this process has checked if an earlier one left notifications undelivered.
-    pub has_checked_predecessor: bool,
-    /// Whether the ring is known to list this process as a notifier, and no removal is under way.
-    pub is_registered: bool,
-    /// A token that each session that has notified, and each delivery in progress, holds a copy of.
-    pub permit: Rc<()>,
-    /// The earliest time at which to remove this instance from the ring's notifiers.
-    pub next_withdrawal: Mono,
-    /// The newest instance that this process has seen in the ring.
-    pub newest_peer: InstanceId,
-    /// The notifiers that are offline, each with the time at which listeners are terminated because
-    /// of it. That is `Mono::NEVER` once they were.
-    pub offline_notifiers: BTreeMap<InstanceId, Mono>,
-    /// The ring index that `newest_peer` and `offline_notifiers` reflect.
-    pub observed_at: LogIndex,
-    /// The start of the current timeout for finding a ring leader, if there is none.
-    pub leaderless_since: Option<Mono>,
 }
 
 impl RpcState {

@@ -120,8 +120,8 @@ use basalt_storage::lsm::Archive;
 use basalt_storage::model_disk::ModelDisk;
 use bytes::Bytes;
 
-use crate::membership::identity;
-use crate::membership::phase::Phase;
+use crate::identity;
+use crate::phase::Phase;
 use crate::replication::snapshot::create;
 use crate::rpc::message::{self, Body, Request, RequestKind};
 use crate::state::State;
@@ -943,7 +943,7 @@ fn ring_reached_request_times_out() {
     let before = world.usage(0);
     let subject = message::RequestKind::WaitRingApplied { index: LogIndex(1_000_000) };
     let (from, request) = (PeerAddr::new("i2:3301"), Request { id: 7, boot: None, kind: subject });
-    crate::rpc::dispatch::spawn_request(&instance, &mut instance.borrow_mut(), from, request);
+    crate::dispatch::spawn_request(&instance, &mut instance.borrow_mut(), from, request);
     world.run(Duration::from_secs(1));
     assert_eq!(world.usage(0).ring_waiters, before.ring_waiters + 1);
     world.run(Duration::from_secs(6));

@@ -2,7 +2,7 @@
 //! to contact.
 
 use super::*;
-use crate::membership::identity;
+use crate::identity;
 use crate::membership::peer_file::{FILE, PeerList};
 
 /// Corrupts the WAL of the bootstrap instance, whose only configured peer is itself, and restarts

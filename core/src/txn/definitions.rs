@@ -12,7 +12,7 @@
 //! The checks use the local catalog, which receives a change later than other instances may. Two
 //! rules keep a transaction from depending on a change that its instance has not seen:
 //!
-//! 1. Messages carry a [catalog clock](crate::membership::catalog_lag::CatalogClock), and a check
+//! 1. Messages carry a [catalog clock](crate::replicas::catalog_clock::CatalogClock), and a check
 //!    first waits for every version that the instance has heard of. A transaction that has read or
 //!    overwritten a row has therefore seen all changes that the row's earlier users had seen.
 //! 2. A transaction that changes the catalog [holds](crate::ddl::commit) the tables that it has read

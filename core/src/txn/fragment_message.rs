@@ -7,7 +7,7 @@ use basalt_plan::fragment::EncodedFragment;
 use basalt_session::horizon::ReadReport;
 use bytes::Bytes;
 
-use crate::budgets::ChargedSession;
+use crate::memory::budgets::ChargedSession;
 use crate::rpc::stream_message::Shipment;
 
 /// A fragment, with everything that one replica set needs to run it.

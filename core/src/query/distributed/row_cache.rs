@@ -24,7 +24,7 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::rebalance::bucket_map::BucketMap;
+use crate::replicas::bucket_map::BucketMap;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult};
 use crate::state::State;
 use crate::txn::message::RowLocator;

@@ -24,7 +24,7 @@ use basalt_types::schema::TableDef;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::{RemoteRowCache, covers_all_buckets};
-use crate::budgets::ChargedSession;
+use crate::memory::budgets::ChargedSession;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::stream_message::Shipment;
 use crate::rpc::stream_reader::{StreamGuard, StreamReader};

@@ -14,7 +14,7 @@ use basalt_storage::snapshot::{
 
 use super::file::encode_position;
 use super::progress;
-use crate::membership::phase::Phase;
+use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

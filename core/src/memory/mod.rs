@@ -14,11 +14,14 @@
 //! rows reuse such blocks if they fit. If they do not, and the resident size reaches the limit,
 //! growth is refused as well.
 //!
-//! Sessions reserve their memory in a [hierarchy of budgets](crate::budgets). Each measurement
+//! Sessions reserve their memory in a [hierarchy of budgets](crate::memory::budgets). Each measurement
 //! resizes its root to the capacity that the rows and logs leave. The instance interrupts the
 //! sessions whose memory has been revoked, either by a budget or for a write that does not fit.
 //!
 //! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
+
+pub mod budgets;
+pub mod state;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,10 +36,10 @@ use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
 use basalt_session::{Interrupt, SessionHandle, StatementMemory};
 use basalt_shard::ShardReplica;
 
-use super::state::{InstanceHandle, State};
-use super::wait;
-use crate::budgets::Budgets;
-use crate::query::shared_resources::MemorySample;
+use self::budgets::Budgets;
+use self::state::MemorySample;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
 
 /// The memory, in bytes, that running statements may always use together, even when the instance is
 /// full. It is enough to read and delete rows.

@@ -29,7 +29,7 @@ use basalt_base::{GroupId, InstanceId};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::atomic_file::{FileFraming, read_uuid};
+use crate::atomic_file::{FileFraming, read_uuid};
 
 const FRAME: FileFraming =
     FileFraming { description: "identity file", magic: *b"BSLTID\0\0", version: 2 };

@@ -11,6 +11,8 @@
 //!   terminates its listeners when a notifier stays offline.
 //! - An instance that has no ring leader for long cannot learn of that, and terminates them too.
 
+pub mod state;
+
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,12 +22,12 @@ use basalt_cluster::RingEntry;
 use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
 
-use super::broadcast::{broadcast, online_peers};
-use super::client::call_leader;
-use super::message::{RequestKind, ResponseKind};
-use super::pending_requests::RpcOutcome;
 use crate::ddl::propose::propose;
 use crate::errors::no_leader;
+use crate::rpc::broadcast::{broadcast, online_peers};
+use crate::rpc::client::call_leader;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 
 /// The timeout for delivering a batch of notifications, or a loss report, to the other instances.

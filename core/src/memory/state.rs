@@ -1,0 +1,14 @@
+//! The state of memory accounting.
+
+use basalt_runtime::Mono;
+
+/// The latest memory measurement from the host.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemorySample {
+    /// The bytes that were allocated but not accounted at the time of the measurement.
+    pub uncounted: u64,
+    /// The resident set size, in bytes.
+    pub resident: u64,
+    /// The end of the current period of memory pressure, which a refused allocation starts.
+    pub pressure_until: Mono,
+}
